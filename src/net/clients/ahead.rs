@@ -69,7 +69,7 @@ impl Ahead {
             let Ok(Decoded::Command { consumed }) = decoded else { break };
             let args = next.args.of(rest);
             let is_get = args.len() == 2 && args.get(0).eq_ignore_ascii_case(b"GET");
-            next.hash = is_get.then(|| store.hash(args.get(1)));
+            next.hash = is_get.then(|| store.announce(0, args.get(1)));
             next.length = consumed;
             offset += consumed;
             self.end += 1;

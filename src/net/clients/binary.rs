@@ -185,7 +185,7 @@ fn look_ahead<'a>(
             Err(error) => return Some(Err(error)),
         };
         let hash = match frame.request {
-            Ok(Request::Read(Read::Get(key))) => Some(turn.node.store().hash(key)),
+            Ok(Request::Read(Read::Get(key))) => Some(turn.node.store().announce(0, key)),
             _ => None,
         };
         offset += length;

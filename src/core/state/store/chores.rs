@@ -4,7 +4,7 @@ use kvorum_protocol::LogTimeMs;
 
 use super::hasher::KeyHash;
 use super::item::Item;
-use super::{SHARDS, Store, rehash};
+use super::{SHARDS, Store};
 
 /// How many items a call looks at, about.
 const ITEMS_SOFT: usize = 2048;
@@ -42,18 +42,19 @@ impl Store {
     }
 
     fn sweep(&mut self, shard: usize) {
-        let mut table = std::mem::take(&mut self.shards[shard]);
-        let bytes_before = table.allocation_size();
-        let hasher = self.hasher;
-        let gone = table.extract_if(|item| self.is_flushed(item)).collect::<Vec<_>>();
-        for item in &gone {
-            self.forget(hasher.hash_in(item.database(), item.key()), item);
+        self.shards[shard].iter().for_each(Item::prefetch_key);
+        if !self.shards[shard].iter().any(|item| self.is_flushed(item)) {
+            return;
         }
-        if !gone.is_empty() {
-            table.shrink_to(2 * table.len(), |item| rehash(&hasher, item));
-        }
-        self.table_bytes = self.table_bytes + table.allocation_size() - bytes_before;
-        self.shards[shard] = table;
+        let (former, hasher) = (std::mem::take(&mut self.shards[shard]), self.hasher);
+        self.table_bytes -= former.bytes();
+        let (gone, kept): (Vec<_>, Vec<_>) =
+            former.into_items().partition(|item| self.is_flushed(item));
+        gone.iter().for_each(|item| self.forget(hasher.hash_of(item), item));
+        let (table, hash_of) = (&mut self.shards[shard], |item: &Item| hasher.hash_of(item));
+        table.resize(kept.len(), hash_of);
+        kept.into_iter().for_each(|item| table.insert(hash_of(&item), item, hash_of));
+        self.table_bytes += table.bytes();
     }
 
     /// Whether any key ends.

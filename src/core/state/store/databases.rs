@@ -2,8 +2,8 @@
 
 use kvorum_protocol::LogIndex;
 
-use super::Store;
 use super::item::Item;
+use super::{Shard, Store};
 use crate::core::state::digest::Sum;
 
 /// One database.
@@ -66,7 +66,7 @@ impl Store {
     pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
         if has_written {
             let is_new = |item: &&Item| item.database() == database && item.version() == version;
-            let items = self.shards.iter().flatten().filter(is_new);
+            let items = self.shards.iter().flat_map(Shard::iter).filter(is_new);
             let keys: Vec<Box<[u8]>> = items.map(|item| item.key().into()).collect();
             for key in keys {
                 self.take(self.hasher.hash_in(database, &key), database, &key);

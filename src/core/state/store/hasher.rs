@@ -2,6 +2,8 @@
 
 use siphasher::sip::SipHasher13;
 
+use super::item::Item;
+
 /// The secret that keys the hashing. No client learns it, so none can choose keys that all stand in
 /// one place and make every access to them slow.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,6 +58,12 @@ impl KeyHasher {
     #[inline]
     pub(super) fn hash(&self, key: &[u8]) -> KeyHash {
         KeyHash(self.sip.hash(key))
+    }
+
+    /// The hash of an item's key.
+    #[inline]
+    pub(super) fn hash_of(&self, item: &Item) -> KeyHash {
+        self.hash_in(item.database(), item.key())
     }
 
     /// The same key stands elsewhere in each database.

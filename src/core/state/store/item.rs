@@ -274,11 +274,16 @@ impl Item {
         }
     }
 
-    /// Whether it has no deadline and is in database 0, and `has_creation` says whether it keeps
-    /// the entry that made the key: then [`rewrite`](Item::rewrite) leaves nothing to be said.
+    /// Whether it has no deadline and no lease, and is in database 0.
     #[inline]
-    pub fn is_rewritten(&self, has_creation: bool) -> bool {
-        self.flags().0 == u32::from(has_creation) * Flags::CREATED
+    pub fn is_plain(&self) -> bool {
+        self.flags().0 & !Flags::CREATED == 0
+    }
+
+    /// Whether it keeps the entry that made the key, beside its version.
+    #[inline]
+    pub fn has_creation(&self) -> bool {
+        self.flags().has_created()
     }
 
     /// Replaces the value by one of the same length, and leaves the fields as they are. Answers
@@ -338,6 +343,7 @@ impl Item {
     pub fn prefetch(&self) {
         prefetch(self.header.as_ptr());
         prefetch(self.header.as_ptr().wrapping_add(64));
+        prefetch(self.header.as_ptr().wrapping_add(128));
     }
 
     fn write_head(
@@ -424,7 +430,7 @@ impl Drop for Item {
 
 /// A hint, which a processor without it ignores.
 #[inline]
-fn prefetch(at: *const u8) {
+pub(super) fn prefetch(at: *const u8) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};

@@ -313,7 +313,7 @@ impl Store {
     /// The items whose key may have this hash, and maybe others.
     pub(super) fn items_with(&self, hash: KeyHash) -> impl Iterator<Item = &Item> {
         let former = self.former.iter().flat_map(move |former| former.with_hash(hash));
-        self.shards[shard_of(hash)].iter_hash(hash.0).chain(former)
+        self.shards[shard_of(hash)].candidates(hash).chain(former)
     }
 }
 

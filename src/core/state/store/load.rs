@@ -1,21 +1,20 @@
 //! Filling an empty store, with several hands at once: each has some neighbouring shards for
 //! itself.
 
-use hashbrown::HashTable;
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::keyspace::PLACES;
 
 use super::databases::Database;
 use super::hasher::{KeyHash, KeyHasher};
 use super::leases::Leases;
-use super::{EncodedItem, Item, SHARDS, Store, rehash, shard_of};
+use super::{EncodedItem, Item, SHARDS, Shard, Store, shard_of};
 
 /// Fills some of the shards of a store. What is put there counts when the store is told what the
 /// loader says at its end ([`Store::take_in`]).
 pub struct ShardLoader<'a> {
     hasher: &'a KeyHasher,
     first_shard: usize,
-    shards: &'a mut [HashTable<Item>],
+    shards: &'a mut [Shard],
     /// A table has room for so many from the start.
     keys_per_shard: usize,
     loaded: Loaded,
@@ -74,9 +73,9 @@ impl ShardLoader<'_> {
         let own = shard_of(hash).checked_sub(self.first_shard);
         let Some(shard) = own.and_then(|own| self.shards.get_mut(own)) else { return true };
         if shard.capacity() == 0 {
-            shard.reserve(self.keys_per_shard, |item| rehash(self.hasher, item));
+            shard.resize(self.keys_per_shard, |item| self.hasher.hash_of(item));
         }
-        if shard.find(hash.0, |found| found.is(item.fields.database, item.key)).is_some() {
+        if shard.find(hash, |found| found.is(item.fields.database, item.key)).is_some() {
             return false;
         }
         let item = Item::new(item.version, &item.fields, item.key, item.value);
@@ -86,13 +85,13 @@ impl ShardLoader<'_> {
             self.loaded.leases.insert(hash, &item);
         }
         self.loaded.deadlines.extend(item.own_deadline().map(|deadline| (deadline, hash)));
-        shard.insert_unique(hash.0, item, |item| rehash(self.hasher, item));
+        shard.insert(hash, item, |item| self.hasher.hash_of(item));
         true
     }
 
     /// Nothing more comes.
     pub fn finish(self) -> Loaded {
-        let table_bytes = self.shards.iter().map(HashTable::allocation_size).sum();
+        let table_bytes = self.shards.iter().map(Shard::bytes).sum();
         Loaded { table_bytes, ..self.loaded }
     }
 }
@@ -123,7 +122,7 @@ mod tests {
         }
         assert_eq!(loaded.len(), keys.len());
         assert_eq!(loaded.digest(), loaded.digest_from_scratch());
-        let tables: usize = loaded.shards.iter().map(HashTable::allocation_size).sum();
+        let tables: usize = loaded.shards.iter().map(Shard::bytes).sum();
         assert_eq!(loaded.bytes(), keys.len() * (12 + 4 + 10) + tables);
     }
 

@@ -11,7 +11,6 @@
 //! hold the same. A key that was *flushed* with its database does not exist for anybody either; its
 //! item goes when there is time for it ([`chores`]).
 
-use hashbrown::HashTable;
 use kvorum_protocol::keyspace::PLACES;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -30,6 +29,7 @@ use hasher::KeyHasher;
 use leases::Leases;
 use order::Orders;
 use rekeying::Former;
+use shard::Shard;
 use walk::Walk;
 
 pub mod chores;
@@ -44,18 +44,16 @@ mod load;
 mod order;
 mod rekeying;
 mod scan;
+mod shard;
 mod walk;
 mod writes;
 
 /// How many small tables.
 pub const SHARDS: usize = 1 << 12;
 
-/// How many items a round of [`Store::prefetch`] brings near.
-const PREFETCHED_AT_ONCE: usize = 16;
-
 /// All keys and values, with the log index that last changed each.
 pub struct Store {
-    shards: Box<[HashTable<Item>]>,
+    shards: Box<[Shard]>,
     hasher: KeyHasher,
     /// The tables of another secret, whose items have not all moved over.
     former: Option<Box<Former>>,
@@ -73,7 +71,7 @@ pub struct Store {
     leases: Leases,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
-    /// Sum of `allocation_size` of all shards.
+    /// Sum of `bytes` of all shards.
     table_bytes: usize,
     /// The next shard to look for items of flushed databases in, while there may be any.
     sweeping: Option<usize>,
@@ -146,7 +144,7 @@ impl Store {
     pub fn digest_from_scratch(&self) -> Sum {
         let mut sum = Sum::default();
         let former = self.former.iter().flat_map(|former| former.shards.iter());
-        let items = self.shards.iter().chain(former).flatten();
+        let items = self.shards.iter().chain(former).flat_map(Shard::iter);
         items.filter(|item| !self.is_flushed(item)).for_each(|item| sum.add(item.encoded().term()));
         sum
     }
@@ -199,29 +197,23 @@ impl Store {
         self.hasher.hash_in(database, key)
     }
 
-    /// Starts bringing the items of keys near. A run of requests is looked up much faster when all
-    /// of them are announced first, because their cache misses then overlap.
-    ///
-    /// Each item is behind two misses of the table, and a processor looks only some hundred
-    /// instructions ahead. So the first loop waits for nothing but the tags, and the second one,
-    /// which is short, for nothing but the pointers.
+    /// Hashes a key that is looked up soon, and starts bringing its part of the table near.
+    #[inline]
+    #[must_use]
+    pub fn announce(&self, database: u8, key: &[u8]) -> KeyHash {
+        let hash = self.hasher.hash_in(database, key);
+        self.shards[shard_of(hash)].prefetch(hash);
+        hash
+    }
+
+    /// Starts bringing the items of keys near. A run of requests is looked up much faster behind
+    /// this, because their cache misses overlap; more so when all were
+    /// [announced](Store::announce).
     #[inline]
     pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        let mut hashes = hashes.into_iter().peekable();
-        while hashes.peek().is_some() {
-            let mut found = [(0, 0); PREFETCHED_AT_ONCE];
-            let mut count = 0;
-            for hash in hashes.by_ref().take(PREFETCHED_AT_ONCE) {
-                let shard = shard_of(hash);
-                if let Some(bucket) = self.shards[shard].iter_hash_buckets(hash.0).next() {
-                    found[count] = (shard, bucket);
-                    count += 1;
-                }
-            }
-            for &(shard, bucket) in &found[..count] {
-                if let Some(item) = self.shards[shard].get_bucket(bucket) {
-                    item.prefetch();
-                }
+        for hash in hashes {
+            if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
+                item.prefetch();
             }
         }
     }
@@ -252,7 +244,7 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
-        let found = self.shards[shard_of(hash)].find(hash.0, |item| item.is(database, key));
+        let found = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
         let item = match found {
             None if self.former.is_some() => self.find_in_former(database, key)?,
             found => found?,
@@ -294,14 +286,12 @@ impl Store {
             self.before_change(hash, 0, key);
         }
         let shard = &mut self.shards[shard_of(hash)];
-        let Some(item) = shard.find_mut(hash.0, |item| item.is(0, key)) else {
+        let Some(item) = shard.find_mut(hash, |item| item.is(0, key)) else {
             self.insert(hash, Item::new(version, &Fields::plain(version), key, value));
             return;
         };
         let database = &mut self.databases[0];
-        // Only these are as they will be: with the entry that made them, if that is kept, and no
-        // more.
-        if item.version() < database.flushed || !item.is_rewritten(self.keeps_creation) {
+        if item.version() < database.flushed || !item.is_plain() {
             // A walk has what was there already: it must not get it twice.
             let before = self.take_out(hash, 0, key);
             let fields = self.fields(version, 0, before.as_ref(), None);
@@ -311,11 +301,13 @@ impl Store {
         let print = digest::key(key);
         database.digest.subtract(digest::item(print, item.version(), item.value()));
         database.digest.add(digest::item(print, version, value));
-        if item.rewrite(version, value) {
+        if item.has_creation() == self.keeps_creation && item.rewrite(version, value) {
             return;
         }
         let created = if self.keeps_creation { item.created() } else { version };
         let fields = Fields { created, ..Fields::plain(version) };
+        database.digest.subtract(digest::fields(print, item.version(), &item.fields()));
+        database.digest.add(digest::fields(print, version, &fields));
         self.item_bytes -= item.bytes();
         *item = Item::new(version, &fields, key, value);
         self.item_bytes += item.bytes();
@@ -340,7 +332,7 @@ impl Store {
         goes: impl FnOnce(&Store, &Item) -> bool,
     ) -> bool {
         let hash = self.hasher.hash_in(database, key);
-        let found = self.shards[shard_of(hash)].find(hash.0, |item| item.is(database, key));
+        let found = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
         let in_former = || self.find_in_former(database, key);
         let found = found.or_else(in_former);
         if !found.is_some_and(|item| !self.is_flushed(item) && goes(self, item)) {
@@ -362,8 +354,7 @@ impl Store {
     /// The same behind [`before_change`](Store::before_change).
     fn take_out(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
         let shard = &mut self.shards[shard_of(hash)];
-        let found = shard.find_entry(hash.0, |item| item.is(database, key)).ok()?;
-        let (item, _) = found.remove();
+        let item = shard.remove(hash, |item| item.is(database, key))?;
         let exists = self.exists(&item);
         self.has_lapsed = !exists && !self.is_flushed(&item);
         self.leases.note_gone(database, key);
@@ -416,15 +407,12 @@ impl Store {
         if grows && let Some(walk) = &mut self.walk {
             walk.leave(number, shard);
         }
-        let bytes_before = if grows { shard.allocation_size() } else { 0 };
-        if grows {
-            // Growing hashes every key again, and most are far away: fetch them all at once.
-            shard.iter().for_each(Item::prefetch_key);
-        }
+        let bytes_before = if grows { shard.bytes() } else { 0 };
+
         let hasher = &self.hasher;
-        shard.insert_unique(hash.0, item, |item| rehash(hasher, item));
+        shard.insert(hash, item, |item| hasher.hash_of(item));
         if grows {
-            self.table_bytes = self.table_bytes + shard.allocation_size() - bytes_before;
+            self.table_bytes = self.table_bytes + shard.bytes() - bytes_before;
         }
     }
 
@@ -448,13 +436,8 @@ impl Item {
     }
 }
 
-fn empty_shards() -> Box<[HashTable<Item>]> {
-    (0..SHARDS).map(|_| HashTable::new()).collect()
-}
-
-#[inline]
-fn rehash(hasher: &KeyHasher, item: &Item) -> u64 {
-    hasher.hash_in(item.database(), item.key()).0
+fn empty_shards() -> Box<[Shard]> {
+    (0..SHARDS).map(|_| Shard::default()).collect()
 }
 
 /// The small tables use the lowest and the highest bits themselves; these are from the middle.
@@ -500,7 +483,7 @@ mod tests {
             let mut other = Store::new(8);
             model.iter().for_each(|(key, (version, value))| other.set(*version, key, value));
             prop_assert_eq!(store.digest(), other.digest());
-            let tables: usize = store.shards.iter().map(HashTable::allocation_size).sum();
+            let tables: usize = store.shards.iter().map(Shard::bytes).sum();
             prop_assert_eq!(store.table_bytes, tables);
         }
     }
@@ -517,7 +500,7 @@ mod tests {
             store.prefetch([hash]);
             assert_eq!(store.get(&n.to_le_bytes()), Some((LogIndex(n + 1), &b"v"[..])));
         }
-        let tables: usize = store.shards.iter().map(HashTable::allocation_size).sum();
+        let tables: usize = store.shards.iter().map(Shard::bytes).sum();
         assert_eq!(store.table_bytes, tables);
     }
 }

@@ -137,7 +137,7 @@ impl Store {
         let shard = &self.shards[index.next_shard];
         shard.iter().for_each(Item::prefetch_key);
         let flushed = self.databases[usize::from(index.database)].flushed;
-        for item in shard {
+        for item in shard.iter() {
             if item.database() == index.database && item.version() >= flushed {
                 index.keys.insert(item.key());
             }

@@ -5,15 +5,13 @@
 //! key may stand in either table. Whatever changes a key moves it first, so that a change only ever
 //! looks at the new one.
 
-use hashbrown::HashTable;
-
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::Item;
-use super::{SHARDS, Store, empty_shards, shard_of};
+use super::{SHARDS, Shard, Store, empty_shards, shard_of};
 
 /// The tables of the secret that was in force before.
 pub(super) struct Former {
-    pub(super) shards: Box<[HashTable<Item>]>,
+    pub(super) shards: Box<[Shard]>,
     hasher: KeyHasher,
     /// The first shard that may hold any item.
     next: usize,
@@ -24,7 +22,7 @@ pub(super) struct Former {
 impl Former {
     /// The items whose key may have this hash under the former secret.
     pub(super) fn with_hash(&self, hash: KeyHash) -> impl Iterator<Item = &Item> {
-        self.shards[shard_of(hash)].iter_hash(hash.0)
+        self.shards[shard_of(hash)].candidates(hash)
     }
 }
 
@@ -53,7 +51,7 @@ impl Store {
         }
         self.orders.begin_again();
         let shards = std::mem::replace(&mut self.shards, empty_shards());
-        let table_bytes = shards.iter().map(HashTable::allocation_size).sum();
+        let table_bytes = shards.iter().map(Shard::bytes).sum();
         self.former = Some(Box::new(Former { shards, hasher, next: 0, table_bytes }));
     }
 
@@ -68,7 +66,7 @@ impl Store {
         let Some(mut former) = self.former.take() else { return false };
         let items = std::mem::take(&mut former.shards[former.next]);
         items.iter().for_each(Item::prefetch_key);
-        for item in items {
+        for item in items.into_items() {
             self.move_item(&former.hasher, item);
         }
         former.next += 1;
@@ -84,7 +82,7 @@ impl Store {
     pub(super) fn find_in_former(&self, database: u8, key: &[u8]) -> Option<&Item> {
         let former = self.former.as_ref()?;
         let hash = former.hasher.hash_in(database, key);
-        former.shards[shard_of(hash)].find(hash.0, |item| item.is(database, key))
+        former.shards[shard_of(hash)].find(hash, |item| item.is(database, key))
     }
 
     /// Moves the item of one key, if it has not moved yet.
@@ -92,15 +90,13 @@ impl Store {
         let Some(former) = &mut self.former else { return };
         let (hasher, hash) = (former.hasher, former.hasher.hash_in(database, key));
         let shard = &mut former.shards[shard_of(hash)];
-        if let Ok(found) = shard.find_entry(hash.0, |item| item.is(database, key)) {
-            let (item, _) = found.remove();
+        if let Some(item) = shard.remove(hash, |item| item.is(database, key)) {
             self.move_item(&hasher, item);
         }
     }
 
     fn move_item(&mut self, from: &KeyHasher, item: Item) {
-        let hash_in = |hasher: &KeyHasher| hasher.hash_in(item.database(), item.key());
-        let (before, hash): (KeyHash, KeyHash) = (hash_in(from), hash_in(&self.hasher));
+        let (before, hash) = (from.hash_of(&item), self.hasher.hash_of(&item));
         self.leave_indexes(before, &item);
         self.place(hash, item);
     }

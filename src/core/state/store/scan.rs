@@ -15,12 +15,11 @@
 //!
 //! A cursor with the mark of another secret begins from the start again: nothing is missed.
 
-use hashbrown::HashTable;
 use kvorum_protocol::limits::DATABASES;
 
 use super::hasher::KeyHash;
 use super::item::Item;
-use super::{SHARDS, Store};
+use super::{SHARDS, Shard, Store};
 
 /// Of a cursor: its upper 16 bits are kept for what a later version may have to say.
 const POSITION_BITS: u32 = 40;
@@ -59,7 +58,7 @@ impl Store {
             let part = (1 << SHARD_BITS) / parts as u64;
             let end = (position / part + 1) * part;
             shard.iter().for_each(Item::prefetch_key);
-            for item in shard {
+            for item in shard.iter() {
                 let is_asked = self.exists_in(database, item)
                     && (position..end).contains(&self.position(item));
                 if is_asked {
@@ -73,7 +72,7 @@ impl Store {
     }
 
     fn position(&self, item: &Item) -> u64 {
-        let hash = self.hasher.hash_in(item.database(), item.key());
+        let hash = self.hasher.hash_of(item);
         // The bits that choose the shard come first.
         hash.0.rotate_left(20) >> (64 - POSITION_BITS)
     }
@@ -81,7 +80,7 @@ impl Store {
     /// Calls `each` with the items of all keys of a database.
     pub fn each<'a>(&'a self, database: u8, each: impl FnMut(&'a Item)) {
         let former = self.former.iter().flat_map(|former| former.shards.iter());
-        let items = self.shards.iter().chain(former).flatten();
+        let items = self.shards.iter().chain(former).flat_map(Shard::iter);
         items.filter(|item| self.exists_in(database, item)).for_each(each);
     }
 
@@ -90,7 +89,7 @@ impl Store {
     }
 
     /// All tables once, beginning wherever `chance` points.
-    fn shards_from(&self, chance: u64) -> impl Iterator<Item = &HashTable<Item>> {
+    fn shards_from(&self, chance: u64) -> impl Iterator<Item = &Shard> {
         let first = usize::try_from(chance % SHARDS as u64).expect("below SHARDS");
         self.shards[first..].iter().chain(&self.shards[..first])
     }
@@ -100,9 +99,9 @@ impl Store {
     pub fn some(&self, chance: u64, count: usize) -> impl Iterator<Item = &Item> {
         let shards = self.shards_from(chance).filter(|shard| !shard.is_empty());
         let items = shards.flat_map(move |shard| {
-            let start = usize::try_from(chance >> 16).unwrap_or(0) % shard.num_buckets();
-            let buckets = (start..shard.num_buckets()).chain(0..start);
-            buckets.filter_map(|bucket| shard.get_bucket(bucket))
+            let start = usize::try_from(chance >> 16).unwrap_or(0) % shard.buckets();
+            let buckets = (start..shard.buckets()).chain(0..start);
+            buckets.filter_map(|bucket| shard.at(bucket))
         });
         items.filter(|item| item.database() < DATABASES).take(count)
     }
@@ -110,7 +109,7 @@ impl Store {
     /// The hash of an item's key.
     #[must_use]
     pub fn hash_of(&self, item: &Item) -> KeyHash {
-        self.hasher.hash_in(item.database(), item.key())
+        self.hasher.hash_of(item)
     }
 
     /// Any key of a database, as `chance` has it; `None` when it is empty.

@@ -5,16 +5,15 @@
 //! the walk has come to it is copied aside first: a *stray*. So every item of the cut is handed
 //! out exactly once, by a slice or as a stray, and nothing newer ever is.
 //!
-//! A table that grows, or that clears away what removals have left in it, moves its items to other
-//! buckets. If the walk stands in its middle, the rest of it becomes strays at that moment.
+//! A table that grows moves its items to other buckets. If the walk stands in its middle, the rest
+//! of it becomes strays at that moment.
 
 use std::collections::VecDeque;
 
-use hashbrown::HashTable;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::keyspace::PLACES;
 
-use crate::core::state::store::{Item, KeyHash, SHARDS, Store, shard_of};
+use crate::core::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
 
 /// So many buckets are brought near at once, that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
@@ -73,13 +72,14 @@ impl Store {
         while walk.shard < SHARDS && left > 0 && out.len() < out_end {
             let shard = &self.shards[walk.shard];
             let start = walk.bucket;
-            let end = shard.num_buckets().min(start.saturating_add(left.min(LOOKAHEAD)));
-            (start..end).filter_map(|bucket| shard.get_bucket(bucket)).for_each(Item::prefetch);
+            let end = shard.buckets().min(start.saturating_add(left.min(LOOKAHEAD)));
+            (start..end).filter_map(|bucket| shard.at(bucket)).for_each(Item::prefetch);
             while walk.bucket < end && out.len() < out_end {
                 items += walk.pass(shard, out);
             }
-            left -= walk.bucket - start;
-            if walk.bucket == shard.num_buckets() {
+            // A shard without buckets takes its time, too.
+            left -= (walk.bucket - start).max(1);
+            if walk.bucket == shard.buckets() {
                 walk.next_shard();
             }
         }
@@ -123,11 +123,11 @@ impl Store {
             return;
         }
         let shard = &self.shards[number];
-        let found = shard.find_bucket_index(hash.0, |item| item.is(database, key));
+        let found = shard.find_bucket(hash, |item| item.is(database, key));
         if let Some(bucket) = found
             && (number > walk.shard || bucket >= walk.bucket)
         {
-            walk.keep(shard.get_bucket(bucket).expect("it was found there"));
+            walk.keep(shard.at(bucket).expect("it was found there"));
         }
     }
 }
@@ -141,8 +141,8 @@ impl Walk {
 
     /// Passes a bucket; returns how many items it appended.
     #[inline]
-    fn pass(&mut self, shard: &HashTable<Item>, out: &mut Vec<u8>) -> u32 {
-        let item = shard.get_bucket(self.bucket).filter(|item| self.wants(item));
+    fn pass(&mut self, shard: &Shard, out: &mut Vec<u8>) -> u32 {
+        let item = shard.at(self.bucket).filter(|item| self.wants(item));
         self.bucket += 1;
         if let Some(item) = item {
             item.encoded().encode(out);
@@ -168,9 +168,9 @@ impl Walk {
 
     /// Makes strays of what the walk has not passed of the shard that it stands in, and goes on to
     /// the next one.
-    fn keep_rest(&mut self, shard: &HashTable<Item>) {
-        for bucket in self.bucket..shard.num_buckets() {
-            if let Some(item) = shard.get_bucket(bucket) {
+    fn keep_rest(&mut self, shard: &Shard) {
+        for bucket in self.bucket..shard.buckets() {
+            if let Some(item) = shard.at(bucket) {
                 self.keep(item);
             }
         }
@@ -178,7 +178,7 @@ impl Walk {
     }
 
     /// A shard without room for one more may move its items, because one comes.
-    pub(super) fn leave(&mut self, number: usize, shard: &HashTable<Item>) {
+    pub(super) fn leave(&mut self, number: usize, shard: &Shard) {
         if number == self.shard {
             self.keep_rest(shard);
         }

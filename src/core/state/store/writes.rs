@@ -48,7 +48,7 @@ impl Store {
             return false;
         }
         let shard = &mut self.shards[shard_of(hash)];
-        let Some(item) = shard.find_mut(hash.0, |item| item.is(database, key)) else {
+        let Some(item) = shard.find_mut(hash, |item| item.is(database, key)) else {
             return false;
         };
         let (flushed, former) = (self.databases[usize::from(database)].flushed, item.deadline());

@@ -127,7 +127,7 @@ impl Walked {
         }
         assert_eq!(self.store.len(), self.model.len());
         let items: usize = self.model.iter().map(|(key, (_, v))| 12 + key.len() + v.len()).sum();
-        let tables: usize = self.store.shards.iter().map(HashTable::allocation_size).sum();
+        let tables: usize = self.store.shards.iter().map(Shard::bytes).sum();
         assert_eq!(self.store.bytes(), items + tables);
         (self.found, self.is_through) = (Model::new(), false);
     }
@@ -221,15 +221,14 @@ proptest! {
 fn bucket_of(store: &Store, key: &[u8]) -> (usize, Option<usize>) {
     let hash = store.hash(key);
     let shard = &store.shards[shard_of(hash)];
-    (shard.num_buckets(), shard.find_bucket_index(hash.0, |item| item.key() == key))
+    (shard.buckets(), shard.find_bucket(hash, |item| item.key() == key))
 }
 
-/// A table that is full of the traces of removals clears them away instead of growing, and moves
-/// items within the same buckets: those that once found their own place taken.
+/// A walk would miss an item that moves behind it, also one that once found its own place taken.
 #[test]
-fn items_that_move_without_growth_are_handed_out_once() {
+fn no_item_moves_unless_its_table_grows() {
     const KEPT: usize = 20;
-    // As many as the table holds, and some to come later.
+    // Many, and some to come later.
     let (filled, later) = KEYS[..KEYS_PER_SHARD].split_at(224);
     let (removed, kept) = filled.split_at(224 - KEPT);
     for passed in [1, 50, 100, 200, 255] {
@@ -243,16 +242,10 @@ fn items_that_move_without_growth_are_handed_out_once() {
         };
         let before = places(&walked);
         for key in removed.iter().chain(later) {
-            let capacity = walked.store.shards[FILLED[0]].capacity();
             walked.set(key, 3);
-            // It has taken the place of a removed one: that brings the end no nearer.
-            if walked.store.shards[FILLED[0]].capacity() != capacity {
-                walked.delete(key);
-            }
+            walked.delete(key);
         }
-        let after = places(&walked);
-        assert_eq!(before[0].0, after[0].0, "the table has kept its size");
-        assert_ne!(before, after, "the table was never cleared");
+        assert_eq!(places(&walked), before);
         walked.end();
     }
 }
@@ -263,11 +256,11 @@ fn growth_in_the_middle_hands_out_the_rest_first() {
     let mut walked = Walked::new();
     let mut grown = 0;
     for (count, key) in keys.iter().enumerate() {
-        let buckets = walked.store.shards[0].num_buckets();
+        let buckets = walked.store.shards[0].buckets();
         walked.begin();
         walked.slice(count / 2 + 1, usize::MAX);
         walked.set(key, 9);
-        if walked.store.shards[0].num_buckets() > buckets && count > 3 {
+        if walked.store.shards[0].buckets() > buckets && count > 3 {
             assert!(walked.store.stray_bytes() > 0);
             grown += 1;
         }
