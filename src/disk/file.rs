@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, OFlags, fadvise};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
 
 use super::abilities::{
     knows_no_locks, open_direct, overwrite_in_place, read, read_around_faults, sync_directory,
@@ -269,6 +269,10 @@ impl Disk for FileDisk {
 impl DiskFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         write_all(self, bytes, offset)
+    }
+
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        Ok(fallocate(self, FallocateFlags::empty(), 0, bytes)?)
     }
 
     fn sync(&self) -> io::Result<()> {

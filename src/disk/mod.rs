@@ -106,6 +106,15 @@ pub trait DiskFile: Send {
     /// Any; some of the bytes may then be written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Makes the file `bytes` long, with blocks that are reserved and not written (`fallocate(2)`).
+    /// They read as zeros. Not synced.
+    ///
+    /// # Errors
+    /// Any, also that the file system reserves nothing; the file may then be longer in part.
+    fn reserve(&self, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Makes everything written before this call durable (`fdatasync(2)`).
     ///
     /// # Errors

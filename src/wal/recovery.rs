@@ -411,5 +411,5 @@ fn take_spares(disk: &dyn Disk, spares: &[(u64, u64)]) -> Result<Option<Spare>, 
     }
     let name = segment_name(*sequence);
     let file = disk.open(&name).map_err(|source| io_error(disk, "open", &name, source))?;
-    Ok(Some(Spare { sequence: *sequence, bytes: *bytes, file }))
+    Ok(Some(Spare { sequence: *sequence, bytes: *bytes, filled: *bytes, file }))
 }

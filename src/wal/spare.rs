@@ -125,6 +125,13 @@ impl Spares {
         }
     }
 
+    /// Whether the last groups of the log were large, so that zeros are not worth writing.
+    pub fn note_groups(&self, are_large: bool) {
+        if let Some(worker) = &self.worker {
+            worker.note_groups(are_large);
+        }
+    }
+
     fn hurry(&self, hurries: bool) {
         if let Some(worker) = &self.worker {
             worker.hurry(hurries);

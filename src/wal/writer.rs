@@ -47,6 +47,10 @@ pub struct Writer {
     durable: Lsn,
     /// Bytes of all groups written.
     appended_bytes: u64,
+    /// Their moving average.
+    group_bytes: u64,
+    /// Blocks of the active segment from this offset on were never written, as far as is known.
+    filled: u64,
     /// Whether the log ends with a mark, or has nothing to mark.
     marked: bool,
     /// A write or sync failed; nothing is known of the disk any more.
@@ -112,6 +116,7 @@ impl Writer {
             disk,
             config,
             identity,
+            filled: active.bytes,
             active,
             spares,
             sealed,
@@ -123,6 +128,7 @@ impl Writer {
             written: position,
             durable: position.lsn,
             appended_bytes: 0,
+            group_bytes: 0,
             marked: true,
             stopped: false,
             refused: None,
@@ -431,9 +437,9 @@ impl Writer {
             self.active.last_index = self.active.last_index.max(index);
         }
         self.buffer.pad_to(BLOCK_BYTES);
-        let bytes = self.buffer.as_slice();
-        let result = self.active.file.write_at(self.active.offset, bytes);
-        let length = bytes.len() as u64;
+        let length = self.buffer.len() as u64;
+        self.fill_ahead(length);
+        let result = self.active.file.write_at(self.active.offset, self.buffer.as_slice());
         if let Err(source) = result {
             if !is_want_of_space(&source) {
                 return Err(self.stop("write", source));
@@ -501,6 +507,7 @@ impl Writer {
         spare.file.sync().map_err(|source| self.stop_at(sequence, "sync", source))?;
         self.refused = None;
         let Active { sequence: full, bytes, last_index, .. } = self.active;
+        self.filled = spare.filled;
         self.active = Active {
             file: spare.file,
             sequence,

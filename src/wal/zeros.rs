@@ -11,7 +11,7 @@ use crate::disk::{AlignedBuffer, DiskFile};
 
 /// Zeros are written in pieces of this size: large enough for full speed with direct
 /// I/O, small enough that the log's own writes get between them.
-const PIECE_BYTES: usize = 256 << 10;
+pub const PIECE_BYTES: usize = 256 << 10;
 
 /// After each piece the disk is left to the log for this many times as long as the piece took, or
 /// the syncs of clients' writes would wait in line.
@@ -20,20 +20,37 @@ const PAUSE_FACTOR: u32 = 4;
 /// What a piece took counts up to here: a disk that hangs for a while needs no longer pause.
 const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
 
+/// From this size on, a group costs less in blocks that were never written than the zeros would
+/// that spare it their metadata.
+pub const LARGE_GROUP_BYTES: u64 = 16 << 10;
+
+/// What the log tells the thread that makes its next segment.
+#[derive(Default)]
+pub struct Demand {
+    /// The log is about to need the segment; it unparks the thread then.
+    pub hurries: AtomicBool,
+    /// Its last groups were [large](LARGE_GROUP_BYTES).
+    pub has_large_groups: AtomicBool,
+}
+
 /// How fast zeros are written.
 #[derive(Clone, Copy)]
 pub enum Pace<'a> {
     /// As fast as the disk takes it, because the caller waits.
     Full,
-    /// Beside the log's own writes, with pauses until the log `hurries`, which then unparks the
-    /// thread.
-    Background { hurries: &'a AtomicBool },
+    /// Beside the log's own writes, with pauses until the log hurries.
+    Background(&'a Demand),
 }
 
 impl Pace<'_> {
+    /// Whether the log writes so much that zeros would only take its bandwidth.
+    fn spares_bandwidth(self) -> bool {
+        matches!(self, Pace::Background(demand) if demand.has_large_groups.load(Ordering::Relaxed))
+    }
+
     /// Leaves the disk to the log, after a piece that `took` this long.
     fn pause(self, took: Duration) {
-        if let Pace::Background { hurries } = self
+        if let Pace::Background(Demand { hurries, .. }) = self
             && !hurries.load(Ordering::Relaxed)
         {
             thread::park_timeout(took.min(PIECE_TIME_MAX) * PAUSE_FACTOR);
@@ -42,11 +59,19 @@ impl Pace<'_> {
 }
 
 /// Fills a stretch of whole blocks, which may reach beyond the end of the file. Not synced.
-pub fn write_zeros(file: &dyn DiskFile, stretch: Range<u64>, pace: Pace<'_>) -> io::Result<()> {
+/// Answers up to where zeros are written: in the background the rest may be only reserved.
+pub fn write_zeros(file: &dyn DiskFile, stretch: Range<u64>, pace: Pace<'_>) -> io::Result<u64> {
     let mut zeros = AlignedBuffer::new();
     zeros.extend_zeros(PIECE_BYTES);
     let mut offset = stretch.start;
+    let mut can_reserve = true;
     while offset < stretch.end {
+        if can_reserve && pace.spares_bandwidth() {
+            if file.reserve(stretch.end).is_ok() {
+                break;
+            }
+            can_reserve = false;
+        }
         let rest = usize::try_from(stretch.end - offset).unwrap_or(usize::MAX);
         let piece = &zeros.as_slice()[..rest.min(PIECE_BYTES)];
         let began = Instant::now();
@@ -56,5 +81,5 @@ pub fn write_zeros(file: &dyn DiskFile, stretch: Range<u64>, pace: Pace<'_>) -> 
             pace.pause(began.elapsed());
         }
     }
-    Ok(())
+    Ok(offset)
 }

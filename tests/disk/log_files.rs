@@ -347,3 +347,24 @@ fn a_log_can_be_verified_at_any_moment_while_it_is_written() {
         assert!(looks.join().unwrap() > 0);
     });
 }
+
+/// Large groups leave segments reserved, and small ones write zeros ahead of themselves there.
+#[test]
+fn large_and_small_groups_in_turns_are_all_read_back() {
+    for direct_io in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut writer, ..) = open(directory.path(), direct_io);
+        writer.stage(Lsn(1), &Record::TermVote { term: Term(1), voted_for: None });
+        let mut end = LogEnd::default();
+        for (value_bytes, groups) in [(200_000, 40), (10, 700), (200_000, 40), (10, 150)] {
+            for _ in 0..groups {
+                writer.stage(writer.staged().next(), &set(&mut end, value_bytes));
+                writer.write().and_then(|_| writer.sync()).unwrap();
+                writer.tend(Instant::now()).unwrap();
+            }
+        }
+        drop(writer);
+        let (_, recovered, told) = open(directory.path(), direct_io);
+        assert_eq!((told.entries, recovered.cut.is_none()), (end.index.0, true));
+    }
+}

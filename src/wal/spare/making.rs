@@ -14,6 +14,8 @@ pub const SPARE_TMP_NAME: &str = "spare.tmp";
 pub struct Spare {
     pub sequence: u64,
     pub bytes: u64,
+    /// Blocks from this offset on are only reserved, and were never written.
+    pub filled: u64,
     pub file: Box<dyn DiskFile>,
 }
 
@@ -67,21 +69,21 @@ fn make(
         Some(released) => reopen(disk, released)?,
         None => None,
     };
-    let file = match recycled {
-        Some(file) => file,
+    let (file, filled) = match recycled {
+        Some(file) => (file, bytes),
         None => {
             // A spare that was too short gives its space to the one that takes its place.
             remove_if_there(disk, &segment_name(sequence))?;
             check_space(disk, bytes)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
-            write_zeros(&*file, SEGMENT_HEADER_BYTES as u64..bytes, pace)?;
-            file
+            let filled = write_zeros(&*file, SEGMENT_HEADER_BYTES as u64..bytes, pace)?;
+            (file, filled)
         }
     };
     file.sync()?;
     disk.rename(SPARE_TMP_NAME, &segment_name(sequence))?;
     disk.sync_dir()?;
-    Ok(Spare { sequence, bytes, file })
+    Ok(Spare { sequence, bytes, filled, file })
 }
 
 /// To fill a disk to the brim, only to learn that it is full, would hurt everyone on it.

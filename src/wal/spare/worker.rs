@@ -2,14 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::{self, JoinHandle};
 
 use super::making::{Released, Spare, prepare, remove_if_there};
 use crate::disk::Disk;
 use crate::wal::layout::segment_name;
-use crate::wal::zeros::Pace;
+use crate::wal::zeros::{Demand, Pace};
 
 /// A panic there is a broken invariant here, too.
 const RUNS_ON: &str = "the thread that prepares segments runs on";
@@ -27,8 +27,7 @@ pub type Outcome = (Job, io::Result<Option<Spare>>);
 
 /// The thread, from outside.
 pub struct Worker {
-    /// The log is about to need the spare that is being made.
-    hurries: Arc<AtomicBool>,
+    demand: Arc<Demand>,
     /// `None` only while it is being dropped.
     jobs: Option<Sender<Job>>,
     outcomes: Receiver<Outcome>,
@@ -40,11 +39,11 @@ impl Worker {
     pub fn spawn(disk: Arc<dyn Disk>) -> Option<Worker> {
         let (jobs, waiting) = channel::<Job>();
         let (done, outcomes) = channel();
-        let hurries = Arc::new(AtomicBool::new(false));
-        let is_urgent = Arc::clone(&hurries);
+        let demand = Arc::new(Demand::default());
+        let theirs = Arc::clone(&demand);
         let work = move || {
             for job in waiting {
-                let outcome = execute(&*disk, &job, Pace::Background { hurries: &is_urgent });
+                let outcome = execute(&*disk, &job, Pace::Background(&theirs));
                 if done.send((job, outcome)).is_err() {
                     break;
                 }
@@ -52,15 +51,20 @@ impl Worker {
         };
         let thread = thread::Builder::new().name("kvorum-segments".into()).spawn(work);
         let thread = thread.ok()?;
-        Some(Worker { hurries, jobs: Some(jobs), outcomes, thread: Some(thread) })
+        Some(Worker { demand, jobs: Some(jobs), outcomes, thread: Some(thread) })
     }
 
     /// Ends a pause, if there is to be none.
     pub fn hurry(&self, hurries: bool) {
-        let did = self.hurries.swap(hurries, Ordering::Relaxed);
+        let did = self.demand.hurries.swap(hurries, Ordering::Relaxed);
         if let Some(thread) = self.thread.as_ref().filter(|_| hurries && !did) {
             thread.thread().unpark();
         }
+    }
+
+    /// See [`Demand::has_large_groups`].
+    pub fn note_groups(&self, are_large: bool) {
+        self.demand.has_large_groups.store(are_large, Ordering::Relaxed);
     }
 
     pub fn start(&self, job: Job) {

@@ -8,6 +8,7 @@ use kvorum_protocol::Lsn;
 
 use super::{WalError, Writer};
 use crate::wal::layout::segment_name;
+use crate::wal::zeros::{LARGE_GROUP_BYTES, PIECE_BYTES};
 
 /// After this long without a write, a mark is set behind the last one.
 const MARK_AFTER: Duration = Duration::from_secs(1);
@@ -67,6 +68,20 @@ impl Writer {
         });
         let mark = if retry.is_some() { None } else { self.tend_mark(now)? };
         Ok([look, spares, retry, mark].into_iter().flatten().min())
+    }
+
+    /// A group of `length` bytes is about to be written. A sync of blocks that were only reserved
+    /// has metadata to write, which small groups feel: so one of them takes zeros along for the
+    /// next.
+    pub(super) fn fill_ahead(&mut self, length: u64) {
+        self.group_bytes = (15 * self.group_bytes + length) / 16;
+        let are_large = self.group_bytes >= LARGE_GROUP_BYTES;
+        self.spares.note_groups(are_large);
+        let end = self.active.offset + length;
+        if end > self.filled && !are_large {
+            self.filled = self.active.bytes.min(end + PIECE_BYTES as u64);
+            self.buffer.extend_zeros(usize::try_from(self.filled - end).expect("at most a piece"));
+        }
     }
 
     /// The disk has no space for what was to be written; it stays staged.
