@@ -363,6 +363,10 @@ impl Connection {
         // replies off that are still on their way.
         let unfinished = waits_for_input && self.ending == Ending::No && !self.inbox.is_empty();
         self.unfinished_since = unfinished.then(|| self.unfinished_since.unwrap_or(now));
+        let is_drained = waits_for_input && !self.readable && self.ending == Ending::No;
+        if is_drained && self.resp().is_some_and(|resp| resp.holds_back(self.outbox.len())) {
+            return Next::Wait;
+        }
         if let Some(next) = self.send(pool) {
             return next;
         }

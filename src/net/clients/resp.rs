@@ -38,6 +38,9 @@ pub struct RespSide {
     state: ConnectionState,
     /// Where the client is, and the node's end of the connection.
     addresses: [String; 2],
+    /// Bytes of the `OK` of `MULTI` and the `QUEUED`s behind it that went to the outbox when the
+    /// connection was last served.
+    queued_bytes: usize,
 }
 
 impl RespSide {
@@ -49,12 +52,21 @@ impl RespSide {
             decoder: Decoder::default(),
             state: ConnectionState::default(),
             addresses: [peer.to_string(), local],
+            queued_bytes: 0,
         }
     }
 
     /// Whether every command is answered.
     pub fn is_settled(&self) -> bool {
         self.slots.is_empty()
+    }
+
+    /// Whether `unsent_bytes` of replies had better wait for the next one. A client that sends a
+    /// transaction at once waits for the answer to `EXEC`: to tell it `QUEUED` before that costs
+    /// both sides a second system call.
+    #[inline]
+    pub fn holds_back(&self, unsent_bytes: usize) -> bool {
+        unsent_bytes == self.queued_bytes && matches!(self.slots.oldest(), Some((_, Shape::Exec)))
     }
 
     /// What the client has said of itself.
@@ -81,6 +93,7 @@ impl RespSide {
         out: &mut Replies<'_>,
     ) -> Served {
         let mut consumed = 0;
+        self.queued_bytes = 0;
         let mut args = std::mem::take(&mut turn.server.args);
         let mut ahead = std::mem::take(&mut turn.server.ahead);
         let pause = loop {
@@ -209,6 +222,9 @@ impl RespSide {
                     turn.server.latencies.refuse_with(code);
                 }
                 if self.state.hears() {
+                    if self.state.is_in_transaction() && self.slots.is_empty() {
+                        self.queued_bytes += reply.len();
+                    }
                     self.slots.reply(out, |out| out.extend_from_slice(&reply));
                 }
                 Ok(())

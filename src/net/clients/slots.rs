@@ -110,6 +110,15 @@ impl<S: Copy> Slots<S> {
         self.first_tag = self.first_tag.wrapping_add(1);
     }
 
+    /// How the oldest reply that is owed will be printed.
+    #[inline]
+    pub fn oldest(&self) -> Option<S> {
+        match self.queue.front()? {
+            Slot::Waiting(shape) => Some(*shape),
+            Slot::Ready(_) => None,
+        }
+    }
+
     /// The newest reply that is owed: `Some(None)` while there is no answer yet.
     pub fn newest(&self) -> Option<Option<&[u8]>> {
         self.queue.back().map(|slot| match slot {
