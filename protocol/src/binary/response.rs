@@ -147,7 +147,9 @@ pub fn encode_response_at(
     out.reserve(LENGTH_BYTES + length);
     out.extend_from_slice(&header);
     out.extend_from_slice(body);
-    behind.into_iter().for_each(|part| out.extend_from_slice(part));
+    for part in behind.into_iter().filter(|part| !part.is_empty()) {
+        out.extend_from_slice(part);
+    }
     put_crc(out, start);
 }
 

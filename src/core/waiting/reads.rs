@@ -35,7 +35,7 @@ impl Node {
     ///
     /// # Errors
     /// A refusal.
-    #[inline]
+    #[inline(always)]
     pub fn read<'a>(
         &'a mut self,
         now: &Now,
@@ -43,11 +43,54 @@ impl Node {
         read: &Read<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
+        if !self.is_plain_get(asker, read)
+            && let Some(deferred) = self.defer(now, asker, read)
+        {
+            return deferred;
+        }
+        if let Read::Get(key) = read {
+            let hash = asker.hash.unwrap_or_else(|| self.state.store.hash(key));
+            if let Some(usage) = &mut self.usage {
+                usage.note(hash, || self.state.store.len());
+            }
+            let found = self.state.get_hashed(hash, key);
+            self.reads_found += u64::from(found.is_some());
+            self.reads_missed += u64::from(found.is_none());
+            return Ok(ReadOutcome::Ready(value_response(found)));
+        }
+        scratch.clear();
+        look_up(&self.state, read, scratch).map(ReadOutcome::Ready)
+    }
+
+    /// Whether a read is a GET that surely waits for nothing, as most are: the short form of
+    /// [`defer`](Node::defer).
+    #[inline]
+    fn is_plain_get(&self, asker: &Asker, read: &Read<'_>) -> bool {
+        let needs_nobody = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
+            Quorum::Count(1) => !self.raft.voters().is_empty(),
+            Quorum::Majority => {
+                self.is_lone_voter() && self.is_ready() && !self.state.store.has_deadlines()
+            }
+            Quorum::All | Quorum::Count(_) => false,
+        };
+        matches!(read, Read::Get(_)) && needs_nobody && asker.after <= self.log.applied()
+    }
+
+    /// Lets a read wait, or refuses it; `None` when the state can answer it now.
+    fn defer(
+        &mut self,
+        now: &Now,
+        asker: &Asker,
+        read: &Read<'_>,
+    ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
         if !self.has_order_for(read) {
-            return Ok(ReadOutcome::Later);
+            return Some(Ok(ReadOutcome::Later));
         }
         let quorum = asker.options.quorum.unwrap_or(self.config.read_quorum);
-        let voters = self.quorum_size(quorum)?;
+        let voters = match self.quorum_size(quorum) {
+            Ok(voters) => voters,
+            Err(refusal) => return Some(Err(refusal)),
+        };
         let is_local = quorum == Quorum::Count(1);
         // Whoever is the only voter, and leads, asks nobody.
         let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
@@ -56,7 +99,7 @@ impl Node {
             let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
             let deadline = now.monotonic.after(timeout);
             let RaftRole::Leader { first_index } = self.raft.role() else {
-                return self.ask_and_wait(quorum, voters, asker, read, deadline);
+                return Some(self.ask_and_wait(quorum, voters, asker, read, deadline));
             };
             seeded!(self, ReadsBeforeNoop, first_index = LogIndex(0));
             after = after.max(first_index);
@@ -72,32 +115,23 @@ impl Node {
                 };
                 seeded!(self, ReadsOneVoterLess, needed = Needed::Count(voters - 1));
                 let Some(time) = self.time_for(read, asker.hash) else {
-                    return Ok(ReadOutcome::Later);
+                    return Some(Ok(ReadOutcome::Later));
                 };
                 after = after.max(time);
-                return self.hold(needed, after, asker, read, deadline);
+                return Some(self.hold(needed, after, asker, read, deadline));
             }
         }
         if !is_local {
-            let Some(time) = self.time_for(read, asker.hash) else { return Ok(ReadOutcome::Later) };
+            let Some(time) = self.time_for(read, asker.hash) else {
+                return Some(Ok(ReadOutcome::Later));
+            };
             after = after.max(time);
         }
         if after > self.log.applied() {
             let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
-            return self.wait_for(after, asker, read, now.monotonic.after(timeout), None);
+            return Some(self.wait_for(after, asker, read, now.monotonic.after(timeout), None));
         }
-        if let Read::Get(key) = read {
-            let hash = asker.hash.unwrap_or_else(|| self.state.store.hash(key));
-            if let Some(usage) = &mut self.usage {
-                usage.note(hash, || self.state.store.len());
-            }
-            let found = self.state.get_hashed(hash, key);
-            self.reads_found += u64::from(found.is_some());
-            self.reads_missed += u64::from(found.is_none());
-            return Ok(ReadOutcome::Ready(value_response(found)));
-        }
-        scratch.clear();
-        look_up(&self.state, read, scratch).map(ReadOutcome::Ready)
+        None
     }
 
     /// Whether the keys that a read lists are in order; if not, that is begun.
