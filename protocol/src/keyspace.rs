@@ -203,6 +203,13 @@ pub trait KeyspaceMut: Keyspace {
     /// Exchanges the keys of two databases.
     fn swap(&mut self, one: u8, other: u8);
 
+    /// Whether anybody wants what [`notify`](KeyspaceMut::notify) says of this class. That differs
+    /// between nodes: no change and no reply may depend on it.
+    fn is_notified(&self, class: Class) -> bool {
+        let _ = class;
+        true
+    }
+
     /// Says what was done to a key, in the word of Redis, for those who want to know. It changes
     /// nothing.
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {

@@ -58,8 +58,8 @@ impl<'a> Call<'a> {
         let length = |length: usize| u32::try_from(length).expect("requests are bounded");
         assert!(arguments.len() > 0 && database < DATABASES);
         let start = out.len();
-        out.push(database);
-        out.extend_from_slice(&length(arguments.len()).to_le_bytes());
+        let [c0, c1, c2, c3] = length(arguments.len()).to_le_bytes();
+        out.extend_from_slice(&[database, c0, c1, c2, c3]);
         for argument in arguments {
             out.extend_from_slice(&length(argument.len()).to_le_bytes());
             out.extend_from_slice(argument);
@@ -74,6 +74,13 @@ impl<'a> Call<'a> {
     #[must_use]
     pub fn written(bytes: &'a [u8]) -> Call<'a> {
         Call::decode(bytes).expect("just written")
+    }
+
+    /// A call that this crate has encoded or checked before.
+    #[inline]
+    pub(crate) fn trusted(bytes: &'a [u8]) -> Call<'a> {
+        debug_assert!(Call::decode(bytes).is_ok());
+        Call { bytes }
     }
 
     /// The database whose keys are meant.
@@ -98,6 +105,13 @@ impl<'a> Call<'a> {
         name.is_some_and(|name| {
             [*b"EVAL", *b"FCAL"].contains(&name.map(|b| b.to_ascii_uppercase()))
         })
+    }
+
+    /// The argument that is the first key of most commands: good for a hint, and for no more.
+    #[inline]
+    #[must_use]
+    pub fn likely_key(&self) -> Option<&'a [u8]> {
+        self.iter().nth(if self.is_script() { 3 } else { 1 })
     }
 
     /// Never: there is a name.

@@ -40,7 +40,7 @@ impl<'a> Op<'a> {
     pub fn first_key(&self) -> Option<&'a [u8]> {
         match self {
             Op::Set { key, .. } | Op::Delete { key } => Some(key),
-            Op::Call(call) if call.database() == 0 => call.iter().nth(1),
+            Op::Call(call) if call.database() == 0 => call.likely_key(),
             Op::SetMany(_) | Op::DeleteMany(_) | Op::Call(_) | Op::Transaction(_) => None,
             Op::OpenSession { .. } | Op::Membership(_) | Op::Noop => None,
             Op::Remove(_) | Op::Raise { .. } => None,

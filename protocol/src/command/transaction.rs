@@ -107,7 +107,7 @@ impl<'a> Transaction<'a> {
         (0..count).map(move |_| {
             let call;
             (call, rest) = take_call(rest).expect(VALIDATED);
-            Call::written(call)
+            Call::trusted(call)
         })
     }
 }
@@ -174,6 +174,8 @@ impl Part {
     }
 
     fn call<'b>(&mut self, database: u8, arguments: impl ExactSizeIterator<Item = &'b [u8]>) {
+        // Room for a few short commands at once, instead of a series of growths.
+        self.bytes.reserve(if self.count == 0 { 1024 } else { 0 });
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         let call = Call::encode(database, arguments, &mut self.bytes);

@@ -153,7 +153,7 @@ fn call<'a>(
     check_arguments(Some(row), args, limits).map_err(CommandError::OverLimit)?;
     scratch.clear();
     Call::encode(session.database(), args.from(0), scratch);
-    let call = Call::written(scratch);
+    let call = Call::trusted(scratch);
     let (request, shape) = match state {
         State::Change(_) => (Request::Write(Command::new(Op::Call(call))), Shape::Written),
         State::Look(_) | State::Answer(_) => (Request::Read(Read::Call(call)), Shape::Read),

@@ -1,5 +1,6 @@
 //! Replies: the types of RESP2 and RESP3, and how a [`Response`] is printed.
 
+use super::decimal::encode_number;
 use super::neutral;
 use super::shape::Shape;
 use crate::error::ErrorCode;
@@ -120,6 +121,7 @@ impl<'o> Reply<'o> {
     }
 
     /// `+text`: text without line ends.
+    #[inline]
     pub(super) fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
@@ -145,10 +147,7 @@ impl<'o> Reply<'o> {
 
     /// `:number`.
     pub(super) fn signed(&mut self, number: i64) {
-        match u64::try_from(number) {
-            Ok(number) => self.unsigned(number),
-            Err(_) => self.line(b':', number.to_string().as_bytes()),
-        }
+        encode_number(self.out, b':', number);
     }
 
     /// `$length` and the bytes.
@@ -263,6 +262,7 @@ impl<'o> Reply<'o> {
         self.error(format!("{word} {message}").as_bytes());
     }
 
+    #[inline]
     fn line(&mut self, kind: u8, text: &[u8]) {
         self.out.push(kind);
         self.out.extend_from_slice(text);
@@ -271,21 +271,8 @@ impl<'o> Reply<'o> {
 
     /// The kind, a number in decimal, and a line end.
     #[inline]
-    fn head(&mut self, kind: u8, mut number: u64) {
-        let mut head = [0; DIGITS_MAX + 3];
-        let mut at = head.len() - 2;
-        head[at..].copy_from_slice(b"\r\n");
-        loop {
-            at -= 1;
-            head[at] = b'0' + (number % 10) as u8;
-            number /= 10;
-            if number == 0 {
-                break;
-            }
-        }
-        at -= 1;
-        head[at] = kind;
-        self.out.extend_from_slice(&head[at..]);
+    fn head(&mut self, kind: u8, number: u64) {
+        encode_number(self.out, kind, number);
     }
 }
 

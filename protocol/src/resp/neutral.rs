@@ -1,5 +1,6 @@
 //! Printing what a command on the state has answered.
 
+use super::decimal::{encode_number, parse_integer};
 use super::encode::Version;
 
 /// Appends a neutral reply (see `run`) as this version of RESP has it.
@@ -16,13 +17,13 @@ pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
 /// Element by element: what RESP2 does not have becomes what Redis sends instead.
 fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
     while let Some((&kind, behind)) = reply.split_first() {
-        let end = memchr::memchr(b'\n', behind).expect("a reply has whole lines") + 1;
+        let end =
+            behind.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines") + 1;
         let (line, mut rest) = behind.split_at(end);
         let word = line.strip_suffix(b"\r\n").expect("a line ends so");
         match kind {
             b'$' | b'=' => {
-                let text = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
-                let length: usize = text.expect("a string has a length");
+                let length = count(word);
                 // A verbatim string begins with `txt:`.
                 let skipped = if kind == b'=' { 4 } else { 0 };
                 put_bulk(out, &rest[skipped..length]);
@@ -32,9 +33,7 @@ fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
             b',' | b'(' => put_bulk(out, word),
             b'#' => out.extend_from_slice(if word == b"t" { b":1\r\n" } else { b":0\r\n" }),
             b'%' => {
-                let text = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
-                let pairs: usize = text.expect("a map has a length");
-                out.extend_from_slice(format!("*{}\r\n", 2 * pairs).as_bytes());
+                encode_number(out, b'*', 2 * count(word));
             }
             b'~' => {
                 out.push(b'*');
@@ -50,9 +49,13 @@ fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
 }
 
 fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend_from_slice(format!("${}\r\n", bytes.len()).as_bytes());
+    encode_number(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
+}
+
+fn count(word: &[u8]) -> usize {
+    parse_integer(word).and_then(|count| count.try_into().ok()).expect("a reply has a length here")
 }
 
 #[cfg(test)]

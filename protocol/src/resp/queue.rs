@@ -1,5 +1,6 @@
 //! What a connection has said since `MULTI`, and the keys that it watches.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use super::args::Arguments;
@@ -154,11 +155,11 @@ impl Queue {
         if !self.asked.is_empty() {
             return Ok(Exec::Later);
         }
-        let mut transaction = commands.transaction.clone();
+        let mut transaction = Cow::Borrowed(&commands.transaction);
         for Watched { database, key, version } in &self.watched {
             let version = version.expect("each WATCH is answered");
             let expected = Expected::Version(version);
-            transaction.check(&Check { database: *database, key, expected });
+            transaction.to_mut().check(&Check { database: *database, key, expected });
         }
         out.clear();
         transaction.encode(out);

@@ -31,6 +31,10 @@ pub(super) fn check_arguments(
     args: Arguments<'_>,
     limits: &Limits,
 ) -> Result<(), DecodeError> {
+    let short = limits.key_bytes_max.min(limits.value_bytes_max);
+    if args.from(1).all(|argument| argument.len() <= short) {
+        return Ok(());
+    }
     let is_key = |at| row.is_some_and(|row| row.is_key(at, args.len()));
     (1..args.len()).try_for_each(|at| match is_key(at) {
         true => check_key(args.get(at), limits),

@@ -59,7 +59,7 @@ pub fn for_each_entry<'a, S>(
                 break;
             }
             let (command, end) = batch::entry_at(bytes, offset);
-            let hash = command.op.first_key().map(|key| store.hash(key));
+            let hash = command.op.first_key().map(|key| store.announce(0, key));
             *slot = Entry { index, command, end, hash };
             (offset, index) = (end, index.next());
             count += 1;
@@ -153,13 +153,14 @@ impl<'a> Parts<'a> {
     /// Lets commands change the state, and answers what has come of them.
     fn run(
         &mut self,
-        index: LogIndex,
+        entry: &Entry<'_>,
         run: impl FnOnce(&mut Door<'_>, &mut Args, &mut Vec<u8>),
     ) -> Applied {
         self.reply.clear();
         self.scripts.begin();
         let Parts { store, charter, history, scripts, .. } = self;
-        let mut door = Door::new(store, charter, history, scripts, index);
+        let mut door = Door::new(store, charter, history, scripts, entry.index);
+        door.announced = entry.command.op.first_key().zip(entry.hash);
         run(&mut door, self.args, self.reply);
         Replies::outcome(self.reply)
     }
@@ -197,6 +198,7 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             Applied::Written
         }
         Op::SetMany(pairs) => {
+            announce(parts.store, pairs.iter().map(|(key, _)| (0, key)));
             let mut door = parts.door(index);
             if door.names(Class::New) {
                 // In the order of Redis, key by key: so the history is told all of it.
@@ -220,15 +222,20 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             let deleted = keys.iter().filter(|key| delete_one(&mut door, key)).count();
             Applied::Deleted(u32::try_from(deleted).expect("bounded by KEYS_PER_REQUEST_MAX"))
         }
-        Op::Call(call) => parts.run(index, |door, args, reply| {
+        Op::Call(call) => parts.run(entry, |door, args, reply| {
             door.select(call.database());
             run(door, call, args, reply);
         }),
-        Op::Transaction(transaction) => parts.run(index, |door, args, reply| {
+        Op::Transaction(transaction) => parts.run(entry, |door, args, reply| {
+            let calls = transaction.calls(true);
+            announce(
+                door.store,
+                calls.filter_map(|call| Some((call.database(), call.likely_key()?))),
+            );
             run_transaction(door, transaction, args, reply);
         }),
         Op::Remove(removal) => {
-            let mut ahead = removal.iter();
+            let mut ahead = removal.iter().map(|removed| (removed.database, removed.key));
             for (position, removed) in removal.iter().enumerate() {
                 if position % LOOKAHEAD == 0 {
                     announce(parts.store, &mut ahead);
@@ -253,10 +260,11 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     }
 }
 
-/// Brings the next items near that are removed, as [`for_each_entry`] does for other entries.
-fn announce<'a>(store: &Store, removed: &mut impl Iterator<Item = Removed<'a>>) {
-    let next = removed.take(LOOKAHEAD);
-    store.prefetch(next.map(|removed| store.hash_in(removed.database, removed.key)));
+/// Brings the items of the next keys of one entry near, as [`for_each_entry`] does for the first
+/// keys of several.
+fn announce<'a>(store: &Store, mut keys: impl Iterator<Item = (u8, &'a [u8])>) {
+    let next = |_| keys.next().map(|(database, key)| store.announce(database, key));
+    store.prefetch(std::array::from_fn::<_, LOOKAHEAD, _>(next).into_iter().flatten());
 }
 
 /// Removes a key that the leader has named, unless it is another one by now.

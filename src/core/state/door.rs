@@ -13,7 +13,7 @@ use crate::core::state::charter::Charter;
 use crate::core::state::history::{COPIED_BYTES_MAX, History};
 use crate::core::state::leases::look;
 use crate::core::state::scripts::Scripts;
-use crate::core::state::store::{Item, Store};
+use crate::core::state::store::{Item, KeyHash, Store};
 
 /// One database, to look at.
 #[derive(Clone, Copy)]
@@ -127,6 +127,8 @@ pub struct Door<'a> {
     pub(super) version: LogIndex,
     /// It has changed a key.
     pub(super) has_written: bool,
+    /// A key that was hashed for the prefetch, as one of place 0.
+    pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
 
 impl<'a> Door<'a> {
@@ -138,7 +140,8 @@ impl<'a> Door<'a> {
         scripts: &'a Scripts,
         version: LogIndex,
     ) -> Door<'a> {
-        Door { store, charter, history, scripts, database: 0, version, has_written: false }
+        let (has_written, announced) = (false, None);
+        Door { store, charter, history, scripts, database: 0, version, has_written, announced }
     }
 
     /// Notes what has happened, for those who watch. Nobody watches what belongs to scripts.
@@ -205,6 +208,17 @@ impl<'a> Door<'a> {
         self.charter.place(self.database)
     }
 
+    /// The hash of a key of the chosen database.
+    #[inline]
+    fn hash(&self, key: &[u8]) -> KeyHash {
+        match (self.announced, self.place()) {
+            (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => {
+                hash
+            }
+            (_, place) => self.store.hash_in(place, key),
+        }
+    }
+
     /// All nodes must do the same: chance is none here.
     fn view(&self) -> View<'_> {
         let time = self.store.time();
@@ -230,7 +244,7 @@ impl Keyspace for Door<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.store.item(self.place(), key).map(found)
+        self.store.item_hashed(self.hash(key), self.place(), key).map(found)
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -299,7 +313,10 @@ impl Keyspace for Door<'_> {
 
 impl KeyspaceMut for Door<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        self.write(key, |store, version, place| store.put(version, place, key, deadline, value));
+        let hash = self.hash(key);
+        self.write(key, |store, version, place| {
+            store.put_hashed(hash, version, (place, key), deadline, value);
+        });
         self.note(self.database, What::Set { key, value });
     }
 
@@ -324,7 +341,7 @@ impl KeyspaceMut for Door<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let existed = self.store.remove(self.place(), key).is_some();
+        let existed = self.store.take(self.hash(key), self.place(), key).is_some();
         if !self.note_lapse(key) && existed {
             self.note(self.database, What::Deleted(key));
         }
@@ -345,6 +362,10 @@ impl KeyspaceMut for Door<'_> {
         self.charter.places.swap(usize::from(one), usize::from(other));
         self.note(one, What::Replaced);
         self.note(other, What::Replaced);
+    }
+
+    fn is_notified(&self, class: Class) -> bool {
+        self.names(class)
     }
 
     #[inline]

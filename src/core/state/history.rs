@@ -276,10 +276,12 @@ impl History {
         let value_len = u32::try_from(value.len()).expect("bounded by VALUE_BYTES_MAX");
         let notes = &mut segment.notes;
         notes.reserve(NOTE_HEADER_BYTES + key.len() + value.len());
-        notes.extend_from_slice(&version.0.to_le_bytes());
-        notes.extend_from_slice(&[kind as u8, database]);
-        notes.extend_from_slice(&key_len.to_le_bytes());
-        notes.extend_from_slice(&value_len.to_le_bytes());
+        let mut header = [0; NOTE_HEADER_BYTES];
+        header[..8].copy_from_slice(&version.0.to_le_bytes());
+        header[8..10].copy_from_slice(&[kind as u8, database]);
+        header[10..12].copy_from_slice(&key_len.to_le_bytes());
+        header[12..].copy_from_slice(&value_len.to_le_bytes());
+        notes.extend_from_slice(&header);
         notes.extend_from_slice(key);
         notes.extend_from_slice(value);
         self.bytes += NOTE_HEADER_BYTES + key.len() + value.len();

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::resp::parse_integer;
 
 use crate::core::state::outcome::Applied;
 
@@ -32,11 +33,14 @@ impl Replies {
     /// What becomes of a reply: the shortest ones fit into the outcome itself.
     #[must_use]
     pub fn outcome(reply: &[u8]) -> Applied {
-        let number = || std::str::from_utf8(reply).ok()?.strip_prefix(':')?.trim_end().parse().ok();
         match reply {
             b"+OK\r\n" => Applied::RepliedOk,
             b"_\r\n" => Applied::RepliedNull,
-            _ => number().map_or(Applied::Replied, Applied::RepliedNumber),
+            [b':', digits @ .., b'\r', b'\n'] => {
+                let number = parse_integer(digits).and_then(|number| number.try_into().ok());
+                number.map_or(Applied::Replied, Applied::RepliedNumber)
+            }
+            _ => Applied::Replied,
         }
     }
 

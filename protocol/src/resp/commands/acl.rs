@@ -437,7 +437,8 @@ fn generate<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     };
     let mut bytes = [0; PASSWORD_BITS_MAX / 8];
     (scene.facts.users.draw)(&mut bytes);
-    let password: String = hexadecimal(&bytes).take(bits.div_ceil(4)).collect();
+    let digits = bytes.iter().copied().flat_map(hexadecimal).map(char::from);
+    let password: String = digits.take(bits.div_ceil(4)).collect();
     scene.reply.bulk(password.as_bytes());
     Ok(())
 }

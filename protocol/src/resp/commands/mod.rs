@@ -103,16 +103,16 @@ const COUNT: usize = {
     count
 };
 
-/// Longer than any name.
-const NAME_BYTES_MAX: usize = 32;
+const HEAD_BYTES: usize = size_of::<u64>();
 
 /// At most half of the places are taken, so most names are found at the first one.
 const PLACES: usize = (2 * COUNT).next_power_of_two();
 
-/// Each row with its number, at the place that the hash of its name says, or at the next free one.
-/// Made by the compiler, so that a name is found in a few steps however many commands there are.
-static INDEX: [Option<(u16, &Row)>; PLACES] = INDEX_VALUE;
-const INDEX_VALUE: [Option<(u16, &Row)>; PLACES] = {
+/// Each row with the [`head`] of its name and its number, at the place that the head says, or at
+/// the next free one. Made by the compiler, so that a name is found in a few steps however many
+/// commands there are.
+static INDEX: [Option<(u64, u16, &Row)>; PLACES] = INDEX_VALUE;
+const INDEX_VALUE: [Option<(u64, u16, &Row)>; PLACES] = {
     let mut index = [None; PLACES];
     let (mut number, mut family) = (1, 0);
     while family < FAMILIES.len() {
@@ -120,12 +120,12 @@ const INDEX_VALUE: [Option<(u16, &Row)>; PLACES] = {
         let mut at = 0;
         while at < rows.len() {
             let name = rows[at].name.as_bytes();
-            assert!(name.len() <= NAME_BYTES_MAX, "a name is too long to be found");
-            let mut place = place(name);
+
+            let mut place = place(head(name));
             while index[place].is_some() {
                 place = (place + 1) % PLACES;
             }
-            index[place] = Some((number, &rows[at]));
+            index[place] = Some((head(name), number, &rows[at]));
             // Those of its subcommands come behind its own.
             #[allow(clippy::cast_possible_truncation, reason = "there are some hundreds")]
             let numbers = 1 + rows[at].about.subcommands.len() as u16;
@@ -137,16 +137,21 @@ const INDEX_VALUE: [Option<(u16, &Row)>; PLACES] = {
     index
 };
 
-/// Where the search for a name begins, whatever its case: FNV-1a.
+/// The first bytes of a name in lower case, as one word: most names are compared in one step.
 #[inline]
-const fn place(name: &[u8]) -> usize {
-    let mut hash = 0x811c_9dc5_u32;
-    let mut at = 0;
-    while at < name.len() {
-        hash = (hash ^ (name[at] | 0x20) as u32).wrapping_mul(0x0100_0193);
+const fn head(name: &[u8]) -> u64 {
+    let (mut head, mut at) = (0, 0);
+    while at < name.len() && at < HEAD_BYTES {
+        head = head << 8 | name[at].to_ascii_lowercase() as u64;
         at += 1;
     }
-    (hash ^ (hash >> 16)) as usize % PLACES
+    head
+}
+
+/// Where the search for a name with this head begins: Fibonacci hashing.
+#[inline]
+const fn place(head: u64) -> usize {
+    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % PLACES
 }
 
 /// All commands, without their subcommands.
@@ -170,8 +175,8 @@ pub(super) fn by_number() -> impl Iterator<Item = &'static Row> {
 /// The number of the command with this name, which has no `|`.
 pub(super) const fn number_of(name: &str) -> CommandNumber {
     let name = name.as_bytes();
-    let mut place = place(name);
-    while let Some((number, row)) = INDEX_VALUE[place] {
+    let mut place = place(head(name));
+    while let Some((_, number, row)) = INDEX_VALUE[place] {
         let (known, mut at) = (row.name.as_bytes(), 0);
         while known.len() == name.len()
             && at < name.len()
@@ -207,13 +212,14 @@ fn command(name: &[u8]) -> Option<&'static Row> {
 /// The command of this name, and its number.
 #[inline]
 fn numbered(name: &[u8]) -> Option<(u16, &'static Row)> {
-    if name.len() > NAME_BYTES_MAX {
-        return None;
-    }
-    let mut place = place(name);
+    let head = head(name);
+    let mut place = place(head);
     loop {
-        let (number, row) = INDEX[place]?;
-        if row.name.as_bytes().eq_ignore_ascii_case(name) {
+        let (known, number, row) = INDEX[place]?;
+        if known == head
+            && row.name.len() == name.len()
+            && (name.len() <= HEAD_BYTES || row.name.as_bytes().eq_ignore_ascii_case(name))
+        {
             return Some((number, row));
         }
         place = (place + 1) % PLACES;
@@ -256,7 +262,7 @@ pub(super) fn resolve_numbered(
 }
 
 /// The command with the name in `args`, whatever else they are.
-#[inline]
+#[inline(always)]
 fn named(args: Arguments<'_>) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
     let found = numbered(args.get(0)).ok_or(CommandError::UnknownCommand(args))?;
     let (mut number, mut row) = found;

@@ -96,7 +96,7 @@ fn add<'a>(
     let sum = before.checked_add(more);
     let sum = sum.ok_or(CommandError::Words("ERR increment or decrement would overflow"))?;
     let deadline = found.and_then(|found| found.deadline);
-    keys.set(key, sum.to_string().as_bytes(), deadline);
+    keys.set(key, itoa::Buffer::new().format(sum).as_bytes(), deadline);
     keys.notify(Class::String, "incrby", key);
     reply.signed(sum);
     Ok(())

@@ -151,7 +151,11 @@ const SCRIPT: &[Row] = &[
 const NAME_BYTES: usize = 40;
 
 fn name_of(source: &[u8]) -> String {
-    hexadecimal(&Sha1::digest(source)).collect()
+    let mut digits = vec![0; NAME_BYTES];
+    for (two, byte) in digits.as_chunks_mut().0.iter_mut().zip(Sha1::digest(source)) {
+        *two = hexadecimal(byte);
+    }
+    String::from_utf8(digits).expect("digits are ASCII")
 }
 
 /// The name in an argument; names are in lower case.
@@ -186,10 +190,26 @@ fn key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 
-fn source_of(keys: &dyn Keyspace, name: &str) -> Option<Vec<u8>> {
+/// What `look` makes of the source of a script, if it is kept. `kinds` are the two kinds of its
+/// key, the likelier one first.
+fn look_at_source<R>(
+    keys: &dyn Keyspace,
+    name: &str,
+    kinds: &[u8; 2],
+    look: impl FnOnce(&[u8]) -> R,
+) -> Option<R> {
     let library = keys.of(LIBRARY);
-    let found = library.find(&key(b'l', name)).or_else(|| library.find(&key(b'e', name)));
-    found.map(|found| found.value.to_vec())
+    let mut key = [0; 1 + NAME_BYTES];
+    key[1..].copy_from_slice(name.as_bytes());
+    let found = kinds.iter().find_map(|kind| {
+        key[0] = *kind;
+        library.find(&key)
+    });
+    found.map(|found| look(found.value))
+}
+
+fn is_kept(keys: &dyn Keyspace, name: &str) -> bool {
+    look_at_source(keys, name, b"el", |_| ()).is_some()
 }
 
 /// A script that a client calls.
@@ -210,7 +230,7 @@ impl<'a> Called<'a> {
     fn kept(args: Arguments<'_>, keys: &dyn Keyspace) -> Result<Called<'a>, CommandError<'static>> {
         let name = name_in(args.get(1)).ok_or(NO_SCRIPT)?;
         let count = count_keys(args)?;
-        let source = source_of(keys, &name).ok_or(NO_SCRIPT)?;
+        let source = look_at_source(keys, &name, b"le", <[u8]>::to_vec).ok_or(NO_SCRIPT)?;
         Ok(Called { name, source: source.into(), keys: count })
     }
 
@@ -235,7 +255,7 @@ fn eval_as<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let called = Called::sent(args)?;
-    let is_known = source_of(keys, &called.name).is_some();
+    let is_known = is_kept(keys, &called.name);
     let is_script = keys.evaluate_mut(&called.script(user, args), reply.out);
     if is_script && !is_known {
         within(keys, LIBRARY, |library| keep_evaluated(library, &called.name, &called.source));
@@ -355,7 +375,7 @@ fn load<'a>(
 fn exist<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     reply.array(args.len() - 2);
     for word in args.from(2) {
-        let is_there = name_in(word).is_some_and(|name| source_of(keys, &name).is_some());
+        let is_there = name_in(word).is_some_and(|name| is_kept(keys, &name));
         reply.unsigned(u64::from(is_there));
     }
     Ok(())

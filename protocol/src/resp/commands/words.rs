@@ -2,19 +2,13 @@
 
 use crate::limits::DATABASES;
 use crate::resp::command_error::CommandError;
+use crate::resp::decimal::parse_integer;
 use crate::types::LogTimeMs;
 
-/// A whole number, written as Redis writes it: no sign but `-`, no zeros in front, no spaces.
+/// Reads a whole number.
+#[inline]
 pub(in crate::resp) fn integer(word: &[u8]) -> Result<i64, CommandError<'static>> {
-    let text = std::str::from_utf8(word).map_err(|_| CommandError::NotAnInteger)?;
-    let number: i64 = text.parse().map_err(|_| CommandError::NotAnInteger)?;
-    let digits = text.strip_prefix('-').unwrap_or(text);
-    let is_plain = match digits.as_bytes() {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', ..] => true,
-        _ => false,
-    };
-    if is_plain { Ok(number) } else { Err(CommandError::NotAnInteger) }
+    parse_integer(word).ok_or(CommandError::NotAnInteger)
 }
 
 /// Reads a number that Redis keeps in 32 bits.
@@ -36,10 +30,9 @@ pub(in crate::resp) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
-/// The digits of `bytes`, as Redis writes hashes.
-pub(super) fn hexadecimal(bytes: &[u8]) -> impl Iterator<Item = char> {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+/// The digits of a byte, as Redis writes hashes.
+pub(super) fn hexadecimal(byte: u8) -> [u8; 2] {
+    [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)])
 }
 
 /// How the time of a deadline is given.
@@ -58,13 +51,13 @@ pub(super) enum Unit {
 impl Unit {
     /// The option of `SET` and `GETEX` with this name.
     pub(super) fn of_option(word: &[u8]) -> Option<Unit> {
-        match word.to_ascii_uppercase().as_slice() {
-            b"EX" => Some(Unit::Seconds),
-            b"PX" => Some(Unit::Milliseconds),
-            b"EXAT" => Some(Unit::UnixSeconds),
-            b"PXAT" => Some(Unit::UnixMilliseconds),
-            _ => None,
-        }
+        let units = [
+            ("EX", Unit::Seconds),
+            ("PX", Unit::Milliseconds),
+            ("EXAT", Unit::UnixSeconds),
+            ("PXAT", Unit::UnixMilliseconds),
+        ];
+        units.into_iter().find_map(|(name, unit)| is(word, name).then_some(unit))
     }
 
     /// The deadline that `number` names at log time `now`, in milliseconds since 1970; below 0 when

@@ -30,7 +30,7 @@ fn apply_oddly(bug: Bug, state: &mut State, entry: &Entry<'_>) -> Option<Applied
     match (bug, entry.command.op) {
         (Bug::ChecksIgnored, Op::Transaction(transaction)) => {
             let (_, mut parts) = Parts::of(state);
-            Some(parts.run(entry.index, |door, args, reply| {
+            Some(parts.run(entry, |door, args, reply| {
                 reply.extend_from_slice(
                     format!("*{}\r\n", transaction.calls(true).len()).as_bytes(),
                 );

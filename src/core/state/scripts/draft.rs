@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Index, IndexMut};
 
 use kvorum_protocol::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
 use kvorum_protocol::limits::DATABASES;
@@ -32,6 +32,29 @@ struct Place {
     /// How many keys there are more or fewer than the state has, or than none if it was flushed.
     keys: isize,
     with_deadline: isize,
+}
+
+/// The changes of all databases. Most scripts change one, and pay for no other.
+#[derive(Default)]
+struct Changed(Vec<Place>);
+
+impl Index<usize> for Changed {
+    type Output = Place;
+
+    fn index(&self, place: usize) -> &Place {
+        static UNCHANGED: Place =
+            Place { is_flushed: false, changes: BTreeMap::new(), keys: 0, with_deadline: 0 };
+        self.0.get(place).unwrap_or(&UNCHANGED)
+    }
+}
+
+impl IndexMut<usize> for Changed {
+    fn index_mut(&mut self, place: usize) -> &mut Place {
+        if self.0.len() <= place {
+            self.0.resize_with(place + 1, Place::default);
+        }
+        &mut self.0[place]
+    }
 }
 
 /// One database, with its changes.
@@ -160,7 +183,7 @@ pub struct Draft<'a> {
     database: u8,
     /// Which database of the state has the keys of each.
     places: [u8; DATABASES as usize],
-    changed: [Place; DATABASES as usize],
+    changed: Changed,
     swaps: Vec<(u8, u8)>,
     /// In their order, with the database that was chosen.
     said: Vec<(u8, Said)>,
@@ -177,7 +200,7 @@ impl<'a> Draft<'a> {
         effort: &'a Cell<usize>,
     ) -> Draft<'a> {
         let places = std::array::from_fn(|place| u8::try_from(place).expect("below DATABASES"));
-        let (database, changed) = (state.database(), std::array::from_fn(|_| Place::default()));
+        let (database, changed) = (state.database(), Changed::default());
         let (swaps, said) = (Vec::new(), Vec::new());
         Draft { state, database, places, changed, swaps, said, version, effort }
     }
@@ -185,7 +208,7 @@ impl<'a> Draft<'a> {
     /// Gives the changes to the state.
     pub fn keep(self) {
         let Draft { state, changed, swaps, said, .. } = self;
-        for (number, place) in (0..).zip(changed) {
+        for (number, place) in (0..).zip(changed.0) {
             if !place.is_flushed && place.changes.is_empty() {
                 continue;
             }
@@ -229,7 +252,8 @@ impl<'a> Draft<'a> {
         let had_deadline = before.is_some_and(|found| found.deadline.is_some());
         let (existed, created) = (before.is_some(), before.map(|found| found.created));
         let place = &mut self.changed[usize::from(self.places[usize::from(self.database)])];
-        let was_new = match place.changes.get(key) {
+        let earlier = place.changes.get_mut(key);
+        let was_new = match &earlier {
             Some(Some(value)) => value.is_new,
             Some(None) => true,
             None => false,
@@ -242,7 +266,7 @@ impl<'a> Draft<'a> {
         let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
         place.keys += isize::from(value.is_some()) - isize::from(existed);
         place.with_deadline += isize::from(has_deadline) - isize::from(had_deadline);
-        match place.changes.get_mut(key) {
+        match earlier {
             Some(change) => *change = value,
             None => {
                 place.changes.insert(key.into(), value);
@@ -358,7 +382,9 @@ impl KeyspaceMut for Draft<'_> {
     }
 
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
-        self.said.push((self.database, Said::Named { class, name, key: key.into() }));
+        if self.state.is_notified(class) {
+            self.said.push((self.database, Said::Named { class, name, key: key.into() }));
+        }
     }
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {

@@ -11,6 +11,14 @@ pub fn digits(number: f64, precision: usize) -> String {
         let sign = if number.is_sign_negative() { "-" } else { "" };
         return format!("{sign}{}", if number.is_nan() { "nan" } else { "inf" });
     }
+    let whole = to_integer(number);
+    // By the bits, for -0 has a sign.
+    if (whole as f64).to_bits() == number.to_bits() {
+        let digits = itoa::Buffer::new().format(whole).to_owned();
+        if digits.len() <= precision {
+            return digits;
+        }
+    }
     let last = precision.max(1) - 1;
     let scientific = format!("{number:.last$e}");
     let (digits, exponent) = scientific.split_once('e').expect("it has an exponent");

@@ -343,8 +343,8 @@ impl Store {
         true
     }
 
-    /// Takes the item of a key out, and gives it back if the key existed.
-    fn take(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
+    /// As [`remove`](Store::remove), with the hash that was computed for the prefetch.
+    pub fn take(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
         if self.walk.is_some() || self.former.is_some() {
             self.before_change(hash, database, key);
         }

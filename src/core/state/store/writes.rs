@@ -17,7 +17,19 @@ impl Store {
         deadline: Option<LogTimeMs>,
         value: &[u8],
     ) {
-        let hash = self.hasher.hash_in(database, key);
+        self.put_hashed(self.hash_in(database, key), version, (database, key), deadline, value);
+    }
+
+    /// As [`put`](Store::put), with the hash that was computed for the prefetch.
+    #[inline]
+    pub fn put_hashed(
+        &mut self,
+        hash: KeyHash,
+        version: LogIndex,
+        (database, key): (u8, &[u8]),
+        deadline: Option<LogTimeMs>,
+        value: &[u8],
+    ) {
         if database == 0 && deadline.is_none() {
             // Most often there is an item whose bytes can be replaced.
             return self.set_hashed(hash, version, key, value);
@@ -33,8 +45,8 @@ impl Store {
         self.insert(hash, Item::new(version, &fields, key, value));
     }
 
-    /// Replaces the value and the deadline of an item in place. Answers false, and changes nothing,
-    /// when the key does not exist or the item has to be another one.
+    /// Replaces the value and the deadline of a key. Answers false, and changes nothing, when the
+    /// key does not exist, has a lease, or gains or loses a deadline.
     fn replace(
         &mut self,
         hash: KeyHash,
@@ -54,14 +66,16 @@ impl Store {
         let (flushed, former) = (self.databases[usize::from(database)].flushed, item.deadline());
         let exists =
             item.version() >= flushed && former.is_none_or(|deadline| deadline > self.time);
-        if !exists || item.value().len() != value.len() {
+        if !exists || item.lease().is_some() || former.is_some() != deadline.is_some() {
             return false;
         }
         let created = if self.keeps_creation { item.created() } else { version };
         let term = item.encoded().term();
         let fields = Fields { created, deadline, lease: None, database };
-        if !item.patch(version, &fields, 0, value) {
-            return false;
+        if item.value().len() != value.len() || !item.patch(version, &fields, 0, value) {
+            self.item_bytes -= item.bytes();
+            *item = Item::new(version, &fields, key, value);
+            self.item_bytes += item.bytes();
         }
         let sum = &mut self.databases[usize::from(database)].digest;
         sum.subtract(term);

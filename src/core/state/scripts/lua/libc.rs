@@ -7,7 +7,7 @@
 
 use std::ffi::{c_char, c_int, c_void};
 
-use super::arena::{header_of, order};
+use super::arena::{BYTES_PER_STEP, header_of, order};
 
 macro_rules! functions {
     ($($exported:ident = $function:ident($($argument:ident),+);)+) => {$(
@@ -75,10 +75,35 @@ unsafe extern "C" fn kvorum_lua_strcoll(one: *const c_char, other: *const c_char
 #[unsafe(no_mangle)]
 unsafe extern "C" fn kvorum_lua_strtod(text: *const c_char, end: *mut *mut c_char) -> f64 {
     // SAFETY: as the caller says.
+    if let Some((number, length)) = unsafe { short_integer(text.cast()) } {
+        // SAFETY: the text has so many digits. They are too few to count as a step.
+        unsafe { *end = text.add(length).cast_mut() };
+        return number;
+    }
+    // SAFETY: as the caller says.
     let number = unsafe { strtod(text, end) };
     // SAFETY: `end` was just written; the caller holds no reference into the arena.
     unsafe { header_of(text).charge_bytes((*end).addr() - text.addr()) };
     number
+}
+
+/// The number and the length of a text that is nothing but a few digits, as most are. C takes ten
+/// times as long for them.
+///
+/// # Safety
+/// `text` ends with a zero.
+unsafe fn short_integer(text: *const u8) -> Option<(f64, usize)> {
+    const { assert!((f64::DIGITS as usize) < BYTES_PER_STEP) };
+    let mut number = 0_u64;
+    for at in 0..=f64::DIGITS as usize {
+        // SAFETY: the text has not ended before `at`.
+        match unsafe { *text.add(at) } {
+            0 => return Some((number as f64, at)),
+            digit @ b'0'..=b'9' => number = number * 10 + u64::from(digit - b'0'),
+            _ => break,
+        }
+    }
+    None
 }
 
 /// What it costs to print a number: some, and more for each digit.

@@ -25,7 +25,7 @@ mod tables;
 mod values;
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+
 use std::ffi::c_int;
 
 use kvorum_protocol::keyspace::{Function, Script};
@@ -91,7 +91,7 @@ pub struct Machine {
     lua: Lua,
     image: Box<[u8]>,
     /// Scripts that ran lately, the last one first.
-    compiled: VecDeque<Compiled>,
+    compiled: Vec<Compiled>,
     room: Room,
     /// What the library that was compiled last has registered.
     pub functions: Vec<Function>,
@@ -125,7 +125,7 @@ impl Machine {
             arena,
             lua,
             image,
-            compiled: VecDeque::new(),
+            compiled: Vec::new(),
             room: Room::default(),
             functions: Vec::new(),
         }
@@ -185,12 +185,13 @@ impl Machine {
         let key = if is_function { run.source } else { name.as_bytes() };
         let is_known = |compiled: &Compiled| *compiled.key == *key && !name.is_empty();
         if let Some(at) = self.compiled.iter().position(is_known) {
-            let compiled = self.compiled.remove(at).expect("it was found there");
+            self.compiled[..=at].rotate_right(1);
+            let compiled = &self.compiled[0];
             self.arena.restore(&compiled.image);
             let header = self.arena.header();
             (header.steps, header.is_over) = (steps, false);
             header.charge(compiled.steps);
-            self.compiled.push_front(compiled);
+
             return if self.arena.header().is_over { Ended::Over } else { Ended::Answered };
         }
         self.arena.restore(&self.image);
@@ -202,7 +203,7 @@ impl Machine {
             let (image, steps) = (self.arena.image(), steps - self.arena.header().steps);
             if image.len() <= COMPILED_BYTES_MAX {
                 self.compiled.truncate(COMPILED_MAX - 1);
-                self.compiled.push_front(Compiled { key: key.into(), image, steps });
+                self.compiled.insert(0, Compiled { key: key.into(), image, steps });
             }
         }
         ended

@@ -30,13 +30,17 @@ extern "C-unwind" fn rep(lua: Lua) -> c_int {
     let text = lua.check_text(1);
     let count = usize::try_from(lua.check_integer(2)).unwrap_or(0);
     let bytes = text.len().saturating_mul(count);
-    // Short pieces are copied one by one.
+
     lua.charge(bytes / BYTES_PER_STEP + if bytes > 0 { count / 8 } else { 0 });
     let mut built = Built::begin(lua);
     if bytes > 0 {
         built.write(lua, |out| {
             out.reserve(bytes);
-            (0..count).for_each(|_| out.extend_from_slice(text));
+            let (start, end) = (out.len(), out.len() + bytes);
+            out.extend_from_slice(text);
+            while out.len() < end {
+                out.extend_from_within(start..out.len().min(start + end - out.len()));
+            }
         });
     }
     built.push(lua);

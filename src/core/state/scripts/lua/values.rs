@@ -3,6 +3,7 @@
 use std::ffi::c_int;
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::resp::{encode_number, parse_integer};
 
 use super::api::{Kind, Lua};
 use crate::core::state::scripts::numbers::{digits_17, to_integer};
@@ -23,14 +24,8 @@ fn put_line(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn put_count(out: &mut Vec<u8>, kind: u8, count: usize) {
-    out.push(kind);
-    out.extend_from_slice(count.to_string().as_bytes());
-    out.extend_from_slice(b"\r\n");
-}
-
 fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_count(out, b'$', bytes.len());
+    encode_number(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
@@ -76,7 +71,7 @@ pub fn put(lua: Lua) {
         }
         Kind::Number => {
             let number = to_integer(lua.number(-1));
-            lua.run(|run| run.out.extend_from_slice(format!(":{number}\r\n").as_bytes()));
+            lua.run(|run| encode_number(run.out, b':', number));
         }
         Kind::Boolean => {
             let is_true = lua.boolean(-1);
@@ -157,8 +152,9 @@ fn put_list(lua: Lua) {
 /// Puts the head of an aggregate in front of its elements, whose number was not known before.
 fn put_head(lua: Lua, kind: u8, start: usize, count: c_int) {
     let moved = lua.run(|run| {
-        let head = format!("{}{count}\r\n", char::from(kind));
-        run.out.splice(start..start, head.bytes());
+        let end = run.out.len();
+        encode_number(run.out, kind, count);
+        run.out[start..].rotate_left(end - start);
         run.out.len() - start
     });
     lua.charge(moved / super::BYTES_PER_STEP);
@@ -194,7 +190,7 @@ fn put_verbatim(lua: Lua) {
         (Some(text), Some(format)) => {
             let mut kind = [b' '; 3];
             kind.iter_mut().zip(format).for_each(|(place, byte)| *place = *byte);
-            put_count(run.out, b'=', text.len() + 4);
+            encode_number(run.out, b'=', text.len() + 4);
             run.out.extend_from_slice(&kind);
             run.out.push(b':');
             run.out.extend_from_slice(text);
@@ -209,7 +205,7 @@ fn put_verbatim(lua: Lua) {
 /// it.
 pub fn push(lua: Lua, reply: &[u8], is_resp3: bool) -> &[u8] {
     lua.make_room(6);
-    let end = memchr::memchr(b'\r', reply).expect("a reply has whole lines");
+    let end = reply.iter().position(|byte| *byte == b'\r').expect("a reply has whole lines");
     let (word, rest) = (&reply[1..end], &reply[end + 2..]);
     match reply[0] {
         b'$' => {
@@ -251,8 +247,7 @@ pub fn push(lua: Lua, reply: &[u8], is_resp3: bool) -> &[u8] {
 }
 
 fn number(word: &[u8]) -> i64 {
-    let number = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
-    number.expect("a reply has a number here")
+    parse_integer(word).expect("a reply has a number here")
 }
 
 fn count(word: &[u8]) -> usize {

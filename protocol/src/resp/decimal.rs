@@ -1,0 +1,42 @@
+//! Whole numbers as they stand in arguments, values and replies.
+
+/// Reads a whole number as Redis writes it: no sign but `-`, no zeros in front, no spaces.
+#[inline]
+#[must_use]
+pub fn parse_integer(word: &[u8]) -> Option<i64> {
+    let (sign, digits) = match word {
+        b"0" => return Some(0),
+        [b'1'..=b'9', ..] => (1, word),
+        [b'-', b'1'..=b'9', ..] => (-1, &word[1..]),
+        _ => return None,
+    };
+    digits.iter().try_fold(0_i64, |number, digit| {
+        let digit = char::from(*digit).to_digit(10)?;
+        number.checked_mul(10)?.checked_add(sign * i64::from(digit))
+    })
+}
+
+/// Appends a line of a reply that has its kind and a number, as `:-5` or `$12`.
+#[inline]
+pub fn encode_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer) {
+    out.push(kind);
+    // Byte by byte: a call to copy them takes longer than the few that there mostly are.
+    itoa::Buffer::new().format(number).bytes().for_each(|digit| out.push(digit));
+    out.extend_from_slice(b"\r\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_one_way_to_write_a_number_is_read() {
+        for number in [0, 1, -1, 10, -907, i64::MAX, i64::MIN] {
+            assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
+        }
+        let beyond = ["9223372036854775808", "-9223372036854775809"];
+        for word in ["", "-", "-0", "+1", "01", " 1", "1 ", "1.0", "1²"].iter().chain(&beyond) {
+            assert_eq!(parse_integer(word.as_bytes()), None, "{word}");
+        }
+    }
+}
