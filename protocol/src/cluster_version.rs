@@ -7,6 +7,12 @@
 /// That of releases which say nothing of it: values, sessions and members.
 pub const OLDEST: u16 = 1;
 
-/// The highest one that this release computes: commands with their arguments, transactions,
-/// deadlines, databases.
-pub const NEWEST: u16 = 2;
+/// Commands with their arguments, transactions, deadlines, databases.
+pub const COMMANDS: u16 = 2;
+
+/// Scripts count the loops of the interpreter as steps, `redis.acl_check_cmd` asks the user's
+/// rights, and a `BITFIELD` that changes nothing leaves the version of its key.
+pub const COUNTED_LOOPS: u16 = 3;
+
+/// The highest one that this release computes.
+pub const NEWEST: u16 = COUNTED_LOOPS;

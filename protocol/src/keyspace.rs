@@ -113,6 +113,9 @@ pub trait Keyspace {
     /// The last entry whose changes are seen: of a command that makes some, its own.
     fn version(&self) -> LogIndex;
 
+    /// The [cluster version](crate::cluster_version) in force.
+    fn cluster_version(&self) -> u16;
+
     /// The database whose keys are meant.
     fn database(&self) -> u8;
 

@@ -103,6 +103,9 @@ pub(super) struct Reply<'o> {
     pub(super) version: Version,
     /// How long `out` may become with a value; what does not fit is an error in its place.
     end: usize,
+    /// What the command may still do for it, in bytes that are copied in the same time. Only
+    /// scripts have a limit, and one that reaches it gets no reply.
+    pub(super) work_left: usize,
 }
 
 /// The most digits of a `u64`.
@@ -112,12 +115,18 @@ impl<'o> Reply<'o> {
     /// Writes what is bounded otherwise.
     #[inline]
     pub(super) fn new(out: &'o mut Vec<u8>, version: Version) -> Reply<'o> {
-        Reply { out, version, end: usize::MAX }
+        Reply { out, version, end: usize::MAX, work_left: usize::MAX }
     }
 
     /// Writes a neutral reply, in which values come no further than to `end`.
     pub(super) fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
-        Reply { out, version: Version::Resp3, end }
+        Reply { out, version: Version::Resp3, end, work_left: usize::MAX }
+    }
+
+    /// Counts work that is about to be done; false when that is too much.
+    pub(super) fn affords(&mut self, work: usize) -> bool {
+        self.work_left = self.work_left.saturating_sub(work);
+        self.work_left > 0
     }
 
     /// `+text`: text without line ends.

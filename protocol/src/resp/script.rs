@@ -7,6 +7,7 @@ use super::commands::resolve;
 use super::commands::row::{Row, State};
 use super::commands::words::{database, integer, is};
 use super::encode::Reply;
+use crate::cluster_version::COUNTED_LOOPS;
 use crate::error::DecodeError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::{KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -20,18 +21,28 @@ pub enum ScriptKeys<'k> {
     Change(&'k mut dyn KeyspaceMut, bool),
 }
 
+impl ScriptKeys<'_> {
+    fn state(&self) -> &dyn Keyspace {
+        match self {
+            ScriptKeys::Look(keys, _) => *keys,
+            ScriptKeys::Change(keys, _) => *keys,
+        }
+    }
+}
+
 /// Runs a command that a script has called, and appends its neutral reply. There is at least a
 /// name. Answers what it had to do beyond its arguments and its reply, as a number of bytes that
 /// are copied in the same time, about. `user` is who sent the script, if there are limits to what
-/// it may do.
+/// it may do. A command that has to do `work_max` or more is given up, and has no valid reply.
 pub fn run_for_script(
     user: Option<&User>,
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'_>,
+    work_max: usize,
     out: &mut Vec<u8>,
 ) -> usize {
     let (start, end) = (out.len(), out.len() + REPLY_BYTES_MAX);
-    match run(user, keys, args, &mut Reply::neutral(out, end)) {
+    match run(user, keys, args, work_max, &mut Reply::neutral(out, end)) {
         Ok(work) => work,
         Err(refusal) => {
             out.truncate(start);
@@ -71,10 +82,40 @@ fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     }
 }
 
+/// What cluster version 2 leaves out of that, or counts only when it is done.
+fn further_work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
+    let ScriptKeys::Change(keys, _) = keys else { return 0 };
+    match row.name {
+        // All keys are put in order.
+        "keys" | "scan" | "randomkey" => KEY_WORK * keys.count(keys.database()).keys,
+        "set" if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) => {
+            keys.find(args.get(1)).map_or(0, |found| found.value.len())
+        }
+        // Computed in software, with as many digits as an exponent says.
+        "incrbyfloat" => {
+            let words = [args.get(2), keys.find(args.get(1)).map_or(&[][..], |found| found.value)];
+            let is_long = |word: &[u8]| word.len() > 40 || word.iter().any(u8::is_ascii_alphabetic);
+            if words.into_iter().any(is_long) { 1 << 20 } else { 6 << 10 }
+        }
+        _ => 0,
+    }
+}
+
+/// Whether a user has the right to a command; `None` when it is no command.
+#[must_use]
+pub fn is_permitted(user: Option<&User>, args: Arguments<'_>) -> Option<bool> {
+    let row = match resolve(args) {
+        Err(CommandError::WrongArity(_)) => return Some(user.is_none()),
+        row => row.ok()?,
+    };
+    Some(user.is_none_or(|user| user.permits_row(row, args).is_ok()))
+}
+
 fn run<'a>(
     user: Option<&User>,
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'a>,
+    work_max: usize,
     reply: &mut Reply<'_>,
 ) -> Result<usize, CommandError<'a>> {
     let row = resolve(args).map_err(|refusal| match refusal {
@@ -97,12 +138,24 @@ fn run<'a>(
             }
             reply.simple("OK");
         }
-        ("time", ScriptKeys::Look(keys, _)) => put_time(keys.time(), reply),
-        ("time", ScriptKeys::Change(keys, _)) => put_time(keys.time(), reply),
+        ("time", keys) => put_time(keys.state().time(), reply),
         (_, keys) => {
             let work = work_of(row, keys, args);
-            run_on_state(row, keys, args, reply)?;
-            return Ok(work);
+            if keys.state().cluster_version() < COUNTED_LOOPS {
+                return run_on_state(row, keys, args, reply).map(|()| work);
+            }
+            let work = work.saturating_add(further_work_of(row, keys, args));
+            reply.work_left = work_max;
+            if !reply.affords(work) {
+                return Ok(work);
+            }
+            let start = reply.out.len();
+            // The work was done, also if the command fails.
+            if let Err(refusal) = run_on_state(row, keys, args, reply) {
+                reply.out.truncate(start);
+                refusal.write(reply);
+            }
+            return Ok(work_max - reply.work_left);
         }
     }
     Ok(0)

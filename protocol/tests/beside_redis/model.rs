@@ -74,6 +74,10 @@ impl Keyspace for Model {
         self.version
     }
 
+    fn cluster_version(&self) -> u16 {
+        kvorum_protocol::cluster_version::NEWEST
+    }
+
     fn database(&self) -> u8 {
         self.database
     }
@@ -131,6 +135,10 @@ impl Keyspace for View<'_> {
 
     fn version(&self) -> LogIndex {
         self.model.version
+    }
+
+    fn cluster_version(&self) -> u16 {
+        kvorum_protocol::cluster_version::NEWEST
     }
 
     fn database(&self) -> u8 {

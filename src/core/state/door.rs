@@ -59,6 +59,10 @@ impl Keyspace for View<'_> {
         self.store.applied()
     }
 
+    fn cluster_version(&self) -> u16 {
+        self.charter.version
+    }
+
     fn database(&self) -> u8 {
         self.database
     }
@@ -233,6 +237,10 @@ impl Keyspace for Door<'_> {
 
     fn version(&self) -> LogIndex {
         self.version
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.charter.version
     }
 
     fn database(&self) -> u8 {

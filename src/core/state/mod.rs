@@ -123,6 +123,13 @@ impl State {
         self.store.bytes() + self.sessions.bytes() + self.replies.bytes()
     }
 
+    /// How many steps scripts have taken on this state, those that only read among them.
+    #[inline]
+    #[must_use]
+    pub fn script_steps(&self) -> u64 {
+        self.scripts.steps_total()
+    }
+
     /// The value of a key of database 0, with its version.
     #[inline]
     #[must_use]
@@ -185,7 +192,7 @@ impl State {
         self.chance.set(chance);
         let chance = digest::mix(chance, chance.rotate_left(32) | 1);
         let time = self.store.time().max(self.read_time);
-        self.scripts.begin();
+        self.scripts.begin(self.charter.version);
         View::new(&self.store, &self.charter, &self.scripts, database, time, chance)
     }
 }

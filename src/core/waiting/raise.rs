@@ -7,20 +7,34 @@ use crate::core::output::Refusal;
 
 impl Node {
     /// Sees to it that the members compute what a command needs, and says no while one of them may
-    /// run a release that does not know it.
+    /// run a release that does not know it. Such a command raises the version as far as all members
+    /// go, so that it has what was corrected since.
     ///
     /// # Errors
     /// [`Refusal::OldMembers`].
     #[inline]
     pub(in crate::core) fn need_version(&mut self, version: u16) -> Result<(), Refusal> {
-        if version <= self.state.charter.version.max(self.raised) {
+        let in_force = self.state.charter.version.max(self.raised);
+        if version == cluster_version::OLDEST || in_force == cluster_version::NEWEST {
             return Ok(());
         }
-        if self.oldest_members(version).next().is_some() {
+        let common = self.common_version();
+        if version > in_force.max(common) {
             return Err(Refusal::OldMembers);
         }
-        self.push_raise(version);
+        if common > in_force {
+            self.push_raise(common);
+        }
         Ok(())
+    }
+
+    /// The highest version that all members are known to compute.
+    fn common_version(&self) -> u16 {
+        let older = self.oldest_members(cluster_version::NEWEST);
+        older
+            .map(|(_, known)| known.unwrap_or(cluster_version::OLDEST))
+            .min()
+            .unwrap_or(cluster_version::NEWEST)
     }
 
     fn push_raise(&mut self, version: u16) -> LogIndex {
@@ -31,18 +45,20 @@ impl Node {
 
     /// The first entry of a leader's term (Raft paper, section 8). It also tells the cluster
     /// version: a cluster that has never decided anything begins with the newest one that its
-    /// members compute, so that only one that was made by an older release ever has to be raised.
+    /// members are known to compute, and with commands also while a member was not seen.
     pub(in crate::core) fn push_first_entry(&mut self) -> LogIndex {
         self.raised = 0;
         // What was made in an earlier office may have been taken back, and never be applied.
         (self.removal, self.eviction) = (LogIndex(0), LogIndex(0));
         let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
-        let newest = cluster_version::NEWEST;
+
         if self.state.charter.version > cluster_version::OLDEST {
             return self.push_raise(self.state.charter.version);
         }
-        if is_new && !self.oldest_members(newest).any(|(_, known)| known.is_some()) {
-            return self.push_raise(newest);
+        if is_new
+            && !self.oldest_members(cluster_version::COMMANDS).any(|(_, known)| known.is_some())
+        {
+            return self.push_raise(self.common_version().max(cluster_version::COMMANDS));
         }
         self.log.push(&Command::new(Op::Noop))
     }

@@ -59,6 +59,22 @@ const HOSTILE: &[&str] = &[
      while true do next(t) end",
     "local t = {} for i = 1, 1e5 do t['k' .. i] = i end for i = 1, 1e5 do t['k' .. i] = nil end
      while true do next(t) end",
+    "while true do redis.call('INCRBYFLOAT', 'f', '1e4000') end",
+    "local s = ('x'):rep(7000) while true do s:byte(1, -1) end",
+    "while true do unpack({}, 1, 7000) end",
+    "local function f(...) while true do select('#', ...) end end f(unpack({}, 1, 7000))",
+    "table.insert({}, -2e9, 1)",
+    "local f = ('x'):rep(1e6) while true do struct.size(f) end",
+    "local s = ('x'):rep(4e6) while true do pcall(struct.unpack, 's', s) end",
+    "local s, p = ('a'):rep(1e5), '[' .. ('x'):rep(1e5) .. 'a]*b' while true do s:find(p) end",
+    "local s = {err = ('x'):rep(4e6)} local t = {} for i = 1, 300 do t[i] = s end return t",
+    "local t = {} for i = 1, 1e6 do t[2 ^ 52 + i * 2 ^ 32 + 2 ^ 30 - i] = 1 end",
+    "redis.call('SET', ('a'):rep(6e4), 1) local p = '*' .. ('a'):rep(3e3) .. 'b'
+     while true do redis.call('KEYS', p) end",
+    "redis.call('SETRANGE', 'k', 8e6, 'x')
+     while true do redis.call('SET', 'k', 'x', 'IFDEQ', '0000000000000000') end",
+    "redis.call('SETRANGE', 'k', 1e6, 'x') local t = {} for i = 1, 500 do t[i] = 'n' end
+     while true do redis.call('BITOP', 'AND', 'd', 'k', unpack(t)) end",
 ];
 
 #[test]

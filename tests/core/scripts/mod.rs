@@ -8,6 +8,7 @@ mod functions;
 mod hostile;
 mod node;
 mod redis;
+mod steps;
 
 use node::Node;
 

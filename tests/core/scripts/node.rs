@@ -8,7 +8,9 @@ use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{Args, Shape, Version, encode, is_read, look};
-use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
+use kvorum_protocol::{
+    BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term, cluster_version,
+};
 
 pub struct Node {
     pub state: State,
@@ -17,11 +19,15 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node of a cluster of version 2.
+    /// A node of a cluster of the newest version.
     pub fn new(secret: u64) -> Node {
+        Node::of_version(cluster_version::NEWEST, secret)
+    }
+
+    pub fn of_version(version: u16, secret: u64) -> Node {
         let state = State::new(secret, SessionBounds::default());
         let mut node = Node { state, next: LogIndex(1), version: Version::Resp2 };
-        node.apply(Op::Raise { version: 2, secret: &[7; 16] });
+        node.apply(Op::Raise { version, secret: &[7; 16] });
         node
     }
 

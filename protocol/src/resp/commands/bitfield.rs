@@ -5,6 +5,7 @@ use super::options::word;
 use super::row::{About, Answered, Argument, KEY, Keys, Kind, Row, Run, argument, many, token};
 use super::strings::{READ, WRITE};
 use super::words::{integer, is};
+use crate::cluster_version::COUNTED_LOOPS;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::notices::Class;
@@ -265,8 +266,10 @@ fn bitfield<'a>(
             reply.null();
             continue;
         };
-        let bytes = field.with(value, after);
-        keys.patch(key, field.offset / 8, &bytes);
+        if after != before || keys.cluster_version() < COUNTED_LOOPS {
+            let bytes = field.with(value, after);
+            keys.patch(key, field.offset / 8, &bytes);
+        }
         has_changed |= has_grown || after != before;
         reply.signed(if answers_before { before } else { after });
     }

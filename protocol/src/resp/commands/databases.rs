@@ -128,7 +128,7 @@ fn keys_like<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>
     let pattern = args.get(1);
     let mut found = Found::default();
     keys.each(&mut |key| {
-        if pattern == b"*" || glob::matches(pattern, key) {
+        if is_matched(pattern, key, reply) {
             found.push(key);
         }
     });
@@ -178,7 +178,7 @@ fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     }
     let mut found = Found::default();
     let next = keys.scan(cursor, count, &mut |key, _| {
-        if is_string && (pattern == b"*" || glob::matches(pattern, key)) {
+        if is_string && is_matched(pattern, key, reply) {
             found.push(key);
         }
     });
@@ -285,4 +285,13 @@ fn swapdb<'a>(
     keys.swap(database(args.get(1))?, database(args.get(2))?);
     reply.simple("OK");
     Ok(())
+}
+
+fn is_matched(pattern: &[u8], key: &[u8], reply: &mut Reply<'_>) -> bool {
+    if pattern == b"*" {
+        return true;
+    }
+    // What stands behind the first star may be tried at each byte of the key.
+    let tried = memchr::memchr(b'*', pattern).map_or(0, |star| pattern.len() - star);
+    reply.affords(4 * (pattern.len() + tried * key.len())) && glob::matches(pattern, key)
 }

@@ -284,6 +284,10 @@ impl Keyspace for Draft<'_> {
         self.version
     }
 
+    fn cluster_version(&self) -> u16 {
+        self.state.cluster_version()
+    }
+
     fn database(&self) -> u8 {
         self.database
     }
@@ -416,6 +420,10 @@ impl Keyspace for Other<'_, '_> {
 
     fn version(&self) -> LogIndex {
         self.draft.version
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.state.cluster_version()
     }
 
     fn database(&self) -> u8 {

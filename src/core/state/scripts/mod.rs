@@ -14,6 +14,7 @@ mod shebang;
 use std::cell::Cell;
 
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::cluster_version::COUNTED_LOOPS;
 use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_protocol::resp::{Args, ScriptKeys};
 
@@ -37,12 +38,27 @@ pub struct Scripts {
     machine: Cell<Option<Box<Machine>>>,
     /// How many steps are left to the entry or the read.
     steps: Cell<i64>,
+    /// How many all scripts have taken.
+    steps_total: Cell<u64>,
+    /// Whether steps are those of cluster version 3; `machine` was made for that.
+    counts_loops: Cell<bool>,
 }
 
 impl Scripts {
     /// Another entry, or another read, has all steps again.
-    pub fn begin(&self) {
+    #[inline]
+    pub fn begin(&self, cluster_version: u16) {
         self.steps.set(STEPS_MAX);
+        let counts_loops = cluster_version >= COUNTED_LOOPS;
+        if self.counts_loops.replace(counts_loops) != counts_loops {
+            self.machine.take();
+        }
+    }
+
+    /// How many steps all scripts have taken.
+    #[inline]
+    pub fn steps_total(&self) -> u64 {
+        self.steps_total.get()
     }
 
     /// Whether a source can be run; if not, the reason is appended as a reply.
@@ -124,12 +140,14 @@ impl Scripts {
         effort: &Cell<usize>,
         out: &mut Vec<u8>,
     ) -> Ended {
-        let mut machine = self.machine.take().unwrap_or_else(|| Box::new(Machine::new()));
+        let mut machine =
+            self.machine.take().unwrap_or_else(|| Box::new(Machine::new(self.counts_loops.get())));
         let steps = self.steps.get();
         let start = Start { steps, random: mix(chance ^ PATTERN, steps.unsigned_abs() | 1) };
         let (ended, left) = machine.run(script, source, keys, effort, start, out);
         self.machine.set(Some(machine));
         self.steps.set(left);
+        self.steps_total.update(|total| total + steps.abs_diff(left));
         if ended == Ended::Over {
             out.extend_from_slice(OVER);
         }

@@ -40,6 +40,8 @@ pub struct Matcher<'a> {
     depth: u32,
     /// How many steps may still be taken.
     pub steps: i64,
+    /// Whether a long `[set]` takes more of them than a short one: from cluster version 3 on.
+    pub counts_sets: bool,
 }
 
 /// Whether a text, up to its first zero, has anything that means more than itself in a pattern.
@@ -55,7 +57,7 @@ impl<'a> Matcher<'a> {
     /// `steps` is how many may be taken.
     pub fn new(subject: &'a [u8], pattern: &'a [u8], steps: i64) -> Matcher<'a> {
         let (pattern, captures) = (up_to_zero(pattern), [Capture::Open(0); CAPTURES_MAX]);
-        Matcher { subject, pattern, captures, level: 0, depth: 0, steps }
+        Matcher { subject, pattern, captures, level: 0, depth: 0, steps, counts_sets: false }
     }
 
     /// Whether it begins with `^`, and only matches where it is tried first.
@@ -96,6 +98,12 @@ impl<'a> Matcher<'a> {
         if self.steps < 0 { Err(PatternError::TooLong) } else { Ok(()) }
     }
 
+    fn count_set(&mut self, p: usize, end: usize) {
+        if self.counts_sets {
+            self.steps -= i64::try_from((end - p) / 4).expect("below the arena");
+        }
+    }
+
     fn go(&mut self, mut s: usize, mut p: usize) -> Matched {
         loop {
             self.count()?;
@@ -116,6 +124,7 @@ impl<'a> Matcher<'a> {
                         return Err(PatternError::Malformed(words));
                     }
                     let end = self.end_of_class(p)?;
+                    self.count_set(p, end);
                     let before = if s == 0 { 0 } else { self.subject[s - 1] };
                     let here = self.subject.get(s).copied().unwrap_or(0);
                     if self.is_in_set(before, p, end - 1) || !self.is_in_set(here, p, end - 1) {
@@ -134,6 +143,7 @@ impl<'a> Matcher<'a> {
                 }
                 _ => {
                     let end = self.end_of_class(p)?;
+                    self.count_set(p, end);
                     let matches = self.is_single(s, p, end);
                     match self.at(end) {
                         b'?' => {
@@ -157,6 +167,7 @@ impl<'a> Matcher<'a> {
     fn most(&mut self, s: usize, p: usize, end: usize) -> Matched {
         let mut count = 0;
         while self.is_single(s + count, p, end) {
+            self.count_set(p, end);
             self.count()?;
             count += 1;
         }
@@ -173,6 +184,7 @@ impl<'a> Matcher<'a> {
             if let Some(found) = self.nested(s, end + 1)? {
                 return Ok(Some(found));
             }
+            self.count_set(p, end);
             if !self.is_single(s, p, end) {
                 return Ok(None);
             }

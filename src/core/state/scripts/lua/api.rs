@@ -45,8 +45,12 @@ pub enum Kind {
     Other,
 }
 
-/// How many instructions a script runs between two looks at its steps.
+/// How many instructions a script runs between two looks at its steps, at most.
 pub const LOOK_EVERY: usize = 1000;
+
+/// The same where loops are counted, and the steps of these instructions: the loop that runs them
+/// adds a third of a step to each.
+const LOOK_OFTEN: (usize, usize) = (100, 67);
 
 /// `f` of the C interface, with the pointer and what else it is given.
 macro_rules! call {
@@ -115,6 +119,12 @@ impl Lua {
         self.end_if_over();
     }
 
+    /// The same for steps that cluster version 2 leaves out.
+    pub fn surcharge(mut self, steps: usize) {
+        self.header().surcharge(steps);
+        self.end_if_over();
+    }
+
     /// Ends a script that is over its limits: what it does from here on fails, also behind a
     /// `pcall`.
     pub fn end_if_over(mut self) {
@@ -128,8 +138,13 @@ impl Lua {
 
     /// From now on the steps of this thread, and of those that it makes, are counted.
     pub fn count_steps(self) {
-        let every = c_int::try_from(LOOK_EVERY).expect("it is small");
+        let every = c_int::try_from(self.looks().0).expect("it is small");
         call!(lua_sethook(self.0, Some(look_at_steps), sys::LUA_MASKCOUNT, every));
+    }
+
+    /// Instructions between two looks at the steps, and what they count.
+    fn looks(mut self) -> (usize, usize) {
+        if self.header().counts_loops { LOOK_OFTEN } else { (LOOK_EVERY, LOOK_EVERY) }
     }
 
     // The stack
@@ -528,5 +543,5 @@ fn as_c(function: Function) -> sys::lua_CFunction {
 
 extern "C-unwind" fn look_at_steps(state: *mut sys::lua_State, _: *mut sys::lua_Debug) {
     let lua = Lua(state);
-    lua.charge(LOOK_EVERY);
+    lua.charge(lua.looks().1);
 }

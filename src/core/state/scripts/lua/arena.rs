@@ -19,6 +19,7 @@ use std::ffi::{c_int, c_void};
 use std::ptr::{self, NonNull};
 
 use super::json::Settings;
+use super::libc::kvorum_lua_take_steps;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 /// What an arena is aligned to.
@@ -46,7 +47,7 @@ const SIZES: usize = SMALL_SIZES + 1 + 4 * 18;
 pub const BYTES_PER_STEP: usize = 16;
 
 /// What an allocation costs besides.
-const ALLOCATION_STEPS: i64 = 3;
+const ALLOCATION_STEPS: usize = 3;
 
 /// What stands at the start of an arena.
 #[repr(C, align(16))]
@@ -59,6 +60,9 @@ pub struct Header {
     pub steps: i64,
     /// It has taken too many, or wanted too much memory: all that it does fails from now on.
     pub is_over: bool,
+    /// Whether steps are those of cluster version 3. Scripts of version 2 see where blocks are, so
+    /// no field may make the header larger.
+    pub counts_loops: bool,
     /// The state of `math.random`.
     pub random: u64,
     /// What `next` has answered last, for some tables: see [`Lua::is_next_key`](super::api::Lua).
@@ -72,10 +76,18 @@ pub struct Header {
 }
 
 impl Header {
-    /// Counts steps; a script that has none left is over.
+    /// Counts steps, and the loops of Lua since the last call; a script that has none left is over.
     pub fn charge(&mut self, steps: i64) {
-        self.steps -= steps;
+        let loops = if self.counts_loops { kvorum_lua_take_steps() } else { 0 };
+        self.steps = self.steps.saturating_sub(steps).saturating_sub_unsigned(loops);
         self.is_over |= self.steps < 0;
+    }
+
+    /// Counts steps that cluster version 2 leaves out.
+    pub fn surcharge(&mut self, steps: usize) {
+        if self.counts_loops {
+            self.charge(i64::try_from(steps).unwrap_or(i64::MAX / 2));
+        }
     }
 
     /// Counts what is done with `bytes`.
@@ -122,6 +134,7 @@ impl Arena {
             free: [0; SIZES],
             steps: i64::MAX,
             is_over: false,
+            counts_loops: false,
             random: 0,
             next_keys: [0; 16],
             json: Settings::default(),
@@ -220,8 +233,7 @@ pub unsafe extern "C" fn allocate(
     }
     let mut place = ptr::null_mut();
     if new > 0 {
-        header.charge(ALLOCATION_STEPS);
-        header.charge_bytes(new);
+        header.charge_bytes(new.saturating_add(ALLOCATION_STEPS * BYTES_PER_STEP));
         place = match take(header, arena, new_size) {
             Some(place) => place,
             // Lua relies on it that a block can become smaller.

@@ -56,7 +56,10 @@ pub fn count_by_length(lua: Lua, names: &[&[u8]]) {
 extern "C-unwind" fn counted(lua: Lua) -> c_int {
     match lua.kind(1) {
         Kind::String => lua.charge(lua.length(1) / BYTES_PER_STEP),
-        Kind::Table => lua.charge(lua.length(1)),
+        Kind::Table => {
+            lua.surcharge(lua.length(1));
+            lua.charge(lua.length(1));
+        }
         _ => {}
     }
     lua.become_function(upvalue(1))
@@ -165,6 +168,7 @@ extern "C-unwind" fn next(lua: Lua) -> c_int {
     // Whoever goes on from one key to the next passes over the table once. Whoever begins, or jumps
     // into it, may pass over as many empty places each time.
     if lua.kind(2) == Kind::Nil || !lua.is_next_key() {
+        lua.surcharge(lua.places(1) / 8);
         lua.charge(lua.places(1) / 8);
     }
     if lua.next(1) {
@@ -325,6 +329,7 @@ extern "C-unwind" fn load(lua: Lua) -> c_int {
     let name: &[u8] = if has_name { lua.check_text(2) } else { b"=(load)" };
     let mut built = Built::begin(lua);
     loop {
+        lua.surcharge(4);
         lua.push(1);
         lua.call(0, 1);
         let part: &[u8] = match lua.kind(-1) {

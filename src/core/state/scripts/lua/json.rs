@@ -103,6 +103,7 @@ extern "C-unwind" fn encode(lua: Lua) -> c_int {
 
 /// Appends the value on top of the stack, which stays there.
 fn put(mut lua: Lua, built: &mut Built, depth: i32) {
+    lua.surcharge(4);
     lua.charge(2);
     let settings = lua.header().json;
     match lua.kind(-1) {
@@ -226,6 +227,7 @@ fn put_number(lua: Lua, built: &mut Built, number: f64, settings: &Settings) {
 
 fn put_string(lua: Lua, built: &mut Built, text: &[u8]) {
     lua.charge(text.len() / 4);
+    lua.surcharge(8 * text.iter().filter(|byte| byte.is_ascii_control()).count());
     built.write(lua, |out| {
         out.push(b'"');
         for &byte in text {
@@ -282,6 +284,7 @@ fn refuse_token(lua: Lua, expected: &[u8], (found, at): (Token<'_>, usize)) -> !
 
 /// Pushes the value that begins with a token.
 fn push(lua: Lua, reader: &mut Reader<'_>, first: (Token<'_>, usize), depth: i32) {
+    lua.surcharge(2);
     lua.charge(2);
     match first.0 {
         Token::String(text) => push_string(lua, text),

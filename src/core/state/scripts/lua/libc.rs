@@ -5,7 +5,7 @@
 //! because Lua calls them within a single instruction: two strings of megabytes are compared in
 //! one.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 
 use super::arena::{BYTES_PER_STEP, header_of, order};
 
@@ -37,6 +37,10 @@ functions! {
 }
 
 unsafe extern "C" {
+    /// The steps that the loops of Lua have taken on this thread since the last call: `replaced.h`.
+    pub safe fn kvorum_lua_take_steps() -> u64;
+    /// The loops before count for nothing.
+    pub safe fn kvorum_lua_forget_rounds();
     fn strtod(text: *const c_char, end: *mut *mut c_char) -> f64;
     fn memcmp(one: *const c_void, other: *const c_void, bytes: usize) -> c_int;
 }
@@ -52,7 +56,8 @@ unsafe extern "C" fn kvorum_lua_strcoll(one: *const c_char, other: *const c_char
     // SAFETY: the caller holds no reference into the arena: it is Lua.
     let header = unsafe { header_of(one) };
     if header.is_over {
-        return 0;
+        // Behind equal parts Lua would go on.
+        return 1;
     }
     let mut at = 0;
     let difference = loop {
@@ -64,8 +69,12 @@ unsafe extern "C" fn kvorum_lua_strcoll(one: *const c_char, other: *const c_char
         at += 1;
     };
     header.charge_bytes(at);
+    header.surcharge(1 + at / BYTES_PER_STEP);
     difference
 }
+
+/// What it costs to read a number that is not a short integer, beside its digits.
+const READ_STEPS: usize = 64;
 
 /// Reads a number, as C does.
 ///
@@ -80,11 +89,18 @@ unsafe extern "C" fn kvorum_lua_strtod(text: *const c_char, end: *mut *mut c_cha
         unsafe { *end = text.add(length).cast_mut() };
         return number;
     }
-    // SAFETY: as the caller says.
-    let number = unsafe { strtod(text, end) };
-    // SAFETY: `end` was just written; the caller holds no reference into the arena.
-    unsafe { header_of(text).charge_bytes((*end).addr() - text.addr()) };
-    number
+    // SAFETY: as the caller says, which holds no reference into the arena.
+    unsafe {
+        let header = header_of(text);
+        header.surcharge(READ_STEPS + CStr::from_ptr(text).count_bytes() / 4);
+        if header.is_over {
+            *end = text.cast_mut();
+            return 0.0;
+        }
+        let number = strtod(text, end);
+        header.charge_bytes((*end).addr() - text.addr());
+        number
+    }
 }
 
 /// The number and the length of a text that is nothing but a few digits, as most are. C takes ten
@@ -120,7 +136,10 @@ pub fn print_steps(length: usize) -> usize {
 unsafe extern "C" fn kvorum_lua_printed(lua: *const c_void, length: c_int) -> c_int {
     let steps = i64::try_from(print_steps(usize::try_from(length).unwrap_or(0)));
     // SAFETY: as the caller says, which holds no reference into the arena: it is Lua.
-    unsafe { header_of(lua) }.charge(steps.expect("a few"));
+    let header = unsafe { header_of(lua) };
+    header.charge(steps.expect("a few"));
+    // Hundreds of digits take longer each.
+    header.surcharge(usize::try_from(length - 32).unwrap_or(0));
     length
 }
 
@@ -138,8 +157,7 @@ unsafe extern "C" fn kvorum_lua_memcmp(
     // SAFETY: as the caller says, which holds no reference into the arena.
     unsafe {
         let header = header_of(other);
-        header.charge(1);
-        header.charge_bytes(bytes);
+        header.charge_bytes(BYTES_PER_STEP + bytes);
         memcmp(one, other, bytes)
     }
 }

@@ -115,9 +115,10 @@ const COMPILED_BYTES_MAX: usize = 256 << 10;
 unsafe impl Send for Machine {}
 
 impl Machine {
-    /// Opens the libraries.
-    pub fn new() -> Machine {
+    /// Opens the libraries. `counts_loops`: steps are those of cluster version 3.
+    pub fn new(counts_loops: bool) -> Machine {
         let mut arena = Arena::new();
+        arena.header().counts_loops = counts_loops;
         let lua = Lua::begin(arena.as_ptr());
         assert_eq!(lua.protect(open), 0, "the libraries of scripts can be opened");
         let image = arena.image();
@@ -190,6 +191,7 @@ impl Machine {
             self.arena.restore(&compiled.image);
             let header = self.arena.header();
             (header.steps, header.is_over) = (steps, false);
+            libc::kvorum_lua_forget_rounds();
             header.charge(compiled.steps);
 
             return if self.arena.header().is_over { Ended::Over } else { Ended::Answered };
@@ -211,8 +213,10 @@ impl Machine {
 
     /// Calls a function that answers nothing, or fails with `failed`.
     fn call(&mut self, function: api::Function, failed: Ended) -> Ended {
+        libc::kvorum_lua_forget_rounds();
         let status = self.lua.protect(function);
         let header = self.arena.header();
+        header.charge(0);
         header.run = std::ptr::null_mut();
         match status {
             _ if header.is_over || status == OUT_OF_MEMORY => Ended::Over,

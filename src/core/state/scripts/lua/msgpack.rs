@@ -50,6 +50,7 @@ extern "C-unwind" fn pack(lua: Lua) -> c_int {
 
 /// Appends the value on top of the stack, which stays there.
 fn put(lua: Lua, built: &mut Built, depth: u32) {
+    lua.surcharge(3);
     lua.charge(2);
     match lua.kind(-1) {
         Kind::String => {
@@ -237,6 +238,7 @@ impl<'a> Reader<'a> {
 
     /// Pushes the next value.
     fn push(&mut self, lua: Lua, depth: u32) {
+        lua.surcharge(1);
         lua.charge(2);
         let kind = self.take(lua, 1)[0];
         match kind {

@@ -3,12 +3,13 @@
 
 use std::ffi::c_int;
 
-use kvorum_protocol::resp::{REDIS_VERSION, run_for_script};
+use kvorum_protocol::resp::{REDIS_VERSION, is_permitted, run_for_script};
 use sha1::{Digest, Sha1};
 
 use super::BYTES_PER_STEP;
 use super::api::{Function, GLOBALS, Kind, Lua};
 use super::base::put_functions;
+use super::libc::print_steps;
 use super::values::push;
 use crate::core::state::scripts::numbers::digits_17;
 
@@ -77,7 +78,26 @@ extern "C-unwind" fn pcall(lua: Lua) -> c_int {
 }
 
 /// Calls the command in the arguments, and pushes its reply.
-fn call_command(lua: Lua) {
+fn call_command(mut lua: Lua) {
+    if !take_command(lua) {
+        return;
+    }
+    let steps = usize::try_from(lua.header().steps).unwrap_or(0);
+    let (bytes, is_resp3) = lua.run(|run| {
+        run.reply.clear();
+        run.effort.set(0);
+        let keys = run.keys.as_mut().expect("a script that runs has keys");
+        let (args, work_max) = (run.args.of(&[]), (steps + 1) * BYTES_PER_STEP);
+        let work = run_for_script(run.script.user, keys, args, work_max, &mut run.reply);
+        (work.saturating_add(run.reply.len() + run.effort.get()), run.is_resp3)
+    });
+    lua.charge(bytes / BYTES_PER_STEP);
+    push(lua, lua.reply(), is_resp3);
+}
+
+/// Makes the arguments those of the next command. If they are none, pushes the error reply and
+/// answers false.
+fn take_command(lua: Lua) -> bool {
     let count = lua.top();
     let is_word = |at| matches!(lua.kind(at), Kind::String | Kind::Number);
     let words: &[u8] = match count {
@@ -93,13 +113,19 @@ fn call_command(lua: Lua) {
             run.reply.extend_from_slice(words);
         });
         push(lua, lua.reply(), false);
-        return;
+        return false;
     }
     lua.run(|run| run.args.clear());
+    lua.surcharge(4 * count.unsigned_abs() as usize);
     let mut bytes = 0;
     for at in 1..=count {
         if lua.kind(at) == Kind::Number {
             let number = lua.number(at);
+            lua.surcharge(if number.fract() == 0.0 && number.abs() < 1e15 {
+                2
+            } else {
+                print_steps(17)
+            });
             lua.run(|run| run.args.add(digits_17(number).as_bytes()));
         } else {
             let word = lua.text(at);
@@ -108,15 +134,7 @@ fn call_command(lua: Lua) {
         }
     }
     lua.charge(CALL_STEPS + bytes / BYTES_PER_STEP);
-    let (bytes, is_resp3) = lua.run(|run| {
-        run.reply.clear();
-        run.effort.set(0);
-        let keys = run.keys.as_mut().expect("a script that runs has keys");
-        let work = run_for_script(run.script.user, keys, run.args.of(&[]), &mut run.reply);
-        (run.reply.len() + run.effort.get() + work, run.is_resp3)
-    });
-    lua.charge(bytes / BYTES_PER_STEP);
-    push(lua, lua.reply(), is_resp3);
+    true
 }
 
 /// Pushes the only argument, a text, as a field of a table; what else there is makes an error reply
@@ -165,6 +183,7 @@ extern "C-unwind" fn sha1hex(lua: Lua) -> c_int {
         refuse(lua, b"ERR wrong number of arguments");
     }
     let text = if lua.kind(1) == Kind::Table { &[] } else { lua.text(1) };
+    lua.surcharge(8);
     lua.charge(1 + text.len() / 4);
     let mut digits = [0; 40];
     for (two, byte) in digits.chunks_exact_mut(2).zip(Sha1::digest(text)) {
@@ -230,15 +249,25 @@ extern "C-unwind" fn debug(_: Lua) -> c_int {
     0
 }
 
-/// Everybody may do everything that a script can.
-extern "C-unwind" fn acl_check_cmd(lua: Lua) -> c_int {
-    if lua.top() == 0 {
+/// Whether the user may call a command. Before cluster version 3 the answer is always yes.
+extern "C-unwind" fn acl_check_cmd(mut lua: Lua) -> c_int {
+    if lua.top() == 0 && !lua.header().counts_loops {
         refuse(
             lua,
             b"ERR Please specify at least one argument for this redis.acl_check_cmd() call",
         );
     }
-    lua.push_boolean(true);
+    if !lua.header().counts_loops {
+        lua.push_boolean(true);
+        return 1;
+    }
+    if !take_command(lua) {
+        lua.raise();
+    }
+    match lua.run(|run| is_permitted(run.script.user, run.args.of(&[]))) {
+        Some(is_permitted) => lua.push_boolean(is_permitted),
+        None => refuse(lua, b"ERR Invalid command passed to redis.acl_check_cmd()"),
+    }
     1
 }
 

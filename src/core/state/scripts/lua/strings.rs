@@ -30,6 +30,7 @@ extern "C-unwind" fn rep(lua: Lua) -> c_int {
     let text = lua.check_text(1);
     let count = usize::try_from(lua.check_integer(2)).unwrap_or(0);
     let bytes = text.len().saturating_mul(count);
+    lua.surcharge(4);
 
     lua.charge(bytes / BYTES_PER_STEP + if bytes > 0 { count / 8 } else { 0 });
     let mut built = Built::begin(lua);
@@ -45,6 +46,13 @@ extern "C-unwind" fn rep(lua: Lua) -> c_int {
     }
     built.push(lua);
     1
+}
+
+fn matcher<'a>(mut lua: Lua, subject: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
+    lua.surcharge(2 + pattern.len() / 4);
+    let mut matcher = Matcher::new(subject, pattern, 0);
+    matcher.counts_sets = lua.header().counts_loops;
+    matcher
 }
 
 /// Matches at one place, and counts the steps of that.
@@ -100,6 +108,7 @@ fn look_for(lua: Lua, is_find: bool) -> c_int {
     let (subject, pattern) = (lua.check_text(1), lua.check_text(2));
     let start = offset(lua.optional_integer(3, 1), subject.len());
     if is_find && (lua.boolean(4) || is_plain(pattern)) {
+        lua.surcharge(pattern.len() / 2);
         lua.charge((subject.len() - start + pattern.len()) / BYTES_PER_STEP);
         let Some(found) = memchr::memmem::find(&subject[start..], pattern) else {
             lua.push_nil();
@@ -109,7 +118,7 @@ fn look_for(lua: Lua, is_find: bool) -> c_int {
         lua.push_count(start + found + pattern.len());
         return 2;
     }
-    let mut matcher = Matcher::new(subject, pattern, 0);
+    let mut matcher = matcher(lua, subject, pattern);
     let first = usize::from(matcher.is_anchored());
     let last = if first == 1 { start } else { subject.len() };
     for place in start..=last {
@@ -138,7 +147,7 @@ extern "C-unwind" fn gmatch(lua: Lua) -> c_int {
 extern "C-unwind" fn next_match(lua: Lua) -> c_int {
     let (subject, pattern) = (lua.text(upvalue(1)), lua.text(upvalue(2)));
     let start = offset(lua.optional_integer(upvalue(3), 0) + 1, subject.len() + 1);
-    let mut matcher = Matcher::new(subject, pattern, 0);
+    let mut matcher = matcher(lua, subject, pattern);
     for place in start..=subject.len() {
         if let Some(end) = match_at(lua, &mut matcher, place, 0) {
             // Behind an empty match the next one is looked for one byte further.
@@ -157,7 +166,7 @@ extern "C-unwind" fn gsub(lua: Lua) -> c_int {
         lua.refuse_argument(3, c"string/function/table expected");
     }
     let most = lua.optional_integer(4, i64::MAX);
-    let mut matcher = Matcher::new(subject, pattern, 0);
+    let mut matcher = matcher(lua, subject, pattern);
     let first = usize::from(matcher.is_anchored());
     let (mut built, mut place, mut count) = (Built::begin(lua), 0, 0);
     while count < most {
@@ -225,6 +234,7 @@ fn add_replacement(
 fn add_text(lua: Lua, built: &mut Built, matcher: &Matcher<'_>, whole: &[u8], subject: &[u8]) {
     let mut rest = lua.text(3);
     while let Some(at) = memchr::memchr(b'%', rest) {
+        lua.surcharge(2);
         built.add(lua, &rest[..at]);
         match rest.get(at + 1).copied().unwrap_or(0) {
             b'0' => built.add(lua, whole),

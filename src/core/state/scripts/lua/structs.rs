@@ -45,6 +45,7 @@ enum Element {
 impl<'a> Format<'a> {
     fn of(lua: Lua) -> Format<'a> {
         let format: &[u8] = lua.check_text(1);
+        lua.surcharge(format.len());
         let end = memchr::memchr(0, format).unwrap_or(format.len());
         Format { rest: &format[..end], is_big_endian: cfg!(target_endian = "big"), align: 1 }
     }
@@ -230,6 +231,7 @@ extern "C-unwind" fn unpack(lua: Lua) -> c_int {
             Element::Characters => lua.push_text(bytes),
             Element::Text => {
                 let Some(end) = memchr::memchr(0, part) else {
+                    lua.surcharge(part.len() / super::BYTES_PER_STEP);
                     lua.fail(b"unfinished string in data")
                 };
                 lua.push_text(&part[..end]);

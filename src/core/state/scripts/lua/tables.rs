@@ -3,25 +3,39 @@
 use std::cmp::Ordering;
 use std::ffi::c_int;
 
-use super::api::{GLOBALS, Kind, Lua, upvalue};
+use super::api::{Function, GLOBALS, Kind, Lua, upvalue};
 use super::base::{count_by_length, put_functions};
 
 /// Puts them into `table`.
 pub fn open(lua: Lua) {
     lua.get_name(GLOBALS, b"table");
     count_by_length(lua, &[b"concat", b"foreach", b"foreachi", b"maxn"]);
-    for name in [&b"insert"[..], b"remove"] {
+    for (name, function) in [(b"insert", insert as Function), (b"remove", remove)] {
         lua.get_name(-1, name);
-        lua.push_function(shift, 1);
+        lua.push_function(function, 1);
         lua.set_name(-2, name);
     }
     put_functions(lua, &[(b"sort", sort)]);
     lua.pop(1);
 }
 
+extern "C-unwind" fn insert(lua: Lua) -> c_int {
+    shift(lua, lua.top() == 3)
+}
+
+extern "C-unwind" fn remove(lua: Lua) -> c_int {
+    shift(lua, lua.top() >= 2 && lua.kind(2) != Kind::Nil)
+}
+
 /// `insert` and `remove` with a place move all that is behind it.
-extern "C-unwind" fn shift(lua: Lua) -> c_int {
-    if lua.kind(1) == Kind::Table && lua.kind(2) == Kind::Number {
+fn shift(mut lua: Lua, has_place: bool) -> c_int {
+    if lua.header().counts_loops {
+        if has_place && lua.kind(1) == Kind::Table {
+            #[expect(clippy::cast_possible_truncation, reason = "Lua takes as many bits")]
+            let place = lua.check_integer(2) as c_int;
+            lua.charge(lua.length(1).saturating_sub_signed(place as isize));
+        }
+    } else if lua.kind(1) == Kind::Table && lua.kind(2) == Kind::Number {
         let place = usize::try_from(lua.check_integer(2)).unwrap_or(0);
         lua.charge(lua.length(1).saturating_sub(place));
     }

@@ -102,11 +102,13 @@ pub fn put(lua: Lua) {
 
 /// A table with one of these fields is that kind of reply, and otherwise a list.
 fn put_table(lua: Lua) {
+    lua.surcharge(16);
     if let Some(words) = field(lua, b"err", Kind::String) {
         lua.run(|run| put_error(run.out, &[words]));
     } else if let Some(words) = field(lua, b"ok", Kind::String) {
         lua.run(|run| put_line(run.out, b'+', &[words]));
     } else if field(lua, b"double", Kind::Number).is_some() {
+        lua.surcharge(super::libc::print_steps(17));
         let number = lua.number(-1);
         lua.run(|run| put_line(run.out, b',', &[digits_17(number).as_bytes()]));
     } else if field(lua, b"map", Kind::Table).is_some() {
@@ -131,7 +133,9 @@ fn field<'a>(lua: Lua, name: &[u8], kind: Kind) -> Option<&'a [u8]> {
         lua.pop(1);
         return None;
     }
-    Some(if kind == Kind::String { lua.text(-1) } else { &[] })
+    let text = if kind == Kind::String { lua.text(-1) } else { &[] };
+    lua.surcharge(8 + text.len() / 2);
+    Some(text)
 }
 
 fn put_list(lua: Lua) {

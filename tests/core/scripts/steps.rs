@@ -1,0 +1,78 @@
+//! What scripts count as steps. Whether one ends within its limit is a part of the state, so the
+//! count of a cluster version never changes, with no compiler and in no release.
+
+use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS};
+
+use super::node::Node;
+
+fn steps(node: &mut Node, script: &str) -> u64 {
+    let before = node.state.script_steps();
+    let reply = node.say(&["EVAL", script, "0"]);
+    assert!(!reply.starts_with('-'), "{script}: {reply}");
+    node.state.script_steps() - before
+}
+
+#[test]
+fn each_cluster_version_keeps_its_count_and_its_memory() {
+    let script = "local t = {}
+        for i = 1, 3000 do
+        t['k' .. i] = {tonumber(i .. '') + '0.5', ('ab'):rep(i % 9), 2 ^ 0.5} end
+        for k, v in pairs(t) do redis.call('SET', 'k', v[1]) pcall(error, k) end
+        return {#cjson.encode(t), #cmsgpack.pack(t), redis.call('INCRBYFLOAT', 'k', 1)}";
+    let found = [COMMANDS, COUNTED_LOOPS].map(|version| {
+        let mut node = Node::of_version(version, 1);
+        let counted = steps(&mut node, script);
+        assert_eq!(steps(&mut node, script), counted, "when it need not be compiled");
+        format!("{counted} {}", node.say(&["EVAL", "return tostring({})", "0"]))
+    });
+    assert_eq!(
+        found,
+        [r"1155025 $21\r\ntable: 0x000000008630\r\n", r"1939571 $21\r\ntable: 0x000000008630\r\n"]
+    );
+}
+
+/// Each of these does thousands of things within a few instructions.
+#[test]
+fn what_one_instruction_repeats_is_counted() {
+    let mut node = Node::new(1);
+    for (before, repeated) in [
+        ("local s = ('x'):rep(7000)", "s:byte(1, -1)"),
+        ("", "unpack({}, 1, 7000)"),
+        ("", "select('#', ...)"),
+        ("local s = (' '):rep(7000) .. 'x'", "pcall(math.abs, s)"),
+        ("local f = loadstring('error(1)', ('x'):rep(70000))", "pcall(f)"),
+        ("", "redis.call('INCRBYFLOAT', 'f', '1e4000')"),
+    ] {
+        let [few, more] = [10, 20].map(|times| {
+            let body = format!("{before} for i = 1, {times} do {repeated} end");
+            steps(&mut node, &format!("(function(...) {body} end)(unpack({{}}, 1, 7000))"))
+        });
+        assert!(more - few > 10 * 1000, "{repeated}: {few} and {more} steps");
+    }
+}
+
+#[test]
+fn what_version_3_corrects_stays_as_it_was_before() {
+    for (version, is_corrected) in [(COMMANDS, false), (COUNTED_LOOPS, true)] {
+        let mut node = Node::of_version(version, 1);
+        let hashes = [(); 2].map(|()| {
+            node.say(&["BITFIELD", "k", "SET", "u8", "0", "7"]);
+            node.state.hash()
+        });
+        assert_eq!(hashes[0] == hashes[1], is_corrected);
+
+        node.say(&["ACL", "SETUSER", "reader", "on", "+eval", "+get", "~a*"]);
+        let script = "local may = redis.acl_check_cmd
+            return {may('GET', 'a'), may('GET', 'b'), may('DEL', 'a'), (pcall(may, 'NONE'))}";
+        let denied = if is_corrected { r"$-1\r\n" } else { r":1\r\n" };
+        let reply = node.say(&["ACL", "RUN", "reader", "EVAL", script, "0"]);
+        assert_eq!(reply, format!(r"*4\r\n:1\r\n{}", denied.repeat(3)));
+    }
+}
+
+/// Cluster version 2 takes the number for a place, and counts all elements behind that.
+#[test]
+fn appending_a_number_moves_nothing() {
+    let script = "local t = {} for i = 1, 10000 do table.insert(t, 1) end";
+    assert!(steps(&mut Node::new(1), script) < 200_000);
+}
