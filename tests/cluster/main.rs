@@ -12,5 +12,6 @@ mod messages;
 mod milestones;
 mod peer_port;
 mod peer_tls;
+mod scripts;
 mod settings;
 mod windows;

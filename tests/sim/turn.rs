@@ -27,6 +27,9 @@ const BACKLOG_RETRY: Time = 50 * MILLISECOND;
 /// How late an answer may be: the core looks every 10 ms, and turns take their time.
 const ANSWER_SLACK: Time = 60 * MILLISECOND;
 
+/// How long it takes to apply a slice of what is decided.
+const SLICE: Time = 2 * MILLISECOND;
+
 /// How often in a row a process may want its next turn at once: one may have a reason.
 const HURRIES_MAX: u32 = 4;
 
@@ -46,6 +49,7 @@ impl World {
             return Ok(());
         }
         let Some(mut process) = machine.process.take() else { return Ok(()) };
+        let applied = process.core.applied();
         let checked = self.run_turn(place, &mut process);
         let deadline = process.core.deadline();
         let beside = process.log.growth_ends(&process.core).min(process.snapshots.deadline());
@@ -58,13 +62,16 @@ impl World {
         let machine = &mut self.machines[place];
         let local = machine.clock.now(self.now).monotonic;
         let process = machine.process.as_mut().expect("it was put back");
-        process.hurries = if deadline > local { 0 } else { process.hurries + 1 };
+        let has_applied = process.core.applied() > applied;
+        process.hurries = if deadline > local || has_applied { 0 } else { process.hurries + 1 };
         ensure(process.hurries < HURRIES_MAX, "timers that have run out are done with", || {
             let status = process.core.status();
             format!("n{} wants to be called again at once: {deadline:?}, {status:?}", place + 1)
         })?;
+        let has_sliced = has_applied && process.core.applied() < process.core.status().committed;
         if let Some(at) = machine.clock.time_of(deadline.min(beside)) {
-            self.turn_by(place, at.max(self.now + MICROSECOND));
+            let takes = if has_sliced { SLICE } else { MICROSECOND };
+            self.turn_by(place, at.max(self.now + takes));
         }
         self.submit(place)
     }

@@ -1,4 +1,7 @@
 //! Entries that are decided change the state, and their clients are answered.
+//!
+//! That is done in slices, between which the members are served: a backlog, or a pipeline of long
+//! scripts, makes no election. Linearizable reads wait meanwhile for all that is decided.
 
 use std::ops::ControlFlow;
 
@@ -13,17 +16,62 @@ use crate::core::state::apply::{apply, for_each_entry};
 use crate::core::state::outcome::Outcome;
 use crate::core::time::Instant;
 
+/// What an entry takes beside its scripts, in their steps.
+const ENTRY_STEPS: u64 = 25;
+
+/// With more bytes decided and not applied, the log takes no entries.
+const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
+
+/// Why the state may be behind what is decided.
+#[derive(Default)]
+pub(in crate::core) struct Applying {
+    /// A slice is over: nothing is applied before the next tick.
+    pub is_paused: bool,
+    /// A snapshot is due, and can only be cut when all that is decided is applied.
+    pub awaits_cut: bool,
+}
+
 impl Node {
+    /// Whether the state has to catch up before the log takes further entries.
+    #[inline]
+    pub(in crate::core) fn is_backlogged(&self) -> bool {
+        self.log.unapplied_bytes() > if self.applying.awaits_cut { 0 } else { UNAPPLIED_BYTES_MAX }
+    }
+
+    /// Whether decided entries wait for the next slice.
+    #[inline]
+    pub(in crate::core) fn is_between_slices(&self) -> bool {
+        seeded!(self, ReadsBetweenSlices, return false);
+        self.applying.is_paused && self.log.unapplied_bytes() > 0
+    }
+
+    /// A count that grows with the time spent on entries and scripts.
+    #[inline]
+    pub(in crate::core) fn steps(&self) -> u64 {
+        self.log.applied().0 * ENTRY_STEPS + self.state.script_steps()
+    }
+
     /// From now on some writes are timed with this clock while they are applied, and
     /// [`Output::timed`] has what they took.
     pub fn time_writes(&mut self, clock: fn() -> Instant) {
         self.stopwatch = Stopwatch::new(clock);
     }
 
+    /// Applies a slice of what is decided; true when `out` is full first.
     pub(super) fn apply_committed(&mut self, out: &mut Output) -> bool {
+        if self.applying.is_paused {
+            return false;
+        }
+        let steps_end = self.steps() + self.config.slice_steps;
+        let has_more = self.apply_until(steps_end, out);
+        self.applying.is_paused = self.steps() >= steps_end;
+        has_more && !self.applying.is_paused
+    }
+
+    fn apply_until(&mut self, steps_end: u64, out: &mut Output) -> bool {
         self.stopwatch.look(self.now);
         loop {
-            if self.answer_reads(out) {
+            if self.answer_reads(steps_end, out) {
                 return true;
             }
             let Some((batch, offset)) = self.log.next_to_apply() else { return false };
@@ -47,7 +95,9 @@ impl Node {
                     this.checkpoints.pass(entry.index, || this.state.hash());
                     this.answer_write(entry.index, outcome, out);
                     let read_waits = this.reads.first_index() == Some(entry.index);
-                    if (read_waits && this.answer_reads(out)) || entry.index == this.log.committed()
+                    if (read_waits && this.answer_reads(steps_end, out))
+                        || this.steps() >= steps_end
+                        || entry.index == this.log.committed()
                     {
                         return ControlFlow::Break(());
                     }

@@ -19,6 +19,9 @@ const HISTORY_PART: u64 = 16;
 /// Often enough for a busy cluster to compare its states every second, and too rarely to be felt.
 pub const CHECKPOINT_ENTRIES: u64 = 4096;
 
+/// A few milliseconds: little beside a heartbeat.
+const SLICE_STEPS: u64 = 250_000;
+
 /// How one node runs.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -58,6 +61,9 @@ pub struct NodeConfig {
     /// The hash of the state is noted at the indexes that are a multiple of this: the same on all
     /// nodes of a cluster, or they can not be compared.
     pub checkpoint_entries: u64,
+    /// Applying pauses until the next tick when it has taken this many steps, as scripts count
+    /// them.
+    pub slice_steps: u64,
     /// For everything that is left to chance.
     pub seed: u64,
 }
@@ -82,6 +88,7 @@ impl NodeConfig {
             resend_timeout: Duration::from_secs(10),
             promotion_lag_max: PROMOTION_LAG_MAX,
             checkpoint_entries: CHECKPOINT_ENTRIES,
+            slice_steps: SLICE_STEPS,
             seed: 1,
         }
     }

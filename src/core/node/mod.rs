@@ -36,6 +36,7 @@ use crate::core::waiting::read_index::Asks;
 use crate::core::waiting::read_queue::PendingReads;
 use crate::core::waiting::write_queue::PendingWrites;
 
+use applying::Applying;
 pub use config::NodeConfig;
 pub use requests::{Asker, Options, ReadOutcome, TransferError, Violation, WriteOutcome};
 pub use status::{MemberProgress, NodeStatus};
@@ -85,6 +86,7 @@ pub struct Node {
     pub(super) raft: Raft,
     pub(super) log: Log,
     pub(super) state: State,
+    pub(super) applying: Applying,
     /// What a leader knows and nobody else; `Some` exactly in that role.
     pub(super) leading: Option<Box<Leading>>,
     /// What everybody else knows of the leader.
@@ -180,6 +182,7 @@ impl Node {
             raft: Raft::new(config.id, voters, recovery.term, recovery.voted_for),
             log: Log::new(recovery.log, kept_bytes_max),
             state: recovery.state,
+            applying: Applying::default(),
             versions: Versions::default(),
             clocks: Clocks::default(),
             leading: None,
@@ -279,6 +282,7 @@ impl Node {
         self.end_due_keys(now);
         self.evict();
         self.state.store.do_chores();
+        self.applying.is_paused = false;
         if self.waits.deadline() <= self.now {
             self.answer_waits(Some(self.now));
         }
@@ -397,7 +401,7 @@ impl Node {
         let waits = self.waits.deadline();
         let requests = self.writes.deadline().min(self.reads.deadline()).min(waits);
         let requests = requests.min(self.forwards.deadline());
-        if self.state.store.has_chores() {
+        if self.state.store.has_chores() || self.applying.is_paused {
             return self.now;
         }
         match &self.leading {

@@ -149,7 +149,7 @@ impl Node {
     /// still being made: if it can not be, a vote would have to wait behind it.
     fn has_room_for(&self, batch: &Batch) -> bool {
         seeded!(self, TakesBeyondRoom && !self.room.is_last(), return true);
-        self.room.takes(batch.bytes().len(), &self.log)
+        self.room.takes(batch.bytes().len(), &self.log) && !self.is_backlogged()
     }
 
     fn append(&mut self, batch: Batch) -> Result<(), Violation> {

@@ -35,7 +35,8 @@ impl Node {
     /// # Panics
     /// While another one is going on.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotHead> {
-        if self.log.applied() != self.log.committed() || !self.state.store.is_settled() {
+        self.applying.awaits_cut = self.log.applied() != self.log.committed();
+        if self.applying.awaits_cut || !self.state.store.is_settled() {
             return None;
         }
         let end = *self.log.committed_end();

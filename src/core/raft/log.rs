@@ -128,6 +128,8 @@ pub struct Log {
     kept_bytes_max: usize,
     /// Bytes of the batches behind `committed`.
     undecided_bytes: usize,
+    /// Bytes of the committed batches that are not applied as a whole.
+    unapplied_bytes: usize,
     /// Position of the first entry of `tail[tail_applied]` that is not applied.
     apply_offset: usize,
     terms: Terms,
@@ -163,6 +165,7 @@ impl Log {
             tail: undecided,
             tail_applied: 0,
             kept_bytes: 0,
+            unapplied_bytes: 0,
             kept_bytes_max,
             apply_offset: BATCH_HEADER_BYTES,
             terms,
@@ -263,6 +266,7 @@ impl Log {
         assert_ne!(self.terms.term_at(end.index), Some(end.term), "it is in the log");
         self.staged.clear();
         self.tail.clear();
+        self.unapplied_bytes = 0;
         (self.staged_bytes, self.undecided_bytes, self.kept_bytes) = (0, 0, 0);
         (self.tail_applied, self.apply_offset) = (0, BATCH_HEADER_BYTES);
         (self.end, self.committed, self.terms) = (end, end, terms);
@@ -317,6 +321,7 @@ impl Log {
                 break;
             }
             self.committed = LogEnd::of(batch.header());
+            self.unapplied_bytes += batch.bytes().len();
             self.undecided_bytes -= batch.bytes().len();
         }
     }
@@ -339,6 +344,7 @@ impl Log {
         let batch = self.tail.get(self.tail_applied).expect("the entry came from it");
         if index == batch.header().last_index() {
             self.kept_bytes += batch.bytes().len();
+            self.unapplied_bytes -= batch.bytes().len();
             self.tail_applied += 1;
             self.apply_offset = BATCH_HEADER_BYTES;
             self.drop_surplus();
@@ -454,9 +460,15 @@ impl Log {
         self.undecided_bytes
     }
 
+    /// Bytes decided but not applied.
+    #[inline]
+    pub fn unapplied_bytes(&self) -> usize {
+        self.unapplied_bytes
+    }
+
     /// Bytes of all entries that are kept in memory.
     pub fn memory_bytes(&self) -> usize {
-        self.open.len() + self.kept_bytes + self.undecided_bytes
+        self.open.len() + self.kept_bytes + self.unapplied_bytes + self.undecided_bytes
     }
 
     /// Bytes of the sealed batches behind `lsn`, each with `overhead`, as far as they are not

@@ -196,7 +196,8 @@ impl Node {
         let RaftRole::Leader { first_index } = self.raft.role() else {
             return Err(ChangeRefusal::Refused(self.not_leader()));
         };
-        if self.is_transferring() {
+        // Writes are answered by the list that has decided them.
+        if self.is_transferring() || self.log.unapplied_bytes() > 0 {
             return Err(ChangeRefusal::Refused(Refusal::Busy));
         }
         seeded!(self, ChangeBeforeOwnTerm, first_index = LogIndex(0));

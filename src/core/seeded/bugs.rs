@@ -40,6 +40,8 @@ pub enum Bug {
     SkipsLogCheck,
     /// A new leader answers reads before an entry of its term is committed.
     ReadsBeforeNoop,
+    /// A leader answers reads while decided entries wait for their slice.
+    ReadsBetweenSlices,
     /// A leader answers reads without asking whether it still is one.
     ReadsWithoutRound,
     /// Reads of an earlier leadership are confirmed by rounds of a later one.
@@ -142,7 +144,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every one.
-    pub const ALL: [Bug; 65] = [
+    pub const ALL: [Bug; 66] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -159,6 +161,7 @@ impl Bug {
         Bug::DurableMarkSurvivesTruncation,
         Bug::SkipsLogCheck,
         Bug::ReadsBeforeNoop,
+        Bug::ReadsBetweenSlices,
         Bug::ReadsWithoutRound,
         Bug::ReadsSurviveLeadership,
         Bug::FollowerReadsAtOnce,

@@ -158,12 +158,13 @@ impl Node {
         if may_see_due { self.bring_time_forward() } else { Some(LogIndex(0)) }
     }
 
-    /// Whether a new leader has not applied yet what the ones before it have left. Reads wait for
-    /// that, and which keys it ends is not known before; none in a cluster of the oldest version.
+    /// Whether the leader has not applied yet what is decided, or what the ones before it have
+    /// left. Reads wait for that, and which keys it ends is not known before; none in a cluster of
+    /// the oldest version.
     #[inline]
     fn lacks_entries(&self) -> bool {
         let RaftRole::Leader { first_index } = self.raft.role() else { return false };
-        self.log.applied().next() < first_index
+        (self.is_between_slices() || self.log.applied().next() < first_index)
             && self.state.charter.version > cluster_version::OLDEST
     }
 

@@ -73,7 +73,8 @@ impl Node {
             }
             Quorum::All | Quorum::Count(_) => false,
         };
-        matches!(read, Read::Get(_)) && needs_nobody && asker.after <= self.log.applied()
+        let is_applied = asker.after <= self.log.applied() && !self.applying.is_paused;
+        matches!(read, Read::Get(_)) && needs_nobody && is_applied
     }
 
     /// Lets a read wait, or refuses it; `None` when the state can answer it now.
@@ -95,6 +96,10 @@ impl Node {
         // Whoever is the only voter, and leads, asks nobody.
         let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
         let mut after = asker.after;
+        // Another member may have applied more, and shown it.
+        if !is_local && self.is_between_slices() {
+            after = after.max(self.log.committed());
+        }
         if !is_confirmed || (!is_local && !self.is_ready()) {
             let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
             let deadline = now.monotonic.after(timeout);
@@ -305,9 +310,12 @@ impl Node {
         leading.rounds.hold_asked(condition, Asked { by: from, id, index });
     }
 
-    /// Answers the reads that have waited for the applied index; true when `out` is full first.
-    pub(in crate::core) fn answer_reads(&mut self, out: &mut Output) -> bool {
-        while let Some(waiting) = self.reads.take(self.log.applied()) {
+    /// Answers the reads that have waited for the applied index; true when `out` is full first, or
+    /// [`steps`](Node::steps) reach `steps_end`.
+    pub(in crate::core) fn answer_reads(&mut self, steps_end: u64, out: &mut Output) -> bool {
+        while self.steps() < steps_end
+            && let Some(waiting) = self.reads.take(self.log.applied())
+        {
             let (state, read) = (&self.state, waiting.read.borrow());
             if let Some(condition) = waiting.condition
                 && !self.is_confirmed(condition)
@@ -324,7 +332,7 @@ impl Node {
                 return true;
             }
         }
-        false
+        self.steps() >= steps_end
     }
 
     // Questions from elsewhere

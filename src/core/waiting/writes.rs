@@ -57,7 +57,7 @@ impl Node {
                 return forwarded.unwrap_or(WriteOutcome::Refused(refusal));
             }
         };
-        if self.is_transferring() {
+        if self.is_transferring() || self.is_backlogged() {
             return WriteOutcome::Later;
         }
         // Before the room is looked at: each record needs its own header and padding.
@@ -137,7 +137,8 @@ impl Node {
 
     /// What the state would hold if all that is admitted, and `bytes` more, were new to it.
     pub(in crate::core) fn memory_with(&self, bytes: usize) -> u64 {
-        let log_bytes = self.log.undecided_bytes().max(self.log.staged_bytes());
+        let log_bytes =
+            self.log.undecided_bytes().max(self.log.staged_bytes()) + self.log.unapplied_bytes();
         (self.state.bytes() + log_bytes + self.log.open_bytes() + bytes) as u64
     }
 

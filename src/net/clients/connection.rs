@@ -376,7 +376,7 @@ impl Connection {
         let resumes = match self.pause {
             Pause::NeedMore { .. } => self.readable || !self.held.is_empty(),
             // What becomes of it when its client does not read, is seen then.
-            Pause::Output => true,
+            Pause::Output | Pause::Share => true,
             Pause::Answers => self.may_resume(),
             Pause::Backlog => {
                 self.awaits_backlog = true;

@@ -138,6 +138,9 @@ impl ClientState {
         if out.len() > turn.outbox_end {
             return Some(Pause::Output);
         }
+        if turn.node.state().script_steps() >= turn.script_steps_end {
+            return Some(Pause::Share);
+        }
         let is_much =
             owed >= WAITING_MAX || ready_bytes > OUTBOX_BYTES_SOFT || self.waits_for_much();
         is_much.then_some(Pause::Answers)

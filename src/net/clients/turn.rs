@@ -23,6 +23,8 @@ pub enum Pause {
     },
     /// Its client does not read its replies.
     Output,
+    /// Its scripts have had their share of this turn.
+    Share,
     /// The core has too much waiting to take this request now.
     Backlog,
     /// A password is looked at; the connection is woken when that is done.
@@ -58,6 +60,8 @@ pub struct Turn<'a> {
     pub clients: &'a Connections,
     /// A connection whose outbox reaches to here is not served until it reads.
     pub outbox_end: usize,
+    /// When scripts have taken this many steps in all, the others have their turn.
+    pub script_steps_end: u64,
     /// Who wants to hear what happens to keys.
     pub audience: &'a mut Audience,
     /// What clients want of this node's snapshots.

@@ -154,6 +154,7 @@ impl Reactor {
     /// Serves each connection that is queued now, once, as far as the turn's time allows.
     pub(super) fn serve_queue(&mut self, now: &Now) {
         self.server.security.iter_mut().for_each(|it| it.handshakes.begin_turn());
+        let script_steps_end = self.node.state().script_steps() + self.node.config().slice_steps;
         for served in 0..self.queue.len() {
             let Some(id) = self.queue.pop_front() else { break };
             let Some(mut connection) = take_connection(&mut self.connections, id) else { continue };
@@ -173,6 +174,7 @@ impl Reactor {
                 peers: self.peers.as_ref(),
                 clients: &self.connections,
                 outbox_end: 0,
+                script_steps_end,
                 audience: &mut self.audience,
                 wishes: &mut self.wishes,
                 scratch: &mut self.scratch,
@@ -201,6 +203,7 @@ impl Reactor {
             }
             let looks_up = served % CLOCK_EVERY == CLOCK_EVERY - 1 || held_bytes > MUCH_BYTES;
             if self.server.buffers_are_full()
+                || self.node.state().script_steps() >= script_steps_end
                 || looks_up && clock::monotonic().since(now.monotonic) > TURN_MAX
             {
                 break;

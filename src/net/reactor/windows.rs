@@ -51,6 +51,7 @@ impl Reactor {
             peers: self.peers.as_ref(),
             clients: &self.connections,
             outbox_end: 0,
+            script_steps_end: 0,
             audience: &mut self.audience,
             wishes: &mut self.wishes,
             scratch: &mut self.scratch,

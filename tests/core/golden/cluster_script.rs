@@ -32,6 +32,9 @@ pub enum Step {
         /// State hashes are noted at the indexes that are a multiple of it.
         #[arg(key)]
         checkpoints: Option<u64>,
+        /// Steps after which applying pauses until the next tick.
+        #[arg(key)]
+        slice: Option<u64>,
         /// How many bytes of a snapshot a message carries.
         #[arg(key)]
         part: Option<usize>,
@@ -264,11 +267,14 @@ impl goldenscript::Runner for Script {
         step: &Step,
         context: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
-        if let Step::Boot { voters, learners, sessions, idle, checkpoints, part, knows } = step {
+        if let Step::Boot { voters, learners, sessions, idle, checkpoints, slice, part, knows } =
+            step
+        {
             let default = Setup::default();
             let (voters, learners, bug) = (*voters, learners.unwrap_or(0), self.bug);
             let sessions = bounds(*sessions, None, *idle);
             let checkpoint_entries = checkpoints.unwrap_or(default.checkpoint_entries);
+            let slice_steps = slice.unwrap_or(default.slice_steps);
             let part_bytes = part.unwrap_or(default.part_bytes);
             let knows = *knows;
             self.cluster = Some(Cluster::new(move |id| Setup {
@@ -277,6 +283,7 @@ impl goldenscript::Runner for Script {
                 learners,
                 sessions,
                 checkpoint_entries,
+                slice_steps,
                 part_bytes,
                 knows,
                 bug,
@@ -377,6 +384,7 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
             machine.begin_snapshot() + &machine.walk_snapshot(usize::MAX)
         }
         Step::Compact { spares } => cluster.machine(id).compact(spares.unwrap_or(true)),
+
         Step::Install => cluster.machine(id).install(),
         Step::Parted(other) => {
             cluster.machine(id).member_parted(NodeId(*other));

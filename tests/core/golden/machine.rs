@@ -38,6 +38,7 @@ pub struct Setup {
     pub sessions: SessionBounds,
     /// The state hash is noted at the multiples of it.
     pub checkpoint_entries: u64,
+    pub slice_steps: u64,
     /// How much of a snapshot a message carries.
     pub part_bytes: usize,
     /// It was added to a cluster that has begun.
@@ -59,6 +60,7 @@ impl Default for Setup {
             log_room_bytes: 1 << 40,
             sessions: SessionBounds::default(),
             checkpoint_entries: 4096,
+            slice_steps: 1 << 20,
             part_bytes: 1 << 20,
             joins: false,
             knows: None,
@@ -496,6 +498,7 @@ fn start(setup: &Setup, snapshot: Option<&Snapshot>, disk: &Disk) -> Node {
     let config = NodeConfig {
         memory_max: setup.memory_max,
         checkpoint_entries: setup.checkpoint_entries,
+        slice_steps: setup.slice_steps,
         joins: setup.joins,
         seed: u64::from(setup.id.0),
         ..NodeConfig::new(setup.id, members)
