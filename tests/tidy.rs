@@ -74,7 +74,7 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 8] = [
+const UNSAFE: [&str; 9] = [
     "src/core/state/scripts/lua/api.rs",
     "src/core/state/scripts/lua/arena.rs",
     "src/core/state/scripts/lua/libc.rs",
@@ -82,6 +82,7 @@ const UNSAFE: [&str; 8] = [
     "src/core/state/scripts/lua/places.rs",
     "src/core/state/store/item.rs",
     "src/disk/map.rs",
+    "src/net/process.rs",
     "tests/support/counting.rs",
 ];
 

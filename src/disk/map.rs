@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::ops::{Deref, Range};
 
-use memmap2::{Advice, Mmap};
+use memmap2::{Advice, Mmap, UncheckedAdvice};
 
 use super::BLOCK_BYTES;
 use super::abilities::read_whole;
@@ -81,6 +81,16 @@ impl Contents {
         match &self.0 {
             Source::Mapped(map) => populate(map, range),
             Source::Owned(_) => Ok(()),
+        }
+    }
+
+    /// Takes all of it out of this process's memory. What is looked at again has to be read ahead
+    /// again.
+    pub fn release(&self) {
+        if let Source::Mapped(map) = &self.0 {
+            // SAFETY: the map is shared and read-only, so the same bytes come back from the file.
+            #[allow(unsafe_code)]
+            let _ = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
         }
     }
 }

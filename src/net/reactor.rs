@@ -36,7 +36,7 @@ use super::listener::Listener;
 use super::peer::{self, Peers, PeersConfig};
 use super::signals::{Order, Orders};
 use crate::config::Fsync;
-use crate::core::state::store::HashSecret;
+
 use crate::core::{Disagreement, Instant, Node, Now, Output, SessionBounds};
 use crate::disk::Disk;
 use crate::net::clients::{Audience, HashThread, OutboxPool, Server, reason_of, sha256};
@@ -177,9 +177,9 @@ impl Reactor {
         poll.registry().register(&mut source, SIGNALS, Interest::READABLE)?;
         let log_thread = LogThread::start(writer, fsync, Arc::clone(&waker))?;
         let snapshots = Snapshots::new(snapshots, &clock::now());
-        let new_secret = || HashSecret(rand::random());
+
         let (cluster, sessions) = (server.cluster_id, SessionBounds::default());
-        let work = SnapshotWork::new(Arc::clone(&disk), cluster, sessions, new_secret);
+        let work = SnapshotWork::new(Arc::clone(&disk), cluster, sessions);
         let snapshot_thread = SnapshotThread::start(work, Arc::clone(&waker))?;
         let snapshot_reads = SnapshotReads::new(disk, Arc::clone(&waker));
         let hash_thread = HashThread::new(Arc::clone(&waker));

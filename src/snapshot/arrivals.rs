@@ -7,11 +7,10 @@ use kvorum_protocol::{ClusterId, LogIndex};
 
 use super::error::SnapshotError;
 use super::incoming::Incoming;
-use super::{SnapshotInfo, load, remove};
-use crate::core::SessionBounds;
-use crate::core::state::State;
+use super::{Reader, SnapshotInfo, remove, snapshot_name};
+
 use crate::core::state::snapshot::SnapshotHead;
-use crate::core::state::store::HashSecret;
+
 use crate::disk::Disk;
 
 /// Which file: the entries that it covers, its length, and what tells it from others of these. Who
@@ -92,7 +91,7 @@ impl Arrivals {
             .is_some_and(|((_, total_bytes, _), incoming)| incoming.offset() == *total_bytes)
     }
 
-    /// Checks the file that is whole, makes it durable, and loads it on `threads` threads.
+    /// Checks the file that is whole, makes it durable, and answers how it begins.
     ///
     /// # Errors
     /// It is no sound snapshot of this cluster, or the system refuses an operation. It is gone
@@ -103,22 +102,20 @@ impl Arrivals {
     pub fn finish(
         &mut self,
         cluster: ClusterId,
-        threads: usize,
-        secret: HashSecret,
-        bounds: SessionBounds,
-    ) -> Result<(SnapshotInfo, (SnapshotHead, State)), SnapshotError> {
+    ) -> Result<(SnapshotInfo, SnapshotHead), SnapshotError> {
         assert!(self.is_whole(), "parts are missing");
         let (name, incoming) = self.arriving.take().expect("it is whole");
         let info = incoming.finish(Some(cluster))?;
-        let loaded = load(&*self.disk, &info, Some(cluster), threads, secret, bounds);
-        if loaded.is_err() {
+        let file = snapshot_name(info.index);
+        let head = Reader::open(&*self.disk, &file, Some(cluster)).map(|it| it.head().clone());
+        if head.is_err() {
             // Nobody knows of it, so nobody would remove it later. Should this fail, too, then the
             // next start finds it, and does not begin with what can not be loaded.
             let _ = remove(&*self.disk, &info);
         }
-        let loaded = loaded?;
+        let head = head?;
         self.installed = Some(name);
-        Ok((info, loaded))
+        Ok((info, head))
     }
 
     fn has(&self, name: Name) -> bool {
@@ -189,7 +186,7 @@ mod tests {
         let (_temp, mut arrivals) = arrivals();
         assert_eq!(arrivals.take(&part(2, 1, 0, 9)).unwrap(), Some(9));
         assert!(arrivals.is_whole());
-        assert!(arrivals.finish(ClusterId(1), 1, HashSecret(7), SessionBounds::default()).is_err());
+        assert!(arrivals.finish(ClusterId(1)).is_err());
         assert!(!arrivals.is_whole());
         assert_eq!(arrivals.take(&part(2, 1, 4, 9)).unwrap(), None);
         assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));

@@ -36,7 +36,7 @@ pub fn load(
     let name = snapshot_name(info.index);
     let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
     let contents = disk.read(&name).map_err(io)?;
-    let source = Source { disk, name: &name, contents: &contents };
+    let source = Source { disk, name: &name, contents: &contents, is_streamed: threads == 1 };
     let Outline { head, places, last } = source.outline(cluster)?;
     if head.end.index != info.index {
         let (found, expected) = (head.end.index, info.index);
@@ -65,6 +65,8 @@ struct Source<'a> {
     disk: &'a dyn Disk,
     name: &'a str,
     contents: &'a Contents,
+    /// One thread reads it, and needs no chunk twice: the file takes no memory beside the state.
+    is_streamed: bool,
 }
 
 /// Where and why a thread has stopped.
@@ -123,6 +125,9 @@ impl<'a> Source<'a> {
     }
 
     fn read_ahead(&self, start: usize, bytes: usize) -> Result<(), SnapshotError> {
+        if self.is_streamed {
+            self.contents.release();
+        }
         let read = self.contents.read_ahead_of(start..start + bytes);
         let path = || self.disk.path(self.name);
         read.map_err(|source| SnapshotError::Io { action: "read", path: path(), source })

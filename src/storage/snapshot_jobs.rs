@@ -43,6 +43,8 @@ pub enum SnapshotJob {
     GiveUp,
     /// A part of a leader's snapshot.
     Part(NodeId, SnapshotChunk),
+    /// Build the state of a leader's snapshot that has arrived, with its keys in this order.
+    Load(SnapshotInfo, HashSecret),
     /// A snapshot that is not needed any more.
     Remove(SnapshotInfo),
     /// Something that is not needed any more, and takes long to drop.
@@ -71,8 +73,10 @@ pub enum SnapshotDone {
         /// How many bytes of it there are.
         offset: u64,
     },
-    /// A leader's snapshot is durable and sound, and this is what it holds.
-    Installed(SnapshotInfo, Box<(SnapshotHead, State)>),
+    /// A leader's snapshot is durable and sound, and this is how it begins.
+    Arrived(SnapshotInfo, Box<SnapshotHead>),
+    /// What the snapshot of this index holds, or why it cannot be read now.
+    Loaded(LogIndex, Result<Box<(SnapshotHead, State)>, SnapshotError>),
     /// Nothing is left of a leader's snapshot. It comes again.
     Lost {
         /// Who has sent it.
@@ -87,24 +91,18 @@ pub struct SnapshotWork {
     disk: Arc<dyn Disk>,
     cluster: ClusterId,
     sessions: SessionBounds,
-    new_secret: fn() -> HashSecret,
+
     /// What the node's own snapshot goes to, and its index.
     writer: Option<(LogIndex, SnapshotWriter)>,
     arrivals: Arrivals,
 }
 
 impl SnapshotWork {
-    /// For the snapshots of this cluster, on this disk. The state of a leader's snapshot is ordered
-    /// by a secret of its own.
+    /// For the snapshots of this cluster, on this disk.
     #[must_use]
-    pub fn new(
-        disk: Arc<dyn Disk>,
-        cluster: ClusterId,
-        sessions: SessionBounds,
-        new_secret: fn() -> HashSecret,
-    ) -> SnapshotWork {
+    pub fn new(disk: Arc<dyn Disk>, cluster: ClusterId, sessions: SessionBounds) -> SnapshotWork {
         let arrivals = Arrivals::new(Arc::clone(&disk));
-        SnapshotWork { disk, cluster, sessions, new_secret, writer: None, arrivals }
+        SnapshotWork { disk, cluster, sessions, writer: None, arrivals }
     }
 
     /// Does a job, and tells what has become of it.
@@ -141,6 +139,15 @@ impl SnapshotWork {
                 if let Err(error) = self.keep(from, &part, tell) {
                     tell(SnapshotDone::Lost { from, error });
                 }
+            }
+            SnapshotJob::Load(info, secret) => {
+                log::info!(
+                    "the snapshot of index {} is checked and loaded; reads wait",
+                    info.index
+                );
+                let (disk, cluster) = (&*self.disk, Some(self.cluster));
+                let loaded = snapshot::load(disk, &info, cluster, THREADS, secret, self.sessions);
+                tell(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
             }
             SnapshotJob::Remove(snapshot) => {
                 if let Err(error) = snapshot::remove(&*self.disk, &snapshot) {
@@ -206,15 +213,8 @@ impl SnapshotWork {
         let Some(offset) = self.arrivals.take(part)? else { return Ok(()) };
         tell(SnapshotDone::Kept { index: part.index, file: part.file, offset });
         if self.arrivals.is_whole() {
-            log::info!(
-                "the snapshot of node {from} is checked and loaded; it takes memory beside the \
-                 state that it takes the place of"
-            );
-            // The node moves the keys to its own secret, a few in each turn.
-            let secret = (self.new_secret)();
-            let (info, loaded) =
-                self.arrivals.finish(self.cluster, THREADS, secret, self.sessions)?;
-            tell(SnapshotDone::Installed(info, Box::new(loaded)));
+            let (info, head) = self.arrivals.finish(self.cluster)?;
+            tell(SnapshotDone::Arrived(info, Box::new(head)));
         }
         Ok(())
     }

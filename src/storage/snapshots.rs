@@ -6,6 +6,8 @@
 //! [`SnapshotWork`](super::SnapshotWork) to write. While requests come, that takes a fixed share of
 //! the time; while nobody asks anything, all of it.
 
+mod loading;
+
 use std::time::Duration;
 
 use kvorum_protocol::facts::SnapshotFacts;
@@ -19,6 +21,7 @@ use kvorum_protocol::{LogIndex, NodeId};
 use super::{SnapshotDone, SnapshotJob};
 use crate::core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use crate::snapshot::SnapshotInfo;
+use loading::Loading;
 
 /// Chunks on their way to the disk.
 const CHUNKS_MAX: usize = 4;
@@ -143,6 +146,7 @@ pub struct Snapshots {
     trigger: Trigger,
     sizes: SnapshotSizes,
     phase: Phase,
+    loading: Loading,
     /// Those on the disk, newest first.
     kept: Vec<SnapshotInfo>,
     /// Chunks that are not written yet.
@@ -183,6 +187,7 @@ impl Snapshots {
             sizes,
             trigger,
             phase: Phase::Idle,
+            loading: Loading::default(),
             kept,
             chunks: 0,
             waiting: Vec::new(),
@@ -276,10 +281,11 @@ impl Snapshots {
     /// When there is something to do without any news.
     pub fn deadline(&self) -> Instant {
         let is_wanted = matches!(self.phase, Phase::Idle) && self.is_asked_for();
-        let retry = if is_wanted { self.retry_at } else { Instant::NEVER };
+        let retry =
+            if is_wanted && !self.loading.goes_on() { self.retry_at } else { Instant::NEVER };
         let oldest = self.kept.last().map_or(LogIndex(0), |oldest| oldest.index);
         let compact = if self.released < oldest { self.compact_at } else { Instant::NEVER };
-        retry.min(compact)
+        retry.min(compact).min(self.loading.deadline())
     }
 
     /// A turn's share of all this. `is_idle`: nobody has asked anything in this turn. `clock` reads
@@ -296,6 +302,7 @@ impl Snapshots {
         if matches!(self.phase, Phase::Idle) && self.is_due(now, node) {
             self.begin(now, node, replies);
         }
+        self.jobs.extend(self.loading.next_job(now, node));
         self.walk(now, clock, is_idle, node, replies);
         self.compact(now, node)
     }
@@ -333,12 +340,19 @@ impl Snapshots {
                 log::debug!("the snapshot of index {index} was given up before: {error}");
             }
             SnapshotDone::Kept { index, file, offset } => node.snapshot_kept(index, file, offset),
-            SnapshotDone::Installed(snapshot, loaded) => {
+            SnapshotDone::Loaded(index, loaded) => {
+                let surplus =
+                    self.loading.take_done(now, index, loaded.map(|loaded| loaded.1), node);
+                self.jobs.extend(surplus.map(|state| SnapshotJob::Drop(Box::new(state))));
+            }
+            SnapshotDone::Arrived(snapshot, head) => {
                 self.begin_again(now, node);
-                let (head, state) = *loaded;
                 self.succeed(now);
-                let surplus = node.install(now, head, state);
-                self.jobs.push(SnapshotJob::Drop(Box::new(surplus)));
+                if let Some(former) = node.install(now, *head) {
+                    self.jobs.push(SnapshotJob::Drop(Box::new(former)));
+                    self.loading.begin(snapshot.clone());
+                    self.jobs.extend(self.loading.next_job(now, node));
+                }
                 self.add(snapshot, node);
                 (self.recovered_bytes, self.covered_bytes) = (0, self.appended_bytes);
                 self.compact_at = now.monotonic;

@@ -126,7 +126,7 @@ impl World {
                 leaders.push(place);
             }
             // A sync that has begun before may take a while longer.
-            if status.durable != status.last {
+            if status.durable != status.last || process.core.is_loading() {
                 return Err(());
             }
             states.push((status.term, status.leader, status.applied, status.last));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvorum::core::state::State;
 use kvorum::core::state::snapshot::SnapshotHead;
-use kvorum::core::state::store::HashSecret;
+
 use kvorum::core::{Answer, Now, Reply, ReplyTo, SessionBounds, SnapshotFetch};
 use kvorum::disk::Disk;
 use kvorum::snapshot::{self, PartReader, SnapshotError, SnapshotInfo};
@@ -89,7 +89,7 @@ pub struct SnapshotThread {
 impl SnapshotThread {
     pub fn new(disk: Arc<dyn Disk>, sessions: SessionBounds, part_bytes: usize) -> SnapshotThread {
         let reader = PartReader::new(Arc::clone(&disk), part_bytes);
-        let work = SnapshotWork::new(disk, CLUSTER, sessions, || HashSecret(7));
+        let work = SnapshotWork::new(disk, CLUSTER, sessions);
         SnapshotThread { work, jobs: VecDeque::new(), head: None, reader }
     }
 }
@@ -177,10 +177,12 @@ impl World {
         let mut takes = MILLISECOND;
         for done in results {
             self.is_sound_snapshot(place, &done)?;
-            if matches!(done, SnapshotDone::Installed(..)) {
-                // It is large, as it were: much happens while it is loaded.
+            if matches!(done, SnapshotDone::Arrived(..) | SnapshotDone::Loaded(..)) {
+                // It is large, as it were: much happens while it is checked and loaded. The thread
+                // may go on before the node hears of it.
                 takes = self.chance.one_of(&[5, 50, 1000]) * MILLISECOND;
-                let at = self.now + self.chance.wait(takes);
+                let delay = self.chance.one_of(&[5, 300, 1000]) * MILLISECOND;
+                let at = self.now + self.chance.wait(delay);
                 self.queue.schedule(at, Event::Loaded { place, life, done: Box::new(done) });
             } else {
                 self.give(place, Input::Snapshot(done));
@@ -196,11 +198,11 @@ impl World {
     /// What is on the disk can be loaded, and is the state at its index.
     fn is_sound_snapshot(&mut self, place: Place, done: &SnapshotDone) -> Checked {
         match done {
-            SnapshotDone::Took | SnapshotDone::Kept { .. } => Ok(()),
-            SnapshotDone::Failed { error, .. } | SnapshotDone::Lost { error, .. } => {
-                self.snapshot_fails(place, error)
-            }
-            SnapshotDone::Installed(_, loaded) => {
+            SnapshotDone::Took | SnapshotDone::Kept { .. } | SnapshotDone::Arrived(..) => Ok(()),
+            SnapshotDone::Failed { error, .. }
+            | SnapshotDone::Lost { error, .. }
+            | SnapshotDone::Loaded(_, Err(error)) => self.snapshot_fails(place, error),
+            SnapshotDone::Loaded(_, Ok(loaded)) => {
                 self.checks.is_state_at(place, &loaded.0, &loaded.1)
             }
             SnapshotDone::Written(info) => {
@@ -242,7 +244,7 @@ impl World {
         done: SnapshotDone,
     ) -> Checked {
         let installed = match &done {
-            SnapshotDone::Installed(_, loaded) => Some(loaded.0.end),
+            SnapshotDone::Arrived(_, head) => Some(head.end),
             _ => None,
         };
         let before = process.core.status().committed;

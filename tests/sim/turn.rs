@@ -175,7 +175,7 @@ impl World {
         let (status, core) = (process.core.status(), &process.core);
         self.checks.goes_by(place, core.members_index(), core.members())?;
         self.checks.shows(place, &status)?;
-        if self.bug != Some(Bug::DeleteSkipped) {
+        if self.bug != Some(Bug::DeleteSkipped) && !core.is_loading() {
             self.checks.hashes(place, status.applied, process.core.state().hash())?;
         }
         for member in process.core.progress() {

@@ -29,6 +29,8 @@ pub(in crate::core) struct Applying {
     pub is_paused: bool,
     /// A snapshot is due, and can only be cut when all that is decided is applied.
     pub awaits_cut: bool,
+    /// The log goes on behind a snapshot whose keys are not [loaded](Node::loaded) yet.
+    pub is_loading: bool,
 }
 
 impl Node {
@@ -59,7 +61,7 @@ impl Node {
 
     /// Applies a slice of what is decided; true when `out` is full first.
     pub(super) fn apply_committed(&mut self, out: &mut Output) -> bool {
-        if self.applying.is_paused {
+        if self.applying.is_paused || self.applying.is_loading {
             return false;
         }
         let steps_end = self.steps() + self.config.slice_steps;

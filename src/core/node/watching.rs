@@ -61,6 +61,6 @@ impl Node {
     #[must_use]
     pub fn has_told_ends(&self) -> bool {
         let time = self.state.store.time();
-        self.state.store.first_deadline().is_none_or(|first| first > time)
+        !self.is_loading() && self.state.store.first_deadline().is_none_or(|first| first > time)
     }
 }

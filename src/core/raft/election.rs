@@ -95,10 +95,10 @@ impl Node {
     }
 
     /// A node whose log was repaired does not lead before it has got back what was cut off: it may
-    /// be committed.
+    /// be committed. Nor does one that has no state to answer from.
     fn may_stand(&self) -> bool {
-        seeded!(self, RepairedNodeStands, return self.raft.may_stand());
-        self.raft.may_stand() && !self.log.lacks_former_end()
+        seeded!(self, RepairedNodeStands, return self.raft.may_stand() && !self.is_loading());
+        self.raft.may_stand() && !self.log.lacks_former_end() && !self.is_loading()
     }
 
     fn ask_for_pre_votes(&mut self) {

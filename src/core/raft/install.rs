@@ -3,8 +3,10 @@
 //!
 //! The core says when a snapshot can be cut and walks the table for it; the shell writes the file.
 //! It travels to a member in parts, each read from the leader's disk and written to the member's.
-//! Only when the member's shell has the whole file, has checked every byte and has built the state
-//! does [`Node::install`] put it in the place of the old one.
+//! When the member's shell has the whole file and has checked every byte, [`Node::install`] gives
+//! up the old state, and only then is the new one built: the two never take memory together. Until
+//! it is [loaded](Node::loaded) the member votes and takes entries, but neither applies, answers
+//! reads nor stands for election.
 
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{LogIndex, NodeId, Term};
@@ -17,7 +19,7 @@ use crate::core::raft::log::LogEnd;
 use crate::core::raft::terms::Terms;
 use crate::core::seeded::seeded;
 use crate::core::state::State;
-use crate::core::state::sessions::SessionSlice;
+use crate::core::state::sessions::{SessionBounds, SessionSlice};
 use crate::core::state::snapshot::SnapshotHead;
 use crate::core::state::store::WalkSlice;
 use crate::core::time::Now;
@@ -35,6 +37,9 @@ impl Node {
     /// # Panics
     /// While another one is going on.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotHead> {
+        if self.is_loading() {
+            return None;
+        }
         self.applying.awaits_cut = self.log.applied() != self.log.committed();
         if self.applying.awaits_cut || !self.state.store.is_settled() {
             return None;
@@ -217,18 +222,18 @@ impl Node {
         true
     }
 
-    /// Puts a snapshot, whose file is durable here, in the place of state and log. Answers the
-    /// state that is not needed any more, which may take long to drop: the old one, or the new one
-    /// when it has come too late.
-    pub fn install(&mut self, now: &Now, head: SnapshotHead, state: State) -> State {
+    /// Puts a snapshot, whose file is durable here, in the place of state and log. Answers the old
+    /// state, which is to be dropped before the snapshot is loaded; `None` when it has come too
+    /// late.
+    pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
         self.now = now.monotonic;
         let SnapshotHead { end, terms, members, members_index, .. } = head;
         self.following.owes_ack = true;
         // No leader that was heard has cut one in a term to come.
         let is_foreign = end.term > self.raft.term() || self.raft.is_leader();
         if is_foreign || end.index <= self.log.committed() || self.has(end.index, end.term) {
-            seeded!(self, LateSnapshotReplacesState && !is_foreign, return self.swap_state(state));
-            return state;
+            seeded!(self, LateSnapshotReplacesState && !is_foreign, return Some(self.unload()));
+            return None;
         }
         if matches!(self.raft.role(), RaftRole::PreCandidate | RaftRole::Candidate) {
             // Whoever stands for election does so with the log that it had.
@@ -236,13 +241,38 @@ impl Node {
         }
         self.install_log(end, terms);
         self.adopt_members(members_index, members);
-        let former = std::mem::replace(&mut self.state, state);
-        seeded!(self.seed_state());
-        self.state.history = former.history.restarted();
-        // All nodes of a cluster order their keys alike, so that a SCAN can go on at any of them.
-        self.state.store.rekey(former.store.secret());
+        Some(self.unload())
+    }
+
+    /// Takes the state out, and leaves an empty one.
+    fn unload(&mut self) -> State {
+        let State { store, charter, .. } = &self.state;
+        let mut rest = State::with_charter(*charter, store.secret(), SessionBounds::default());
+        rest.history = self.state.history.restarted();
+        (self.applying.is_loading, self.applying.awaits_cut) = (true, false);
+        let former = std::mem::replace(&mut self.state, rest);
         seeded!(self, HistorySurvivesInstall, former = self.with_history_of(former));
         former
+    }
+
+    /// This is the state of the snapshot that was installed last.
+    ///
+    /// # Panics
+    /// When the node waits for none.
+    pub fn loaded(&mut self, mut state: State) {
+        assert!(std::mem::take(&mut self.applying.is_loading), "a snapshot was installed");
+        state.history = std::mem::take(&mut self.state.history);
+        // All nodes of a cluster order their keys alike, so that a SCAN can go on at any of them.
+        state.store.rekey(self.state.store.secret());
+        self.state = state;
+        seeded!(self.seed_state());
+    }
+
+    /// Whether the state is empty because that of an installed snapshot is being loaded.
+    #[inline]
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.applying.is_loading
     }
 
     /// The snapshot that this node has started from knows more than its log.

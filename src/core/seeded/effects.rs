@@ -103,11 +103,4 @@ impl Node {
         let mut behind = (told.0..=self.applied().max(told).0).map(LogIndex);
         behind.find_map(|told| self.state.history.position(told, self.applied()))
     }
-
-    /// Puts a state in the place of a newer one.
-    pub(in crate::core) fn swap_state(&mut self, state: State) -> State {
-        let former = std::mem::replace(&mut self.state, state);
-        self.seed_state();
-        former
-    }
 }

@@ -74,7 +74,7 @@ impl Node {
             Quorum::All | Quorum::Count(_) => false,
         };
         let is_applied = asker.after <= self.log.applied() && !self.applying.is_paused;
-        matches!(read, Read::Get(_)) && needs_nobody && is_applied
+        matches!(read, Read::Get(_)) && needs_nobody && is_applied && !self.is_loading()
     }
 
     /// Lets a read wait, or refuses it; `None` when the state can answer it now.
@@ -84,7 +84,7 @@ impl Node {
         asker: &Asker,
         read: &Read<'_>,
     ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
-        if !self.has_order_for(read) {
+        if self.is_loading() || !self.has_order_for(read) {
             return Some(Ok(ReadOutcome::Later));
         }
         let quorum = asker.options.quorum.unwrap_or(self.config.read_quorum);
@@ -238,6 +238,9 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn is_full_of_reads(&self, after: LogIndex) -> bool {
+        if self.is_loading() {
+            return true;
+        }
         if self.is_alone() && after <= self.log.applied() {
             return false;
         }

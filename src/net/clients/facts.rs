@@ -178,7 +178,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
             config::Evict::Lfu => "allkeys-lfu",
         },
         value_bytes_max: config.limits.value_bytes_max,
-        loading: false,
+        loading: turn.node.is_loading(),
     }
 }
 

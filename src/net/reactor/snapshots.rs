@@ -6,6 +6,7 @@ use super::Reactor;
 use super::connections::connection_mut;
 use crate::core::{Now, ReplyTo};
 use crate::net::clock;
+use crate::net::process::release_free_memory;
 use crate::net::snapshots::Wish;
 
 impl Reactor {
@@ -13,6 +14,10 @@ impl Reactor {
     pub(super) fn hear_of_snapshots(&mut self, now: &Now) {
         for done in self.snapshot_thread.take_results() {
             self.snapshots.take_done(now, done, &mut self.node, &mut self.out.replies);
+        }
+        if self.node.is_loading() {
+            // Of the old state, which this thread had allocated and another one drops.
+            release_free_memory();
         }
         // Whoever is told now that one is durable may ask at once what there is.
         self.server.snapshots = self.snapshots.facts();

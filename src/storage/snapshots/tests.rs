@@ -48,8 +48,8 @@ fn info(index: u64) -> SnapshotInfo {
     SnapshotInfo { index: LogIndex(index), bytes: 4096, path: "snapshot".into() }
 }
 
-fn installed(index: u64) -> SnapshotDone {
-    let head = SnapshotHead {
+fn head(index: u64) -> SnapshotHead {
+    SnapshotHead {
         end: LogEnd { index: LogIndex(index), term: Term(1), crc: 0, time: LogTimeMs(0) },
         members: MemberList::lone(NodeId(1), "a:1").unwrap(),
         members_index: LogIndex(1),
@@ -58,9 +58,11 @@ fn installed(index: u64) -> SnapshotDone {
         charter: Charter::default(),
         state_hash: 0,
         keys: 0,
-    };
-    let state = State::new(1, SessionBounds::default());
-    SnapshotDone::Installed(info(index), Box::new((head, state)))
+    }
+}
+
+fn installed(index: u64) -> SnapshotDone {
+    SnapshotDone::Arrived(info(index), Box::new(head(index)))
 }
 
 fn failed(index: u64) -> SnapshotDone {
@@ -123,4 +125,31 @@ fn a_small_disk_has_its_log_cut_sooner() {
         [0, gib(1), gib(4), gib(100)].map(log_bytes_min),
         [128, 128, 256, 512].map(|m| m << 20)
     );
+}
+
+#[test]
+fn the_old_state_goes_before_the_newest_snapshot_is_loaded_as_often_as_it_takes() {
+    let mut stage = Stage::new();
+    let of_term_0 = |index| {
+        let end = LogEnd { index: LogIndex(index), ..LogEnd::default() };
+        SnapshotHead { end, terms: vec![(LogIndex(1), Term(0))], ..head(index) }
+    };
+    let loaded = |index| {
+        let state = State::new(1, SessionBounds::default());
+        SnapshotDone::Loaded(LogIndex(index), Ok(Box::new((of_term_0(index), state))))
+    };
+    stage.tell(SnapshotDone::Arrived(info(5), Box::new(of_term_0(5))));
+    assert!(matches!(stage.snapshots.jobs[..], [SnapshotJob::Drop(_), SnapshotJob::Load(..)]));
+    stage.tell(SnapshotDone::Arrived(info(9), Box::new(of_term_0(9))));
+    stage.tell(loaded(5));
+    assert!(stage.node.is_loading(), "that state is too old");
+
+    let error = SnapshotError::NotSnapshot { path: "snapshot".into() };
+    stage.tell(SnapshotDone::Loaded(LogIndex(9), Err(error)));
+    let loading = &mut stage.snapshots.loading;
+    assert!(loading.next_job(&Now::default(), &stage.node).is_none(), "not at once");
+    let later = Now { monotonic: loading.deadline(), ..Now::default() };
+    assert!(loading.next_job(&later, &stage.node).is_some());
+    stage.tell(loaded(9));
+    assert!(!stage.node.is_loading());
 }

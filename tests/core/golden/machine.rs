@@ -350,7 +350,9 @@ impl Machine {
         let index = snapshot.head.end.index;
         let state = snapshot.load(self.setup.sessions);
         let before = self.node.status().committed;
-        self.node.install(&self.now, snapshot.head, state);
+        if self.node.install(&self.now, snapshot.head).is_some() {
+            self.node.loaded(state);
+        }
         match before < index && self.node.applied() == index {
             true => format!("goes on from snapshot {index}\n"),
             false => format!("does not need snapshot {index}\n"),

@@ -1,8 +1,6 @@
 //! Snapshots, written and received: a power cut at every operation, with every kind of loss; every
 //! operation that fails; a full disk.
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::store::HashSecret;
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{self, Arrivals, Incoming, SnapshotError, SnapshotInfo};
 use kvorum_protocol::peer::SnapshotChunk;
@@ -188,11 +186,11 @@ fn what_arrives_and_is_not_loaded_does_not_stay() {
     let mut arrivals = Arrivals::new(disk.handle());
     assert_eq!(arrivals.take(&whole).unwrap(), Some(sent.bytes));
     disk.make_unreadable(&name);
-    assert!(arrivals.finish(CLUSTER, 1, HashSecret(7), SessionBounds::default()).is_err());
+    assert!(arrivals.finish(CLUSTER).is_err());
     assert!(disk.list().unwrap().is_empty());
 
     disk.make_unreadable("another");
     assert_eq!(arrivals.take(&whole).unwrap(), Some(sent.bytes));
-    let (info, _) = arrivals.finish(CLUSTER, 1, HashSecret(7), SessionBounds::default()).unwrap();
+    let (info, _) = arrivals.finish(CLUSTER).unwrap();
     assert_eq!(snapshot::list(&disk).unwrap(), [info]);
 }

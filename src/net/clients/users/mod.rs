@@ -109,8 +109,10 @@ impl Users {
     /// Whether the users in the state are others than at the last look.
     #[inline]
     pub fn are_outdated(&self, node: &Node) -> bool {
-        self.seen != Some(node.store().print_of(USERS))
-            || self.awaited > LogIndex(0) && self.is_decided(node)
+        // An empty state has no users, and every client might do everything.
+        !node.is_loading()
+            && (self.seen != Some(node.store().print_of(USERS))
+                || self.awaited > LogIndex(0) && self.is_decided(node))
     }
 
     /// Whether what was awaited counts or has been replaced: a leader has committed something since
