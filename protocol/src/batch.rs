@@ -195,6 +195,14 @@ pub fn entry_at(bytes: &[u8], offset: usize) -> (Command<'_>, usize) {
     (command, bytes.len() - rest.len())
 }
 
+/// As [`entry_at`], but only the key of a SET; `None` for any other command.
+#[inline]
+#[must_use]
+pub fn set_key_at(bytes: &[u8], offset: usize) -> Option<(&[u8], usize)> {
+    let (entry, rest) = take_entry(bytes.get(offset..)?).ok()?;
+    Some((crate::command::set_key(entry)?, bytes.len() - rest.len()))
+}
+
 #[inline]
 fn take_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
     let (length, rest) = bytes.split_first_chunk::<4>().ok_or(DecodeError::Truncated)?;

@@ -277,6 +277,14 @@ impl<'a> Command<'a> {
     }
 }
 
+/// The key of an encoded command that is a SET.
+#[inline]
+pub(crate) fn set_key(bytes: &[u8]) -> Option<&[u8]> {
+    let &[opcode::SET, flags, low, high, ref rest @ ..] = bytes else { return None };
+    let start = if flags == FLAG_SESSION { SESSION_BYTES } else { 0 };
+    rest.get(start..start + usize::from(u16::from_le_bytes([low, high])))
+}
+
 /// What is wrong with a command that no session can cover, and that names one.
 #[cold]
 fn no_session_has(opcode: u8) -> DecodeError {

@@ -45,7 +45,12 @@ struct Length {
 }
 
 /// The first bytes of a prefix that is not shorter.
-type Head = [u8; 4];
+type Head = u32;
+
+#[inline]
+fn head_of(key: &[u8]) -> Option<Head> {
+    key.first_chunk().copied().map(Head::from_le_bytes)
+}
 
 /// Who watches, by the targets.
 #[derive(Default)]
@@ -114,9 +119,9 @@ impl<Id: Copy + PartialEq> Index<Id> {
             return;
         }
         let bytes = target.prefix.len();
-        let head = target.prefix.first_chunk::<{ size_of::<Head>() }>();
+        let head = head_of(&target.prefix);
         let lengths = match head {
-            Some(head) => self.long.entry(*head).or_default(),
+            Some(head) => self.long.entry(head).or_default(),
             None => &mut self.short,
         };
         match lengths.binary_search_by_key(&bytes, |length| length.bytes) {
@@ -132,8 +137,19 @@ impl<Id: Copy + PartialEq> Index<Id> {
         if let Some(head) = head
             && lengths.is_empty()
         {
-            self.long.remove(head);
+            self.long.remove(&head);
         }
+    }
+
+    /// Whether anybody watches this key.
+    #[inline]
+    pub fn has(&self, database: u8, key: &[u8]) -> bool {
+        let has_head = || head_of(key).is_some_and(|head| self.long.contains_key(&head));
+        let mut is_watched = false;
+        if self.whole_keys > 0 || !self.short.is_empty() || has_head() {
+            self.each(database, key, |_| is_watched = true);
+        }
+        is_watched
     }
 
     /// Calls `each` for every watch of this key.
@@ -152,7 +168,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         if self.whole_keys > 0 {
             look(true, key);
         }
-        let long = key.first_chunk().and_then(|head: &Head| self.long.get(head));
+        let long = head_of(key).and_then(|head| self.long.get(&head));
         let lengths = self.short.iter().chain(long.into_iter().flatten());
         for length in lengths.take_while(|length| length.bytes <= key.len()) {
             look(false, &key[..length.bytes]);

@@ -256,6 +256,7 @@ impl Watchers {
         let Some(mut live) = self.live.filter(|_| !self.is_empty()) else { return };
         let mut events = Vec::new();
         loop {
+            node.skip_sets(&mut live, |key| self.index.has(0, key));
             let before = live;
             events.clear();
             match node.read_history(&mut live, |event| events.push(*event)) {

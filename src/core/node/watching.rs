@@ -21,6 +21,12 @@ impl Node {
         self.position(self.applied()).expect("there is nothing to be lost")
     }
 
+    /// Passes over applied entries that only set keys of database 0 which are not watched.
+    #[inline]
+    pub fn skip_sets(&self, position: &mut Position, is_watched: impl Fn(&[u8]) -> bool) {
+        self.state.history.skip_sets(position, self.applied(), is_watched);
+    }
+
     /// Tells what the next applied entry did: calls `each` for each thing, in order.
     pub fn read_history<'a>(
         &'a self,

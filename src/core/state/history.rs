@@ -305,6 +305,34 @@ impl History {
         Some(Position { told, segment, next: LogIndex(0), offset: 0, note: 0 })
     }
 
+    /// Passes over the next entries of one batch for as long as each is a plain SET of a key that
+    /// is not watched, as most are: that takes a fraction of what [`read`](History::read) does.
+    #[inline]
+    pub fn skip_sets(
+        &self,
+        position: &mut Position,
+        applied: LogIndex,
+        is_watched: impl Fn(&[u8]) -> bool,
+    ) {
+        let at = position.segment.checked_sub(self.first_number).filter(|_| position.offset > 0);
+        let Some(segment) = at.and_then(|at| self.segments.get(at.try_into().ok()?)) else {
+            return;
+        };
+        let noted = Note::at(&segment.notes, position.note).map(|note| note.version);
+        let end = applied.min(segment.batch.header().last_index()).next();
+        let end = noted.map_or(end, |noted| noted.min(end));
+        let (bytes, mut next, mut offset) =
+            (&**segment.batch.bytes(), position.next, position.offset);
+        while next < end
+            && let Some((key, behind)) = batch::set_key_at(bytes, offset)
+            && !is_watched(key)
+        {
+            (next, offset) = (next.next(), behind);
+        }
+        (position.next, position.offset) = (next, offset);
+        position.told = position.told.max(LogIndex(next.0 - 1));
+    }
+
     /// Tells what the next entry did: calls `each` for each thing, in order. Entries behind
     /// `applied` are not in the state yet. `find` looks a key of a database up in the state.
     pub fn read<'a>(
