@@ -450,6 +450,10 @@ impl Reactor {
                 let last = tail.last.max(self.node.lost_until());
                 peers.set_durable(LogTail { last, ..tail });
             }
+            if self.node.is_alone() {
+                // The disk writes the next group while this one is applied and answered.
+                self.submit(now);
+            }
         }
         self.speak(now);
         if news.is_some() {
