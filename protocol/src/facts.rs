@@ -140,6 +140,8 @@ pub struct StatsFacts {
     pub sessions: u64,
     /// Bytes that the store and the buffers use.
     pub used_memory: u64,
+    /// The most that this has been.
+    pub used_memory_peak: u64,
     /// Bytes of the process in memory.
     pub resident_memory: u64,
     /// Connections open, of all client protocols.
@@ -150,6 +152,12 @@ pub struct StatsFacts {
     pub connections_rejected: u64,
     /// Requests carried out.
     pub commands_total: u64,
+    /// How many of them a second, lately.
+    pub commands_per_second: u64,
+    /// Bytes that clients have sent.
+    pub input_bytes_total: u64,
+    /// Bytes that they were sent.
+    pub output_bytes_total: u64,
     /// Reads that found their key.
     pub hits: u64,
     /// Reads that did not.

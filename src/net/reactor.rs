@@ -290,7 +290,7 @@ impl Reactor {
             Ok(()) => {}
         }
         let now = clock::now();
-        self.server.begin_turn(now.monotonic);
+        self.server.begin_turn(now.monotonic, self.node.state().bytes());
         let is_idle = events.is_empty();
         self.note_events(events, &now);
         if self.node.deadline() <= now.monotonic && !self.node.is_alone() {

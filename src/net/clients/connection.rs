@@ -95,6 +95,8 @@ pub struct Connection {
     /// What has come behind that while its client did not read.
     held: Held,
     outbox: Outbox,
+    /// Bytes received and sent that the server has not counted yet.
+    traffic_bytes: (usize, usize),
     /// The socket may hold input: set by the kernel's edge, cleared when a read says otherwise.
     readable: bool,
     /// The kernel has announced the end of input: no shortcut may skip the read that sees it.
@@ -141,6 +143,7 @@ impl Connection {
             inbox: Vec::new(),
             held: Held::default(),
             outbox: Outbox::default(),
+            traffic_bytes: (0, 0),
             readable: false,
             end_announced: false,
             writable: true,
@@ -205,6 +208,11 @@ impl Connection {
         self.readable |= readable;
         self.end_announced |= ended;
         self.writable |= writable;
+    }
+
+    /// Bytes received and sent since the last call.
+    pub fn take_traffic(&mut self) -> (usize, usize) {
+        std::mem::take(&mut self.traffic_bytes)
     }
 
     /// Bytes of memory that its buffers take.
@@ -300,6 +308,7 @@ impl Connection {
             Protocol::Resp(resp) => resp.serve(client, turn, input, out),
         };
         served.consumed += skipped;
+        self.traffic_bytes.1 += out.sent_bytes();
         served
     }
 

@@ -30,6 +30,8 @@ pub struct Baseline {
     pub requests: u64,
     /// Reads that found their key, and those that did not.
     pub reads: [u64; 2],
+    /// Bytes received from clients, and sent to them.
+    pub traffic_bytes: [u64; 2],
 }
 
 /// The part of the server that connections control.
@@ -94,6 +96,7 @@ pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: Order) -> Result<(
                 rejected: server.connections_rejected,
                 requests: server.requests_total,
                 reads: [status.reads_found, status.reads_missed],
+                traffic_bytes: [server.input_bytes_total, server.output_bytes_total],
             };
             server.observers.reset(turn.now.monotonic);
         }

@@ -185,7 +185,8 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
 /// Counters since `baseline`, and sizes now.
 pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
     let status = turn.node.status();
-    let Baseline { connections, rejected, requests, reads } = *baseline;
+    let Baseline { connections, rejected, requests, reads, traffic_bytes } = *baseline;
+    let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffer_bytes);
     let listeners = |kind| turn.audience.subscribers.count(kind) as u64;
     StatsFacts {
         keys: status.keys as u64,
@@ -196,7 +197,13 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         tracking_clients: turn.audience.trackers.len() as u64,
         tracked_keys: turn.audience.trackers.keys() as u64,
         snapshots: turn.server.snapshots,
-        used_memory: (status.memory_bytes + turn.server.buffer_bytes) as u64,
+        used_memory: used_memory as u64,
+        used_memory_peak: used_memory.max(server.memory_bytes_peak) as u64,
+        commands_per_second: server
+            .request_rate
+            .per_second(turn.now.monotonic, server.requests_total),
+        input_bytes_total: server.input_bytes_total - traffic_bytes[0],
+        output_bytes_total: server.output_bytes_total - traffic_bytes[1],
         resident_memory: process.resident_bytes,
         connected_clients: turn.clients.len() as u64,
         connections_total: turn.server.connections_total - connections,

@@ -23,6 +23,7 @@ mod latencies;
 mod observers;
 mod opening;
 mod outbox;
+mod rate;
 mod replies;
 mod report;
 mod requests;

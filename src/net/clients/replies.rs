@@ -23,8 +23,8 @@ pub struct Replies<'a> {
     sent: &'a mut usize,
     /// `None` when the socket takes no more in this turn, or nothing as it is.
     socket: Option<&'a TcpStream>,
-    /// What may still be sent in this turn, about.
-    budget: usize,
+    /// What the socket has taken in this turn.
+    sent_bytes: usize,
     /// Whether no request is there behind the one that is answered.
     pub is_last: bool,
 }
@@ -37,7 +37,12 @@ impl<'a> Replies<'a> {
         sent: &'a mut usize,
         socket: Option<&'a TcpStream>,
     ) -> Replies<'a> {
-        Replies { outbox, sent, socket, budget: SENT_BYTES_MAX, is_last: false }
+        Replies { outbox, sent, socket, sent_bytes: 0, is_last: false }
+    }
+
+    /// How many bytes the socket has taken from here.
+    pub fn sent_bytes(&self) -> usize {
+        self.sent_bytes
     }
 
     /// Whether a value of this length is to be [sent](Replies::send) from where it is.
@@ -67,8 +72,8 @@ impl<'a> Replies<'a> {
         let parts = [unsent, value, end].map(IoSlice::new);
         // What is wrong with the socket is found again when the outbox is sent.
         let taken = socket.write_vectored(&parts).unwrap_or(0);
-        self.budget = self.budget.saturating_sub(taken);
-        if taken < unsent_bytes + value.len() + end.len() || self.budget == 0 {
+        self.sent_bytes += taken;
+        if taken < unsent_bytes + value.len() + end.len() || self.sent_bytes >= SENT_BYTES_MAX {
             self.socket = None;
         }
         *self.sent += taken.min(unsent_bytes);
@@ -110,9 +115,9 @@ mod tests {
         let mut expected = outbox[sent..].to_vec();
         let mut replies = Replies::new(&mut outbox, &mut sent, Some(&server));
         let mut values = 0;
-        replies.budget = usize::MAX;
         while replies.sends(SENT_ALONE_BYTES_MIN) {
             values += 1;
+            replies.sent_bytes = 0;
             let value = vec![b'a' + values % 26; SENT_ALONE_BYTES_MIN];
             replies.push(b'<');
             replies.send(&value, b">");

@@ -12,6 +12,7 @@ use super::connection::Connection;
 use super::control::Control;
 use super::latencies::Latencies;
 use super::observers::Observers;
+use super::rate::Rate;
 use super::requests::ClientState;
 use super::security::Security;
 use super::shares::Shares;
@@ -54,6 +55,14 @@ pub struct Server {
     pub slowed_total: u64,
     /// Requests served since the start.
     pub requests_total: u64,
+    /// How many of them came lately.
+    pub request_rate: Rate,
+    /// Bytes that clients have sent since the start, without what TLS adds.
+    pub input_bytes_total: u64,
+    /// The same for what they were sent.
+    pub output_bytes_total: u64,
+    /// The most that state and buffers have taken when a turn began.
+    pub memory_bytes_peak: usize,
     /// How long they took.
     pub latencies: Latencies,
     /// Bytes of all connections' buffers.
@@ -114,6 +123,10 @@ impl Server {
             connections_rejected: 0,
             slowed_total: 0,
             requests_total: 0,
+            request_rate: Rate::default(),
+            input_bytes_total: 0,
+            output_bytes_total: 0,
+            memory_bytes_peak: 0,
             latencies: Latencies::default(),
             buffer_bytes: 0,
             unread_bytes: 0,
@@ -137,8 +150,10 @@ impl Server {
         self.observers.count(self.requests_total, command)
     }
 
-    /// A turn begins.
-    pub fn begin_turn(&mut self, now: Instant) {
+    /// A turn begins, with a state of `state_bytes`.
+    pub fn begin_turn(&mut self, now: Instant, state_bytes: usize) {
+        self.request_rate.note(now, self.requests_total);
+        self.memory_bytes_peak = self.memory_bytes_peak.max(state_bytes + self.buffer_bytes);
         self.latencies.begin_turn(now, self.requests_total);
     }
 
@@ -179,9 +194,12 @@ impl Server {
         self.is_over_output_max() || client.memory_left() == Some(0)
     }
 
-    /// Counts the memory that a connection's buffers take now.
+    /// Counts the memory that a connection's buffers take now, and what it has received and sent.
     #[inline]
     pub fn count_buffers(&mut self, connection: &mut Connection) {
+        let (input_bytes, output_bytes) = connection.take_traffic();
+        self.input_bytes_total += input_bytes as u64;
+        self.output_bytes_total += output_bytes as u64;
         let bytes = connection.buffer_bytes();
         let before = std::mem::replace(&mut connection.counted_bytes, bytes);
         self.buffer_bytes += bytes;

@@ -79,3 +79,23 @@ fn replies_are_left_out_as_in_redis() {
         assert_eq!(same(ours), same(theirs), "{steps:?}");
     }
 }
+
+#[test]
+fn info_counts_the_bytes_of_clients_and_the_peak_of_memory() {
+    let server = Server::start(&[]);
+    let mut client = Resp::connect(server.address());
+    let value = "v".repeat(1_000_000);
+    for command in [&["SET", "k", &value][..], &["GET", "k"], &["GET", "k"], &["DEL", "k"]] {
+        client.ask(command);
+    }
+    let field = |client: &mut Resp, name: &str| -> u64 {
+        let info = client.ask(&["INFO"]).remove(0);
+        info.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap()
+    };
+    assert_eq!(field(&mut client, "total_net_input_bytes:") / 10_000, 100);
+    assert_eq!(field(&mut client, "total_net_output_bytes:") / 10_000, 200);
+    assert!(field(&mut client, "used_memory_peak:") >= 1_000_000);
+    assert!(field(&mut client, "used_memory:") < 1_000_000);
+    client.ask(&["CONFIG", "RESETSTAT"]);
+    assert!(field(&mut client, "total_net_input_bytes:") < 1000);
+}

@@ -97,6 +97,7 @@ impl Connection {
                 Ok(0)
             }
             Ok(count) => {
+                self.traffic_bytes.0 += count;
                 // A short read has emptied the socket, which saves the read that would say so;
                 // but not the end of input, which the kernel does not announce twice.
                 if count < space && !self.end_announced && !self.stream.has_more() {

@@ -15,7 +15,9 @@ impl Connection {
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
         if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
             let unsent = self.unsent_bytes();
+            let printed = self.outbox.len();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
+            self.traffic_bytes.1 += printed - self.outbox.len();
             // What TLS has made of it may still wait.
             let sent = match self.stream.flush() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Sent::Blocked),

@@ -1,0 +1,50 @@
+//! How many requests came in the last second or so, told from the turns: no timer wakes the loop.
+
+use std::time::Duration;
+
+use crate::core::Instant;
+
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The rate of a counter that only grows in turns.
+#[derive(Debug, Default)]
+pub struct Rate {
+    /// When the last period began, and the counter then.
+    last: (Instant, u64),
+    /// The same of the period that goes on.
+    current: (Instant, u64),
+}
+
+impl Rate {
+    /// A turn begins, with the counter at `total`.
+    #[inline]
+    pub fn note(&mut self, now: Instant, total: u64) {
+        let age = now.since(self.current.0);
+        if age >= PERIOD {
+            // After a whole period without a turn, what came before it is over.
+            self.last = if age >= 2 * PERIOD { (now, total) } else { self.current };
+            self.current = (now, total);
+        }
+    }
+
+    /// By how much it has grown in a second, on average over the last one or two.
+    pub fn per_second(&self, now: Instant, total: u64) -> u64 {
+        let span_ms = now.since(self.last.0).max(PERIOD).as_millis();
+        (total - self.last.1) * 1000 / u64::try_from(span_ms).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_the_load_and_falls_to_nothing_without_it() {
+        let at = |ms| Instant::default().after(Duration::from_millis(ms));
+        let mut rate = Rate::default();
+        (0..=3500).for_each(|ms| rate.note(at(ms), 7 * ms));
+        assert_eq!(rate.per_second(at(3500), 7 * 3500), 7000);
+        rate.note(at(9000), 7 * 3500);
+        assert_eq!(rate.per_second(at(9000), 7 * 3500), 0);
+    }
+}
