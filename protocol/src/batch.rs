@@ -15,11 +15,11 @@
 //! batch agree on all before it (Raft paper, log matching), and a stale batch in a recycled
 //! segment can not pass for the next one.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::command::Command;
 use crate::error::DecodeError;
-use crate::limits::BATCH_BYTES_MAX;
+use crate::limits::{BATCH_BYTES_MAX, BATCH_BYTES_SOFT};
 use crate::types::{LogIndex, LogTimeMs, Term};
 
 /// Bytes before the first entry.
@@ -209,11 +209,17 @@ fn take_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
     rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or(DecodeError::Truncated)
 }
 
-/// The open batch of a leader: takes entries until it is sealed.
+/// Chunks double up to room for three full batches, so a node that writes little takes little.
+const CHUNK_BYTES_MAX: usize = 7 * BATCH_BYTES_SOFT / 2;
+
+/// The open batch of a leader: takes entries until it is sealed. Batches stand one behind the other
+/// in large chunks: they are kept for a while, and room to grow would be kept with each.
 #[derive(Debug)]
 pub struct BatchBuilder {
     /// Empty, or a header's room followed by whole entries.
-    bytes: Vec<u8>,
+    bytes: BytesMut,
+    /// Size of the chunk that `bytes` is the rest of.
+    chunk_bytes: usize,
     count: u32,
     first_index: LogIndex,
 }
@@ -222,7 +228,7 @@ impl BatchBuilder {
     /// An empty batch whose first entry will have `first_index`.
     #[must_use]
     pub fn new(first_index: LogIndex) -> BatchBuilder {
-        BatchBuilder { bytes: Vec::new(), count: 0, first_index }
+        BatchBuilder { bytes: BytesMut::new(), chunk_bytes: 0, count: 0, first_index }
     }
 
     /// Appends a command and returns its index.
@@ -232,18 +238,30 @@ impl BatchBuilder {
     /// and the batch is sealed when it is soft-full.
     #[inline]
     pub fn push(&mut self, command: &Command<'_>) -> LogIndex {
+        let length = command.encoded_len();
+        let end = self.bytes.len().max(BATCH_HEADER_BYTES) + 4 + length;
+        assert!(end <= BATCH_BYTES_MAX, "the batch is over its limit");
+        if end > self.bytes.capacity() {
+            self.move_to_new_chunk(end);
+        }
         if self.bytes.is_empty() {
             self.bytes.resize(BATCH_HEADER_BYTES, 0);
         }
-        let length = command.encoded_len();
-        assert!(self.bytes.len() + 4 + length <= BATCH_BYTES_MAX, "the batch is over its limit");
-        self.bytes.reserve(4 + length);
         let encoded = u32::try_from(length).expect("bounded by BATCH_BYTES_MAX");
         self.bytes.extend_from_slice(&encoded.to_le_bytes());
-        command.encode(&mut self.bytes);
+        command.encode_with(|bytes| self.bytes.extend_from_slice(bytes));
         let index = LogIndex(self.first_index.0 + u64::from(self.count));
         self.count += 1;
         index
+    }
+
+    #[cold]
+    fn move_to_new_chunk(&mut self, bytes_min: usize) {
+        self.chunk_bytes =
+            (2 * self.chunk_bytes).min(CHUNK_BYTES_MAX).max(bytes_min).max(2 * self.bytes.len());
+        let mut chunk = BytesMut::with_capacity(self.chunk_bytes);
+        chunk.extend_from_slice(&self.bytes);
+        self.bytes = chunk;
     }
 
     /// Whether nothing was pushed since the last seal.
@@ -269,10 +287,11 @@ impl BatchBuilder {
         if self.is_empty() {
             return None;
         }
-        // The next batch is likely to be about as large: one allocation for it instead of a
-        // series of growths.
-        let capacity = self.bytes.len().min(crate::limits::BATCH_BYTES_SOFT) * 5 / 4;
-        let mut bytes = std::mem::replace(&mut self.bytes, Vec::with_capacity(capacity));
+        let mut bytes = self.bytes.split();
+        if self.bytes.capacity() < bytes.len() {
+            // The next one is likely to be as large, and would have to move.
+            self.bytes = BytesMut::new();
+        }
         let length = u32::try_from(bytes.len()).expect("bounded by BATCH_BYTES_MAX");
         let mut header = BatchHeader {
             crc: 0,

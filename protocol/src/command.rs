@@ -216,6 +216,12 @@ impl<'a> Command<'a> {
     /// When a key is longer than a `u16` can say; every decoder has checked that before.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(|bytes| out.extend_from_slice(bytes));
+    }
+
+    /// Calls `put` with each part of the layout above.
+    #[inline]
+    pub(crate) fn encode_with(&self, mut put: impl FnMut(&[u8])) {
         let (window, raise);
         let (opcode, key, rest): (u8, &[u8], &[u8]) = match self.op {
             Op::Noop => (opcode::NOOP, &[], &[]),
@@ -239,15 +245,15 @@ impl<'a> Command<'a> {
         let key_length = u16::try_from(key.len()).expect("keys are bounded by KEY_BYTES_MAX");
         let [low, high] = key_length.to_le_bytes();
         match self.session {
-            None => out.extend_from_slice(&[opcode, 0, low, high]),
+            None => put(&[opcode, 0, low, high]),
             Some(SessionSequence { session, sequence }) => {
-                out.extend_from_slice(&[opcode, FLAG_SESSION, low, high]);
-                out.extend_from_slice(&session.to_le_bytes());
-                out.extend_from_slice(&sequence.to_le_bytes());
+                put(&[opcode, FLAG_SESSION, low, high]);
+                put(&session.to_le_bytes());
+                put(&sequence.to_le_bytes());
             }
         }
-        out.extend_from_slice(key);
-        out.extend_from_slice(rest);
+        put(key);
+        put(rest);
     }
 
     /// Compares every key and value with the configured limits.
