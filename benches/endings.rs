@@ -13,7 +13,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, ExitCode, Stdio};
 use std::thread::sleep;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 
@@ -60,6 +60,8 @@ struct Second {
     long_turns: f64,
     /// No turn took longer: the end of a bucket of the metrics.
     turn_max_s: f64,
+    /// How often a thread beside the server, which only sleeps, was late by more than the goal.
+    stalls: u32,
 }
 
 fn main() -> ExitCode {
@@ -76,7 +78,7 @@ fn compare(common: &Common, interrupt: &Interrupt) -> Result<(), Box<dyn Error>>
     let target = Target::one(server.address(), server.pid(), "binary");
     preload(&target, common)?;
     println!(
-        "{:<8}{:>9}{:>9}{:>9}{:>9}{:>12}{:>9}{:>12}{:>14}",
+        "{:<8}{:>9}{:>9}{:>9}{:>9}{:>12}{:>9}{:>12}{:>14}{:>16}",
         "GET, us",
         "p50",
         "p99",
@@ -85,7 +87,8 @@ fn compare(common: &Common, interrupt: &Interrupt) -> Result<(), Box<dyn Error>>
         "keys ended",
         "turns",
         "over 1 ms",
-        "none over ms"
+        "none over ms",
+        "machine stalls"
     );
     let mut seconds = Vec::new();
     for _ in 0..common.runs() {
@@ -109,7 +112,7 @@ fn print_second(name: &str, second: &Second) {
     let [p50, p99, p999, longest] = second.latencies_us;
     let Second { turns, long_turns, turn_max_s, .. } = second;
     print!("{name:<8}{p50:>9.0}{p99:>9.0}{p999:>9.0}{longest:>9.0}{:>12}", second.ended);
-    println!("{turns:>9}{long_turns:>12}{:>14}", turn_max_s * 1e3);
+    println!("{turns:>9}{long_turns:>12}{:>14}{:>16}", turn_max_s * 1e3, second.stalls);
 }
 
 /// A second before keys end, and that in which they do.
@@ -177,6 +180,7 @@ fn gets(common: &Common, server: &Server, http: SocketAddr) -> Result<Second, Bo
     let mut command = bench(common, server);
     command.args(["--get", "1", "--rate", "5000", "--connections", "10", "--pipeline", "8"]);
     command.args(["--seconds", &SPREAD.as_secs().to_string()]);
+    let stalls = std::thread::spawn(|| count_stalls(WARMUP + SPREAD));
     let report = run(command, &[server.pid()])?.report()?;
     let after = Counters::read(http)?;
     let latency = |name| number(&report, &format!("/operations/get/latency_us/{name}"));
@@ -188,9 +192,22 @@ fn gets(common: &Common, server: &Server, http: SocketAddr) -> Result<Second, Bo
         latencies_us: [latency("p50")?, latency("p99")?, latency("p99.9")?, latency("max")?],
         ended: after.ended - before.ended,
         turns: all,
+        stalls: stalls.join().expect("it only sleeps"),
         long_turns: all - within(TURN_MAX_S),
         turn_max_s: turns.iter().find(|turn| turn.1 == all).map_or(f64::INFINITY, |turn| turn.0),
     })
+}
+
+/// How often the machine keeps a thread from running for longer than a turn may take.
+fn count_stalls(length: Duration) -> u32 {
+    let (begun, nap) = (Instant::now(), Duration::from_secs_f64(TURN_MAX_S));
+    let mut stalls = 0;
+    while begun.elapsed() < length {
+        let before = Instant::now();
+        sleep(nap);
+        stalls += u32::from(before.elapsed() > 2 * nap);
+    }
+    stalls
 }
 
 /// What the server has counted since it started.

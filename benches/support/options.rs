@@ -53,7 +53,7 @@ impl Common {
 
     /// How long a generator runs before it measures.
     pub fn warmup_seconds(&self) -> f64 {
-        if self.quick { 0.2 } else { 1.0 }
+        (f64::from(self.seconds()) / 5.0).min(1.0)
     }
 
     /// A directory that goes when the value is dropped.

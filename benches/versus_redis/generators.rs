@@ -6,22 +6,23 @@ use std::process::Command;
 use crate::Options;
 use crate::rows;
 use crate::servers::Server;
-use crate::support::generators::{KEY_SPACE, Sample, run};
+use crate::support::generators::{Sample, run};
 use crate::support::process::on_core;
 
 /// The command line of `redis-benchmark`, the same for both servers but for the port.
 pub fn redis_benchmark(
-    sent: rows::Command,
+    sent: rows::Commands,
     server: &Server,
     core: Option<usize>,
     options: &Options,
 ) -> Command {
-    let requests = f64::from(options.common.seconds()) * sent.per_second;
+    // It counts requests, and not time.
+    let requests = options.common.seconds() * if sent.pipeline > 1 { 500_000 } else { 50_000 };
     let mut command = on_core(&options.redis_benchmark, core);
     command.args(["-h", "127.0.0.1", "-p", &server.port().to_string()]);
     command.args(["-c", "50", "-P", &sent.pipeline.to_string()]);
-    command.args(["-r", &KEY_SPACE.to_string(), "-n", &format!("{requests:.0}"), "--csv"]);
-    command.args(sent.words);
+    command.args(["-r", &sent.key_space.to_string(), "-n", &requests.to_string(), "--csv"]);
+    command.args(sent.request[0]);
     command
 }
 

@@ -5,13 +5,13 @@
 //! table shows medians, and the least and greatest ratio of neighbouring runs. `-- --quick` for a
 //! first look, `-- get-p1 set-p1` for single rows, `-- --help` for the rest.
 
+mod commands;
 mod generators;
 mod rows;
 mod servers;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;
-mod transactions;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -37,9 +37,12 @@ struct Options {
     #[arg(long, default_value = "redis-benchmark")]
     redis_benchmark: PathBuf,
 
-    /// Be the generator of transactions, for the server at this port
+    /// Let it send the rows of single commands, too
+    #[arg(long)]
+    by_redis_benchmark: bool,
+    /// Be the generator of the first row, for the server at this port
     #[arg(long, hide = true)]
-    transactions_to: Option<u16>,
+    commands_to: Option<u16>,
 
     #[command(flatten)]
     common: Common,
@@ -57,9 +60,13 @@ fn main() -> ExitCode {
     if options.rows.is_empty() {
         options.rows = ROWS.iter().collect();
     }
-    options.common.run("versus_redis", |interrupt| match options.transactions_to {
-        Some(port) => transactions::generate(port, options.common.seconds()),
-        None => compare(&options, interrupt),
+    options.common.run("versus_redis", |interrupt| {
+        match (options.commands_to, options.rows[0].work) {
+            (Some(port), Work::Commands(sent)) => {
+                commands::generate(sent, port, options.common.seconds())
+            }
+            _ => compare(&options, interrupt),
+        }
     })
 }
 
@@ -110,7 +117,7 @@ fn measure_row(
             interrupt.check()?;
             let work = Run { server, core: generator_core, options };
             let commands = (run == 0).then_some(&mut comparison.commands);
-            let (alone, sample) = work.measure(row.work, commands)?;
+            let (alone, sample) = work.measure(row, commands)?;
             let (samples, alone_samples) = match server.side() {
                 Side::Kvorum => (&mut comparison.kvorum, &mut comparison.kvorum_alone),
                 Side::Redis => (&mut comparison.redis, &mut comparison.redis_alone),
@@ -134,7 +141,7 @@ impl Run<'_> {
     /// there is any.
     fn measure(
         &self,
-        work: Work,
+        row: &Row,
         mut commands: Option<&mut Vec<String>>,
     ) -> Result<(Option<Sample>, Sample), Box<dyn Error>> {
         let Run { server, core, options } = *self;
@@ -149,6 +156,12 @@ impl Run<'_> {
             kvorum_bench(program, load, &target, &options.common)
         };
         note(server.command());
+        let work = match row.work {
+            Work::Commands(sent) if options.by_redis_benchmark && sent.request.len() == 1 => {
+                Work::RedisBenchmark(sent)
+            }
+            work => work,
+        };
         match work {
             Work::Throughput(load) => {
                 let command = bench(load);
@@ -160,10 +173,10 @@ impl Run<'_> {
                 note(&command_line(&command));
                 Ok((None, measure_redis_benchmark(command, server)?))
             }
-            Work::Transactions => {
-                let command = transactions::command(server, core, options)?;
+            Work::Commands(_) => {
+                let command = commands::command(row, server, core, options)?;
                 note(&command_line(&command));
-                Ok((None, transactions::measure(command, server)?))
+                Ok((None, commands::measure(command, server)?))
             }
             Work::GetBesideSet => {
                 let mut background = bench(BACKGROUND);

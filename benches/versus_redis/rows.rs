@@ -1,7 +1,7 @@
 //! What is compared, and what is to be reached.
 
 use crate::servers::Durability;
-use crate::support::generators::Load;
+use crate::support::generators::{KEY_SPACE, Load};
 
 /// One line of the table.
 #[derive(Clone, Copy, Debug)]
@@ -28,37 +28,61 @@ pub enum Work {
     /// `kvorum bench`: binary with kvorum, RESP with Redis.
     Throughput(Load),
     /// `redis-benchmark` with both, sending the same command again and again.
-    RedisBenchmark(Command),
-    /// MULTI, five SETs and EXEC on 50 connections.
-    Transactions,
+    RedisBenchmark(Commands),
+    /// The same by the generator of this program, which is lighter.
+    Commands(Commands),
     /// The latency of GETs at a fixed rate, alone and while 50 other connections store values.
     GetBesideSet,
 }
 
-/// What `redis-benchmark` sends.
+/// What is sent again and again.
 #[derive(Clone, Copy, Debug)]
-pub struct Command {
-    /// The command; `__rand_int__` stands for any key.
-    pub words: &'static [&'static str],
-    /// How many in flight on each connection.
-    pub pipeline: u32,
-    /// More than the faster side does in a second: it counts requests and not time.
-    pub per_second: f64,
+pub struct Commands {
+    /// The commands that count as one request; [`KEY`] stands for any key.
+    pub request: &'static [&'static [&'static str]],
+    /// How many lines their replies have.
+    pub reply_lines: usize,
+    /// How many requests are in flight on each connection.
+    pub pipeline: usize,
+    /// How many keys there are.
+    pub key_space: u64,
 }
 
-const KEY: &str = "__rand_int__";
+/// Replaced by as many digits.
+pub const KEY: &str = "__rand_int__";
+
+/// Replaced by the key before it.
+pub const SAME_KEY: &str = "__same_key__";
 
 /// As long as the values of all other rows.
 const VALUE: &str = "0123456789012345678901234567890123456789012345678901234567890123456789\
     012345678901234567890123456789";
 
-const fn redis_get(pipeline: u32) -> Work {
-    Work::RedisBenchmark(Command { words: &["GET", KEY], pipeline, per_second: 700_000.0 })
+const fn commands(request: &'static [&'static [&'static str]], pipeline: usize) -> Commands {
+    Commands { request, reply_lines: 1, pipeline, key_space: KEY_SPACE as u64 }
 }
 
-const fn durable(words: &'static [&'static str], pipeline: u32) -> Work {
-    let per_second = if pipeline > 1 { 150_000.0 } else { 20_000.0 };
-    Work::RedisBenchmark(Command { words, pipeline, per_second })
+const fn redis_get(pipeline: usize) -> Work {
+    Work::RedisBenchmark(commands(&[&["GET", "key:__rand_int__"]], pipeline))
+}
+
+const fn durable(request: &'static [&'static [&'static str]], pipeline: usize) -> Work {
+    Work::Commands(commands(request, pipeline))
+}
+
+/// Of keys that are new: Redis writes nothing to its disk for one that exists.
+const fn set_nx(pipeline: usize) -> Work {
+    Work::Commands(Commands { key_space: 2_000_000_000, ..commands(&[SET_NX], pipeline) })
+}
+
+const fn multi(pipeline: usize) -> Work {
+    const SET: &[&str] = &["SET", "key:__rand_int__", VALUE];
+    let request = commands(&[&["MULTI"], SET, SET, SET, SET, SET, &["EXEC"]], pipeline);
+    Work::Commands(Commands { reply_lines: 12, ..request })
+}
+
+const fn limiter(pipeline: usize) -> Work {
+    Work::Commands(Commands { reply_lines: 5, ..commands(&[LIMITER], pipeline) })
 }
 
 const SETEX: &[&str] = &["SETEX", KEY, "100", VALUE];
@@ -74,6 +98,20 @@ const LOCK: &[&str] = &[
     KEY,
     "token",
 ];
+
+/// A lock as redis-py takes and releases it. The generator loads the script, and sends its name.
+const REDIS_PY_LOCK: Commands = Commands {
+    reply_lines: 2,
+    ..commands(
+        &[
+            &["SET", KEY, "token", "NX", "PX", "10000"],
+            &["EVALSHA", RELEASE, "1", SAME_KEY, "token"],
+        ],
+        16,
+    )
+};
+const RELEASE: &str = "local holder = redis.call('get', KEYS[1]) \
+    if not holder or holder ~= ARGV[1] then return 0 end redis.call('del', KEYS[1]) return 1";
 
 /// A rate limiter of five commands.
 const LIMITER: &[&str] = &[
@@ -108,7 +146,7 @@ const fn set(name: &'static str, title: &'static str, work: Work, target: f64) -
 
 /// The table of `docs/benchmarks.md`, in its order: keys of 16 B over 1 M, values of 100 B,
 /// 50 connections unless said.
-pub const ROWS: [Row; 21] = [
+pub const ROWS: [Row; 29] = [
     get("get-p1", "GET, pipeline 1", load("get", 50, 1), 1.15),
     get("get-p16", "GET, pipeline 16", load("get", 50, 16), 2.7),
     get("get-p64", "GET, pipeline 64", load("get", 50, 64), 5.0),
@@ -117,16 +155,24 @@ pub const ROWS: [Row; 21] = [
     set("set-p1", "durable SET, pipeline 1", load("set", 50, 1), 1.3),
     set("set-p16", "durable SET, pipeline 16", load("set", 50, 16), 2.8),
     set("set-p64", "durable SET, pipeline 64", load("set", 50, 64), 5.0),
-    set("set-one", "durable SET, one connection", load("set", 1, 1), 1.0),
-    set("setex-p1", "durable SETEX, pipeline 1", durable(SETEX, 1), 1.3),
-    set("setex-p16", "durable SETEX, pipeline 16", durable(SETEX, 16), 2.5),
-    set("incr-p1", "durable INCR, pipeline 1", durable(INCR, 1), 1.3),
-    set("incr-p16", "durable INCR, pipeline 16", durable(INCR, 16), 2.5),
-    set("set-nx-p1", "durable SET NX, pipeline 1", durable(SET_NX, 1), 1.3),
-    set("set-nx-p16", "durable SET NX, pipeline 16", durable(SET_NX, 16), 2.5),
-    set("multi", "durable MULTI of 5 SETs", Work::Transactions, 2.0),
-    set("lock-p16", "a lock in a script, 16", durable(LOCK, 16), 2.0),
-    set("limiter-p16", "a rate limiter in a script, 16", durable(LIMITER, 16), 2.0),
+    set("set-one", "durable SET, one connection", load("set", 1, 1), 1.3),
+    get("get-c1000", "GET, 1000 connections", load("get", 1000, 1), 1.3),
+    get("get-c5000", "GET, 5000 connections", load("get", 5000, 1), 1.3),
+    get("get-c10000", "GET, 10000 connections", load("get", 10000, 1), 1.3),
+    set("set-c1000", "SET, 1000 connections", load("set", 1000, 1), 1.3),
+    set("set-c5000", "SET, 5000 connections", load("set", 5000, 1), 1.3),
+    set("set-c10000", "SET, 10000 connections", load("set", 10000, 1), 1.3),
+    set("setex-p1", "durable SETEX, pipeline 1", durable(&[SETEX], 1), 1.3),
+    set("setex-p16", "durable SETEX, pipeline 16", durable(&[SETEX], 16), 2.5),
+    set("incr-p1", "durable INCR, pipeline 1", durable(&[INCR], 1), 1.3),
+    set("incr-p16", "durable INCR, pipeline 16", durable(&[INCR], 16), 2.5),
+    set("set-nx-p1", "durable SET NX, pipeline 1", set_nx(1), 1.3),
+    set("set-nx-p16", "durable SET NX, pipeline 16", set_nx(16), 2.5),
+    set("multi", "durable MULTI of 5 SETs", multi(1), 2.0),
+    set("multi-p16", "the same, pipeline 16", multi(16), 2.0),
+    set("release-p16", "the lock of redis-py, 16", Work::Commands(REDIS_PY_LOCK), 2.0),
+    set("lock-p16", "a lock in a script, 16", durable(&[LOCK], 16), 2.0),
+    set("limiter-p16", "a rate limiter in a script, 16", limiter(16), 2.0),
     Row {
         redis: Durability::None,
         ..set("set-p16-volatile", "the same, 16, Redis volatile", load("set", 50, 16), 1.0)
@@ -135,5 +181,5 @@ pub const ROWS: [Row; 21] = [
         redis: Durability::None,
         ..set("set-p64-volatile", "the same, 64, Redis volatile", load("set", 50, 64), 1.0)
     },
-    set("get-beside-set", "GET p99 beside durable SETs", Work::GetBesideSet, 2.0),
+    set("get-beside-set", "GET p99 beside durable SETs", Work::GetBesideSet, 1.5),
 ];

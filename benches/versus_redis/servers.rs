@@ -9,6 +9,9 @@ use crate::support::options::Common;
 use crate::support::process::on_core;
 use crate::support::servers;
 
+/// More than any row has.
+const CONNECTIONS_MAX: &str = "11000";
+
 /// Which of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -56,11 +59,18 @@ impl Server {
         let server = match side {
             Side::Kvorum => {
                 let mut command = on_core(&options.kvorum, core);
-                command.args(["serve", "--listen", "127.0.0.1:0"]);
+                command.args([
+                    "serve",
+                    "--listen",
+                    "127.0.0.1:0",
+                    "--connections-max",
+                    CONNECTIONS_MAX,
+                ]);
                 servers::Server::kvorum(command, &data.path().join("node"))?
             }
             Side::Redis => {
                 let mut command = on_core(&options.redis_server, core);
+                command.args(["--maxclients", CONNECTIONS_MAX]);
                 match durability {
                     Durability::None => command.args(["--appendonly", "no"]),
                     Durability::Always => {

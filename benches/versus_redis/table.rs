@@ -40,14 +40,14 @@ pub fn print_header(options: &Options) {
 /// One line, or two when there is something to object to.
 pub fn print_row(row: &Row, comparison: &Comparison) {
     match row.work {
-        Work::Throughput(_) | Work::RedisBenchmark(_) | Work::Transactions => {
+        Work::Throughput(_) | Work::RedisBenchmark(_) | Work::Commands(_) => {
             print_throughput(row, comparison)
         }
         Work::GetBesideSet => print_latency(row, comparison),
     }
     // Beside other work, that work would count as others.
     let samples = match row.work {
-        Work::Throughput(_) | Work::RedisBenchmark(_) | Work::Transactions => {
+        Work::Throughput(_) | Work::RedisBenchmark(_) | Work::Commands(_) => {
             comparison.kvorum.iter().chain(&comparison.redis)
         }
         Work::GetBesideSet => comparison.kvorum_alone.iter().chain(&comparison.redis_alone),
