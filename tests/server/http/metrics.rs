@@ -110,7 +110,8 @@ fn what_is_wrong_or_forbidden_is_counted_in_each_protocol() {
     let mut admin = Resp::connect(server.address());
     admin.ask(&["ACL", "SETUSER", "root", "on", ">secret", "~*", "&*", "+@all"]);
     admin.ask(&["AUTH", "root", "secret"]);
-    admin.ask(&["ACL", "SETUSER", "default", "resetpass"]);
+    admin.send(&["ACL", "SETUSER", "default", "resetpass"]);
+    assert_eq!(admin.next(), "+OK ");
     let mut stranger = Resp::connect(server.address());
     stranger.send(&["GET", "a"]);
     assert!(stranger.next().starts_with("-NOAUTH "));

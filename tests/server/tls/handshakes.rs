@@ -52,7 +52,9 @@ fn a_certificate_logs_its_user_in() {
     let mut admin = Resp::connect(server.address());
     let rules = ["on", ">another way", "~*", "&*", "+@all"];
     assert_eq!(admin.ask(&[&["ACL", "SETUSER", "ada"], &rules[..]].concat()), ["+OK "]);
-    assert_eq!(admin.ask(&["ACL", "SETUSER", "default", "resetpass"]), ["+OK "]);
+    // It ends this connection: nothing is asked behind it.
+    admin.send(&["ACL", "SETUSER", "default", "resetpass"]);
+    assert_eq!(admin.next(), "+OK ");
     for (user, answer) in [
         (Some("ada"), "OK"),
         (Some("nobody"), "ERROR LOGIN_REQUIRED"),
