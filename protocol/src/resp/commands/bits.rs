@@ -304,9 +304,13 @@ fn bitop<'a>(
         result.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
     }
     for key in args.from(4) {
-        let other = value(key, keys).iter().copied().chain(std::iter::repeat(0));
-        result.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, other));
+        let other = value(key, keys);
+        if is(args.get(1), "AND") {
+            result.truncate(other.len());
+        }
+        result.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
     }
+    result.resize(length, 0);
     if length == 0 {
         delete_one(keys, args.get(2));
     } else {
