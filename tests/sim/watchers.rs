@@ -244,6 +244,11 @@ impl World {
         let places = (0..self.machines.len()).filter(|place| self.checks.is_member(*place));
         let places: Vec<Place> = places.collect();
         for number in 0..self.watchers.watchers.len() {
+            // A node that is no member hears nothing itself.
+            let link = &self.watchers.watchers[number].link;
+            if link.as_ref().is_some_and(|link| !places.contains(&link.place)) {
+                self.end_watch(number);
+            }
             for look in 0..LAST_LOOKS {
                 let keys = self.checks.ledger().effects().keys();
                 if self.watchers.watchers[number].copy.lacks_nothing(keys, end).is_ok() {
