@@ -410,6 +410,7 @@ impl ClientState {
         if turn.node.is_full_of_reads(asker.after) {
             return self.later(turn, terms.timeout).map(|()| ReadOutcome::Later);
         }
+        self.later_until = None;
         let outcome = turn.node.read(turn.now, &asker, read, turn.scratch)?;
         if let ReadOutcome::Waiting { value_bytes } = outcome {
             let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
