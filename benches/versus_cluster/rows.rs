@@ -112,7 +112,7 @@ pub const ROWS: [Row; 8] = [
         "set-50x1",
         "quorum SET, 50 connections, no pipeline",
         Load::closed("set", 50, 1),
-        &[(Peer::Redis, 2.0), (PUT_64, 5.0)],
+        &[(Peer::Redis, 2.0), (PUT_64, 8.0)],
         None,
     ),
     row(
