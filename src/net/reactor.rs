@@ -36,7 +36,6 @@ use super::listener::Listener;
 use super::peer::{self, Peers, PeersConfig};
 use super::signals::{Order, Orders};
 use crate::config::Fsync;
-
 use crate::core::{Disagreement, Instant, Node, Now, Output, SessionBounds};
 use crate::disk::Disk;
 use crate::net::clients::{Audience, HashThread, OutboxPool, Server, reason_of, sha256};
@@ -177,7 +176,6 @@ impl Reactor {
         poll.registry().register(&mut source, SIGNALS, Interest::READABLE)?;
         let log_thread = LogThread::start(writer, fsync, Arc::clone(&waker))?;
         let snapshots = Snapshots::new(snapshots, &clock::now());
-
         let (cluster, sessions) = (server.cluster_id, SessionBounds::default());
         let work = SnapshotWork::new(Arc::clone(&disk), cluster, sessions);
         let snapshot_thread = SnapshotThread::start(work, Arc::clone(&waker))?;

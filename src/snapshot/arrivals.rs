@@ -8,9 +8,7 @@ use kvorum_protocol::{ClusterId, LogIndex};
 use super::error::SnapshotError;
 use super::incoming::Incoming;
 use super::{Reader, SnapshotInfo, remove, snapshot_name};
-
 use crate::core::state::snapshot::SnapshotHead;
-
 use crate::disk::Disk;
 
 /// Which file: the entries that it covers, its length, and what tells it from others of these. Who

@@ -91,7 +91,6 @@ pub struct SnapshotWork {
     disk: Arc<dyn Disk>,
     cluster: ClusterId,
     sessions: SessionBounds,
-
     /// What the node's own snapshot goes to, and its index.
     writer: Option<(LogIndex, SnapshotWriter)>,
     arrivals: Arrivals,

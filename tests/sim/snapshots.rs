@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use kvorum::core::state::State;
 use kvorum::core::state::snapshot::SnapshotHead;
-
 use kvorum::core::{Answer, Now, Reply, ReplyTo, SessionBounds, SnapshotFetch};
 use kvorum::disk::Disk;
 use kvorum::snapshot::{self, PartReader, SnapshotError, SnapshotInfo};

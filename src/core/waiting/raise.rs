@@ -51,7 +51,6 @@ impl Node {
         // What was made in an earlier office may have been taken back, and never be applied.
         (self.removal, self.eviction) = (LogIndex(0), LogIndex(0));
         let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
-
         if self.state.charter.version > cluster_version::OLDEST {
             return self.push_raise(self.state.charter.version);
         }

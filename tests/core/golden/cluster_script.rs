@@ -384,7 +384,6 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
             machine.begin_snapshot() + &machine.walk_snapshot(usize::MAX)
         }
         Step::Compact { spares } => cluster.machine(id).compact(spares.unwrap_or(true)),
-
         Step::Install => cluster.machine(id).install(),
         Step::Parted(other) => {
             cluster.machine(id).member_parted(NodeId(*other));

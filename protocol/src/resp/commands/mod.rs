@@ -120,7 +120,6 @@ const INDEX_VALUE: [Option<(u64, u16, &Row)>; PLACES] = {
         let mut at = 0;
         while at < rows.len() {
             let name = rows[at].name.as_bytes();
-
             let mut place = place(head(name));
             while index[place].is_some() {
                 place = (place + 1) % PLACES;

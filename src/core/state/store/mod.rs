@@ -408,7 +408,6 @@ impl Store {
             walk.leave(number, shard);
         }
         let bytes_before = if grows { shard.bytes() } else { 0 };
-
         let hasher = &self.hasher;
         shard.insert(hash, item, |item| hasher.hash_of(item));
         if grows {

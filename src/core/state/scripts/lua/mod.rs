@@ -25,7 +25,6 @@ mod tables;
 mod values;
 
 use std::cell::Cell;
-
 use std::ffi::c_int;
 
 use kvorum_protocol::keyspace::{Function, Script};
@@ -193,7 +192,6 @@ impl Machine {
             (header.steps, header.is_over) = (steps, false);
             libc::kvorum_lua_forget_rounds();
             header.charge(compiled.steps);
-
             return if self.arena.header().is_over { Ended::Over } else { Ended::Answered };
         }
         self.arena.restore(&self.image);

@@ -31,7 +31,6 @@ extern "C-unwind" fn rep(lua: Lua) -> c_int {
     let count = usize::try_from(lua.check_integer(2)).unwrap_or(0);
     let bytes = text.len().saturating_mul(count);
     lua.surcharge(4);
-
     lua.charge(bytes / BYTES_PER_STEP + if bytes > 0 { count / 8 } else { 0 });
     let mut built = Built::begin(lua);
     if bytes > 0 {
