@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-/// Measured against the system's allocator: a tenth less memory a key, and cheaper writes.
+use kvorum::allocator::Allocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     kvorum::cli::main()

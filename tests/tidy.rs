@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 /// Which modules of the root package each module may name. The pure core names no other; a module
 /// that is not listed here is in no layer yet.
-const LAYERS: [(&str, &[&str]); 12] = [
+const LAYERS: [(&str, &[&str]); 13] = [
+    ("allocator", &[]),
     ("core", &[]),
     ("config", &[]),
     ("disk", &[]),
@@ -16,7 +17,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("watch", &["core"]),
     ("tls", &[]),
     ("client", &["tls"]),
-    ("net", &["config", "core", "disk", "snapshot", "storage", "tls", "wal", "watch"]),
+    ("net", &["allocator", "config", "core", "disk", "snapshot", "storage", "tls", "wal", "watch"]),
     ("bench", &["client", "tls"]),
     ("cli", &["bench", "client", "config", "core", "disk", "net", "snapshot", "tls", "wal"]),
 ];
@@ -75,6 +76,7 @@ const NOT_STEPWISE: [&str; 16] = [
 
 /// The only files with unsafe code.
 const UNSAFE: [&str; 9] = [
+    "src/allocator.rs",
     "src/core/state/scripts/lua/api.rs",
     "src/core/state/scripts/lua/arena.rs",
     "src/core/state/scripts/lua/libc.rs",
@@ -82,7 +84,6 @@ const UNSAFE: [&str; 9] = [
     "src/core/state/scripts/lua/places.rs",
     "src/core/state/store/item.rs",
     "src/disk/map.rs",
-    "src/net/process.rs",
     "tests/support/counting.rs",
 ];
 

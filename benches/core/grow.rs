@@ -1,9 +1,7 @@
 //! From nothing to many keys, each insert timed: no growth of the table may stop the world.
 //!
-//! The slowest inserts are not the table's. They are the first to touch fresh memory, which the
-//! kernel hands out, zeroed, in pages of 2 MiB where it can: some 0.2 ms each, and several on a
-//! virtual machine whose host has to find the memory first. `MIMALLOC_ALLOW_THP=0` in the
-//! environment shows the same in pages of 4 KiB, at a price for every lookup.
+//! The slowest inserts are not the table's. They are the first to touch a huge page that
+//! [`kvorum::allocator`] has not touched ahead, or the machine has stopped the thread.
 
 use std::time::Instant;
 
@@ -16,6 +14,7 @@ use super::{VALUE, numbered};
 
 /// Inserts `keys` keys of 16 bytes with values of 100, and prints what that took.
 pub fn run(keys: u64) {
+    kvorum::allocator::start_prefaulting();
     let resident_before = resident_bytes();
     let mut store = Store::new(1);
     let mut wall = histogram();

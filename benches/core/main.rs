@@ -26,7 +26,7 @@ use kvorum_protocol::{
 
 /// That of the server.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: kvorum::allocator::Allocator = kvorum::allocator::Allocator;
 
 /// More than the caches hold, as on a server.
 const KEYS: u64 = 1_000_000;

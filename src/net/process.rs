@@ -22,13 +22,6 @@ impl ProcessUse {
     }
 }
 
-/// Gives free memory back to the kernel now. The allocator would do so later, and meanwhile take
-/// fresh pages for another thread.
-pub fn release_free_memory() {
-    // SAFETY: any thread may call it at any time, and it touches no block that is in use.
-    unsafe { libmimalloc_sys::mi_collect(true) }
-}
-
 /// Descriptors that are open, and how many may be. Takes a look at each: not for the reactor.
 pub fn descriptors() -> (u64, u64) {
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);

@@ -4,9 +4,9 @@ use kvorum_protocol::Response;
 
 use super::Reactor;
 use super::connections::connection_mut;
+use crate::allocator::release_free_memory;
 use crate::core::{Now, ReplyTo};
 use crate::net::clock;
-use crate::net::process::release_free_memory;
 use crate::net::snapshots::Wish;
 
 impl Reactor {

@@ -112,6 +112,7 @@ impl Service {
                 self.moved_to.iter().try_for_each(|place| reactor.move_lone(place))?;
                 announce(self.id, self.listen);
             }
+            crate::allocator::start_prefaulting();
             reactor.run()
         });
         if let Err(Fatal::Outvoted(disagreement)) = &served

@@ -1,0 +1,156 @@
+//! The allocator of the binary: mimalloc, with fresh memory touched ahead by another thread.
+//!
+//! mimalloc takes a tenth less memory a key than the system's allocator, and its huge pages make
+//! lookups quicker. But the first touch of a huge page takes 0.2 ms, and 4 ms on a virtual machine
+//! whose host has to find the memory: a store that grows would stop its loop for each 2 MiB. The
+//! heap grows upwards, so when a page is first used the ones behind it are touched, in a thread
+//! that nobody waits for. A wrong guess costs that page, and nothing else.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::thread::{self, Thread};
+
+use mimalloc::MiMalloc;
+use rustix::mm::{Advice, madvise};
+
+/// Pages are huge pages here, and are numbered by their address.
+const PAGE_BYTES: usize = 2 << 20;
+
+/// How many pages are touched ahead of one in use.
+const PAGES_AHEAD: usize = 2;
+
+/// mimalloc gives runs of so many pages to blocks of similar size. When one run is full it goes on
+/// behind all others.
+const RUN_PAGES: usize = 16;
+
+/// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
+static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
+
+/// Pages that have just come into use, or 0. No queue, because this must neither lock nor allocate:
+/// of two pages in one slot the first is lost.
+static FRESH: [AtomicUsize; 61] = [const { AtomicUsize::new(0) }; _];
+
+/// The highest page in use.
+static TOP: AtomicUsize = AtomicUsize::new(0);
+
+static PREFAULTER: OnceLock<Thread> = OnceLock::new();
+
+/// For `#[global_allocator]`.
+pub struct Allocator;
+
+// SAFETY: every call goes to mimalloc, and its result comes back as it is.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the contract is the caller's. Every block of mimalloc is aligned to a word.
+        let block = unsafe {
+            match layout.align() <= size_of::<usize>() {
+                true => libmimalloc_sys::mi_malloc(layout.size()).cast(),
+                false => MiMalloc.alloc(layout),
+            }
+        };
+        noted(block, layout.size())
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the contract is the caller's.
+        noted(unsafe { MiMalloc.alloc_zeroed(layout) }, layout.size())
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: the contract is the caller's.
+        noted(unsafe { MiMalloc.realloc(block, layout, bytes) }, bytes)
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the contract is the caller's.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
+
+#[inline]
+fn noted(block: *mut u8, bytes: usize) -> *mut u8 {
+    let page = block.addr() / PAGE_BYTES;
+    if !is_used(page) {
+        note_fresh(page, bytes);
+    }
+    block
+}
+
+#[inline]
+fn is_used(page: usize) -> bool {
+    USED[page / 64 % USED.len()].load(Relaxed) & 1 << (page % 64) != 0
+}
+
+#[cold]
+fn note_fresh(page: usize, block_bytes: usize) {
+    USED[page / 64 % USED.len()].fetch_or(1 << (page % 64), Relaxed);
+    let last = page + block_bytes / PAGE_BYTES;
+    TOP.fetch_max(last, Relaxed);
+    // A larger block may be room that is never filled.
+    if let Some(prefaulter) = PREFAULTER.get().filter(|_| last < page + PAGES_AHEAD) {
+        (page..=last).for_each(|page| FRESH[page % FRESH.len()].store(page, Relaxed));
+        prefaulter.unpark();
+    }
+}
+
+/// From now on memory is touched ahead. Without a thread for that, all goes on as before.
+pub fn start_prefaulting() {
+    let run = || loop {
+        thread::park();
+        for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
+            pages_behind(page, TOP.load(Relaxed)).filter(|page| !is_used(*page)).for_each(touch);
+        }
+    };
+    match thread::Builder::new().name("kvorum-prefault".into()).spawn(run) {
+        Ok(handle) => drop(PREFAULTER.set(handle.thread().clone())),
+        Err(error) => log::warn!("memory is not touched ahead of its use: no thread: {error}"),
+    }
+}
+
+/// The pages that are likely to be used after `page`, when none is above `top`.
+fn pages_behind(page: usize, top: usize) -> impl Iterator<Item = usize> {
+    let end_of_run = |page: usize| (page + 1).next_multiple_of(RUN_PAGES);
+    let beyond_run = (page + 1 + PAGES_AHEAD).saturating_sub(end_of_run(page));
+    // Both, because runs are not aligned everywhere.
+    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run))
+}
+
+fn touch(page: usize) {
+    let start = std::ptr::without_provenance_mut(page * PAGE_BYTES);
+    // SAFETY: this advice changes no byte and no mapping. It fails where nothing writable is
+    // mapped, and before Linux 5.14. One byte brings a huge page, or next to nothing without those.
+    let _ = unsafe { madvise(start, 1, Advice::LinuxPopulateWrite) };
+}
+
+/// Gives free memory back to the kernel now. mimalloc would do so later, and meanwhile take fresh
+/// pages for another thread.
+pub fn release_free_memory() {
+    // SAFETY: any thread may call it at any time, and it touches no block that is in use.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_run_goes_on_behind_all_others() {
+        let behind = |page, top| pages_behind(page, top).collect::<Vec<_>>();
+        assert_eq!(behind(16, 50), [17, 18]);
+        assert_eq!(behind(30, 50), [31, 32, 64]);
+        assert_eq!(behind(31, 50), [32, 33, 64, 65]);
+    }
+
+    #[test]
+    fn a_touch_changes_no_byte_and_may_go_anywhere() {
+        let bytes = vec![7_u8; 2 * PAGE_BYTES];
+        touch(bytes.as_ptr().addr().div_ceil(PAGE_BYTES));
+        touch(0);
+        assert!(std::hint::black_box(bytes).iter().all(|byte| *byte == 7));
+    }
+}
