@@ -102,9 +102,9 @@ impl<'a> Call<'a> {
     #[must_use]
     pub fn is_script(&self) -> bool {
         let name = self.iter().next().and_then(|name| name.first_chunk::<4>());
-        name.is_some_and(|name| {
-            [*b"EVAL", *b"FCAL"].contains(&name.map(|b| b.to_ascii_uppercase()))
-        })
+        // The bit by which letters differ in case.
+        let upper = |name: &[u8; 4]| (u32::from_le_bytes(*name) & !0x2020_2020).to_le_bytes();
+        name.map(upper).is_some_and(|name| name == *b"EVAL" || name == *b"FCAL")
     }
 
     /// The argument that is the first key of most commands: good for a hint, and for no more.

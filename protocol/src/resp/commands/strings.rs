@@ -279,7 +279,8 @@ pub(super) fn store(
 fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
     let options = Options::read(args, 3, Known::Set)?;
     let (key, value) = (args.get(1), args.get(2));
-    let found = keys.find(key);
+    // Without options nothing depends on what is there.
+    let found = if args.len() > 3 { keys.find(key) } else { None };
     let before = found.and_then(|found| found.deadline);
     let deadline = options.lifetime.deadline("set", keys.time(), before)?;
     let holds = options.condition.holds(found.as_ref());

@@ -1,0 +1,156 @@
+//! Looking ahead in a batch, so that an entry finds its items in the cache.
+//!
+//! A key costs two cache misses, one after the other: the line of the table, then the item. Both
+//! are begun while earlier entries are applied. They are spread evenly: a processor walks only a
+//! few page tables at once, and would wait for the rest of a burst.
+
+use std::ops::ControlFlow;
+
+use kvorum_protocol::{Command, LogIndex, Op, batch};
+
+use crate::core::state::store::{KeyHash, Store};
+
+/// How many entries are looked at ahead, and how many keys of each.
+pub(super) const LOOKAHEAD: usize = 16;
+
+/// An item is fetched so many keys after its line of the table.
+const ITEM_LAG: usize = LOOKAHEAD / 2;
+
+/// An entry on its way to the state.
+#[derive(Clone, Copy)]
+pub struct Entry<'a> {
+    /// Its index.
+    pub index: LogIndex,
+    /// What it does.
+    pub command: Command<'a>,
+    /// Where the next entry of the batch starts.
+    pub end: usize,
+    /// The key of database 0 that it touches first, if any, and its hash.
+    pub(super) announced: Option<(&'a [u8], KeyHash)>,
+}
+
+/// The keys whose lines of the table are on their way.
+#[derive(Default)]
+pub(super) struct Prefetcher {
+    hashes: [Option<KeyHash>; ITEM_LAG],
+    count: usize,
+}
+
+impl Prefetcher {
+    /// Fetches the line of a key in its database, and the item of an earlier key.
+    #[inline]
+    pub(super) fn announce(&mut self, store: &Store, key: Option<(u8, &[u8])>) -> Option<KeyHash> {
+        let hash = key.map(|(database, key)| store.announce(database, key));
+        store.prefetch(std::mem::replace(&mut self.hashes[self.count % ITEM_LAG], hash));
+        self.count += 1;
+        hash
+    }
+
+    /// The same for the keys of an entry. Answers [`Entry::announced`].
+    #[inline]
+    fn announce_op<'a>(&mut self, store: &Store, op: &Op<'a>) -> Option<(&'a [u8], KeyHash)> {
+        match op {
+            Op::SetMany(pairs) => self.announce_many(store, pairs.iter().map(|(key, _)| (0, key))),
+            Op::DeleteMany(keys) => self.announce_many(store, keys.iter().map(|key| (0, key))),
+            Op::Remove(keys) => {
+                self.announce_many(store, keys.iter().map(|it| (it.database, it.key)))
+            }
+            Op::Transaction(transaction) => {
+                let calls = transaction.calls(true).take(LOOKAHEAD);
+                self.announce_many(
+                    store,
+                    calls.filter_map(|it| Some((it.database(), it.likely_key()?))),
+                );
+            }
+            _ => {
+                let key = op.first_key();
+                return key.zip(self.announce(store, key.map(|key| (0, key))));
+            }
+        }
+        None
+    }
+
+    fn announce_many<'a>(&mut self, store: &Store, keys: impl Iterator<Item = (u8, &'a [u8])>) {
+        for key in keys.take(LOOKAHEAD) {
+            self.announce(store, Some(key));
+        }
+    }
+}
+
+/// Calls `each` for the entries of a batch from the one with `index` at `offset` on, until it
+/// breaks or the batch ends.
+pub fn for_each_entry<'a, S>(
+    bytes: &'a [u8],
+    mut offset: usize,
+    mut index: LogIndex,
+    state: &mut S,
+    store_of: impl Fn(&S) -> &Store,
+    mut each: impl FnMut(&mut S, &Entry<'a>) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let nothing = Entry { index, command: Command::new(Op::Noop), end: offset, announced: None };
+    let (mut ring, mut prefetcher) = ([nothing; LOOKAHEAD], Prefetcher::default());
+    // Counts of entries. A `Raise` keys the hashes anew: nothing behind it is looked at before it
+    // is applied.
+    let (mut applied, mut decoded, mut raised) = (0, 0, 0);
+    loop {
+        let store = store_of(state);
+        while offset < bytes.len() && decoded < applied + LOOKAHEAD && raised <= applied {
+            let (command, end) = batch::entry_at(bytes, offset);
+            let announced = prefetcher.announce_op(store, &command.op);
+            ring[decoded % LOOKAHEAD] = Entry { index, command, end, announced };
+            (offset, index, decoded) = (end, index.next(), decoded + 1);
+            if let Op::Raise { .. } = command.op {
+                raised = decoded;
+            }
+            if offset == bytes.len() {
+                store.prefetch(prefetcher.hashes.into_iter().flatten());
+            }
+        }
+        if applied == decoded {
+            return ControlFlow::Continue(());
+        }
+        each(state, &ring[applied % LOOKAHEAD])?;
+        applied += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::{BatchBuilder, LogTimeMs};
+
+    use super::*;
+    use crate::core::state::State;
+    use crate::core::state::apply::apply;
+    use crate::core::state::sessions::SessionBounds;
+
+    /// Entries are looked at ahead, and the hashes of their keys are those of the secret before.
+    #[test]
+    fn keys_are_found_behind_a_new_secret_in_the_middle_of_a_batch() {
+        let mut builder = BatchBuilder::new(LogIndex(1));
+        let set = |key| Command::new(Op::Set { key, value: b"v" });
+        builder.push(&set(b"before"));
+        builder.push(&Command::new(Op::Raise { version: 2, secret: &[9; 16] }));
+        builder.push(&set(b"behind"));
+        builder.push(&set(b"before"));
+        let batch = builder.seal(kvorum_protocol::Term(1), LogTimeMs(5), 0).unwrap();
+        let mut state = State::new(7, SessionBounds::default());
+        let mut applied = Vec::new();
+        let _ = for_each_entry(
+            batch.bytes(),
+            batch::BATCH_HEADER_BYTES,
+            LogIndex(1),
+            &mut state,
+            |state| &state.store,
+            |state, entry| {
+                apply(state, LogTimeMs(5), entry);
+                applied.push(entry.index.0);
+                ControlFlow::Continue(())
+            },
+        );
+        assert_eq!(applied, [1, 2, 3, 4]);
+        assert_eq!(state.store.len(), 2);
+        assert_eq!(state.store.get(b"behind"), Some((LogIndex(3), &b"v"[..])));
+        assert_eq!(state.store.get(b"before"), Some((LogIndex(4), &b"v"[..])));
+        assert_eq!(state.hash(), state.hash_from_scratch());
+    }
+}
