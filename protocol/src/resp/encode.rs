@@ -35,6 +35,13 @@ pub fn encode_bulk_head(out: &mut Vec<u8>, length: usize) {
     Reply::new(out, Version::Resp2).head(b'$', length as u64);
 }
 
+/// Appends a whole string.
+pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
+    encode_bulk_head(out, bytes.len());
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(BULK_END);
+}
+
 /// What stands behind the bytes of a string.
 pub const BULK_END: &[u8] = b"\r\n";
 

@@ -63,7 +63,7 @@ pub use connection_state::ConnectionState;
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};
 pub use dispatch::{Action, After, Wait, dispatch, execute, tell_of_node};
-pub use encode::{BULK_END, Version, encode, encode_bulk_head};
+pub use encode::{BULK_END, Version, encode, encode_bulk, encode_bulk_head};
 pub use facts::{
     ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
     ServerFacts, SnapshotFacts, StatsFacts, UserFacts,

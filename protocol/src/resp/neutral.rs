@@ -1,7 +1,7 @@
 //! Printing what a command on the state has answered.
 
 use super::decimal::{encode_number, parse_integer};
-use super::encode::Version;
+use super::encode::{Version, encode_bulk};
 
 /// Appends a neutral reply (see `run`) as this version of RESP has it.
 #[inline]
@@ -26,11 +26,11 @@ fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
                 let length = count(word);
                 // A verbatim string begins with `txt:`.
                 let skipped = if kind == b'=' { 4 } else { 0 };
-                put_bulk(out, &rest[skipped..length]);
+                encode_bulk(out, &rest[skipped..length]);
                 rest = &rest[length + 2..];
             }
             b'_' => out.extend_from_slice(b"$-1\r\n"),
-            b',' | b'(' => put_bulk(out, word),
+            b',' | b'(' => encode_bulk(out, word),
             b'#' => out.extend_from_slice(if word == b"t" { b":1\r\n" } else { b":0\r\n" }),
             b'%' => {
                 encode_number(out, b'*', 2 * count(word));
@@ -46,12 +46,6 @@ fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
         }
         reply = rest;
     }
-}
-
-fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    encode_number(out, b'$', bytes.len());
-    out.extend_from_slice(bytes);
-    out.extend_from_slice(b"\r\n");
 }
 
 fn count(word: &[u8]) -> usize {

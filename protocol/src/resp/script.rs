@@ -42,14 +42,14 @@ pub fn run_for_script(
     out: &mut Vec<u8>,
 ) -> usize {
     let (start, end) = (out.len(), out.len() + REPLY_BYTES_MAX);
-    match run(user, keys, args, work_max, &mut Reply::neutral(out, end)) {
-        Ok(work) => work,
-        Err(refusal) => {
-            out.truncate(start);
-            refusal.write(&mut Reply::neutral(out, end));
-            0
-        }
+    let mut reply = Reply::neutral(out, end);
+    // The work was done, also if the command fails.
+    let mut work = 0;
+    if let Err(refusal) = run(user, keys, args, work_max, &mut work, &mut reply) {
+        reply.out.truncate(start);
+        refusal.write(&mut reply);
     }
+    work
 }
 
 /// What it takes to look at one key among all.
@@ -116,8 +116,9 @@ fn run<'a>(
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'a>,
     work_max: usize,
+    work_done: &mut usize,
     reply: &mut Reply<'_>,
-) -> Result<usize, CommandError<'a>> {
+) -> Result<(), CommandError<'a>> {
     let row = resolve(args).map_err(|refusal| match refusal {
         CommandError::WrongArity(_) => {
             CommandError::Words("ERR Wrong number of args calling Redis command from script")
@@ -142,23 +143,20 @@ fn run<'a>(
         (_, keys) => {
             let work = work_of(row, keys, args);
             if keys.state().cluster_version() < COUNTED_LOOPS {
-                return run_on_state(row, keys, args, reply).map(|()| work);
+                return run_on_state(row, keys, args, reply).map(|()| *work_done = work);
             }
             let work = work.saturating_add(further_work_of(row, keys, args));
             reply.work_left = work_max;
             if !reply.affords(work) {
-                return Ok(work);
+                *work_done = work;
+                return Ok(());
             }
-            let start = reply.out.len();
-            // The work was done, also if the command fails.
-            if let Err(refusal) = run_on_state(row, keys, args, reply) {
-                reply.out.truncate(start);
-                refusal.write(reply);
-            }
-            return Ok(work_max - reply.work_left);
+            let outcome = run_on_state(row, keys, args, reply);
+            *work_done = work_max - reply.work_left;
+            outcome?;
         }
     }
-    Ok(0)
+    Ok(())
 }
 
 fn run_on_state<'a>(
