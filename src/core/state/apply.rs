@@ -105,7 +105,7 @@ impl<'a> Parts<'a> {
         run: impl FnOnce(&mut Door<'_>, &mut Args, &mut Vec<u8>),
     ) -> Applied {
         self.reply.clear();
-        self.scripts.begin(self.charter.version);
+        self.scripts.begin(self.charter.version, matches!(entry.command.op, Op::Call(_)));
         let Parts { store, charter, history, scripts, .. } = self;
         let mut door = Door::new(store, charter, history, scripts, entry.index);
         door.announced = entry.announced;

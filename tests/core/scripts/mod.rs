@@ -6,6 +6,7 @@ mod beside;
 mod draw;
 mod functions;
 mod hostile;
+mod lean;
 mod node;
 mod redis;
 mod steps;

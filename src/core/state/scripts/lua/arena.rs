@@ -158,6 +158,11 @@ impl Arena {
         unsafe { self.base.cast().as_mut() }
     }
 
+    /// Up to where it is in use.
+    pub fn used_bytes(&mut self) -> usize {
+        self.header().top
+    }
+
     /// A copy of all that is in use.
     pub fn image(&mut self) -> Box<[u8]> {
         let used = self.header().top;

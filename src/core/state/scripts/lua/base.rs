@@ -10,7 +10,7 @@ use super::{BYTES_PER_STEP, GLOBALS_PLACE};
 const REMOVED: &[&[u8]] = &[b"dofile", b"loadfile", b"print", b"getfenv", b"setfenv", b"newproxy"];
 
 /// Scripts cannot add to them.
-const LIBRARIES: &[&[u8]] = &[
+pub const LIBRARIES: &[&[u8]] = &[
     b"string",
     b"table",
     b"math",
@@ -98,24 +98,17 @@ pub fn open(lua: Lua) {
 
 /// Gives scripts an empty table of globals in the place of the real one. They read through it, and
 /// cannot write: a global that one forgot to make local is an error, as in Redis.
-pub fn seal(lua: Lua) {
+pub fn seal(lua: Lua, libraries: &[&[u8]]) {
     lua.push(GLOBALS);
     lua.push_table(0, 1);
     lua.push_function(refuse_unknown, 0);
     lua.set_name(-2, b"__index");
     lua.set_metatable(-2);
-    // The stack has the real one. Behind it the other is made.
-    lua.push_table(0, 0);
-    lua.push_table(0, 2);
-    lua.push(-3);
-    lua.set_name(-2, b"__index");
-    lua.push_function(refuse_change, 0);
-    lua.set_name(-2, b"__newindex");
-    lua.set_metatable(-2);
+    push_read_only(lua);
     lua.push(-1);
     lua.set_name(-3, b"_G");
     lua.replace(GLOBALS);
-    for library in LIBRARIES {
+    for library in libraries {
         lua.get_name(-1, library);
         lua.push_table(0, 1);
         lua.push_function(refuse_change, 0);
@@ -126,7 +119,28 @@ pub fn seal(lua: Lua) {
     lua.set_at(REGISTRY, GLOBALS_PLACE);
 }
 
-pub extern "C-unwind" fn refuse_unknown(lua: Lua) -> c_int {
+/// Pushes an empty table through which the one on top of the stack is read, and never written.
+pub fn push_read_only(lua: Lua) {
+    lua.push_table(0, 0);
+    lua.push_table(0, 2);
+    lua.push(-3);
+    lua.set_name(-2, b"__index");
+    lua.push_function(refuse_change, 0);
+    lua.set_name(-2, b"__newindex");
+    lua.set_metatable(-2);
+}
+
+/// What the table on top of the stack does not have is an error.
+pub fn refuse_others(lua: Lua) {
+    lua.push_table(0, 2);
+    lua.push_function(refuse_unknown, 0);
+    lua.set_name(-2, b"__index");
+    lua.push_function(refuse_change, 0);
+    lua.set_name(-2, b"__newindex");
+    lua.set_metatable(-2);
+}
+
+extern "C-unwind" fn refuse_unknown(lua: Lua) -> c_int {
     lua.push_position(1);
     lua.push_text(b"Script attempted to access nonexistent global variable '");
     lua.push(2);
@@ -141,7 +155,7 @@ pub extern "C-unwind" fn refuse_unknown(lua: Lua) -> c_int {
 
 const READ_ONLY: &[u8] = b"Attempt to modify a readonly table";
 
-pub extern "C-unwind" fn refuse_change(lua: Lua) -> c_int {
+extern "C-unwind" fn refuse_change(lua: Lua) -> c_int {
     lua.fail(READ_ONLY)
 }
 

@@ -6,6 +6,7 @@ use std::ffi::c_int;
 use kvorum_protocol::keyspace::Function;
 
 use super::api::{GLOBALS, Kind, Lua, REGISTRY};
+use super::base::refuse_others;
 use super::{FUNCTIONS_PLACE, GLOBALS_PLACE, LOADING_PLACE};
 
 const FLAGS: [&str; 5] =
@@ -30,16 +31,6 @@ pub fn open(lua: Lua) {
     lua.set_name(-2, b"redis");
     refuse_others(lua);
     lua.set_at(REGISTRY, LOADING_PLACE);
-}
-
-/// What the table on top of the stack does not have is an error.
-fn refuse_others(lua: Lua) {
-    lua.push_table(0, 2);
-    lua.push_function(super::base::refuse_unknown, 0);
-    lua.set_name(-2, b"__index");
-    lua.push_function(super::base::refuse_change, 0);
-    lua.set_name(-2, b"__newindex");
-    lua.set_metatable(-2);
 }
 
 /// Runs the code of a library, which stands on top of the stack. True: an error has taken its

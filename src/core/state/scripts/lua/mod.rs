@@ -15,6 +15,7 @@ mod bits;
 mod built;
 mod functions;
 mod json;
+pub mod lean;
 mod libc;
 mod msgpack;
 mod places;
@@ -58,6 +59,8 @@ pub struct Run<'a, 'k> {
     text: Vec<u8>,
     /// `redis.setresp(3)`.
     is_resp3: bool,
+    /// It is only tried, in the [`lean`] interpreter.
+    is_lean: bool,
     /// How deep the value is that is being written.
     depth: u32,
     /// What a library has registered.
@@ -87,6 +90,9 @@ pub enum Ended {
 /// An interpreter, and its memory as it is before a script.
 pub struct Machine {
     arena: Arena,
+    is_lean: bool,
+    /// It is lean, and the first of `compiled` has just answered: that may run again as memory is.
+    is_reusable: bool,
     lua: Lua,
     image: Box<[u8]>,
     /// Scripts that ran lately, the last one first.
@@ -116,6 +122,15 @@ unsafe impl Send for Machine {}
 impl Machine {
     /// Opens the libraries. `counts_loops`: steps are those of cluster version 3.
     pub fn new(counts_loops: bool) -> Machine {
+        Machine::opened_by(open, counts_loops)
+    }
+
+    /// The [`lean`] interpreter.
+    pub fn lean() -> Machine {
+        Machine { is_lean: true, ..Machine::opened_by(lean::open, true) }
+    }
+
+    fn opened_by(open: api::Function, counts_loops: bool) -> Machine {
         let mut arena = Arena::new();
         arena.header().counts_loops = counts_loops;
         let lua = Lua::begin(arena.as_ptr());
@@ -123,12 +138,19 @@ impl Machine {
         let image = arena.image();
         Machine {
             arena,
+            is_lean: false,
+            is_reusable: false,
             lua,
             image,
             compiled: Vec::new(),
             room: Room::default(),
             functions: Vec::new(),
         }
+    }
+
+    /// Whether the script of this name has run here lately.
+    pub fn knows(&self, name: &str) -> bool {
+        self.compiled.iter().any(|compiled| *compiled.key == *name.as_bytes())
     }
 
     /// Runs a script, and appends its reply. Answers how it has ended, and how many steps are left.
@@ -153,6 +175,7 @@ impl Machine {
             args,
             reply,
             text,
+            is_lean: self.is_lean,
             is_resp3,
             depth,
             functions,
@@ -163,10 +186,14 @@ impl Machine {
             let header = self.arena.header();
             header.random = start.random;
             header.run = (&raw mut run).cast();
-            ended = self.call(begin, Ended::Answered);
+            ended = match self.is_lean {
+                true => self.call(lean::begin, Ended::Over),
+                false => self.call(begin, Ended::Answered),
+            };
         }
         let Run { args, mut reply, mut text, functions, out, .. } = run;
         self.functions = functions;
+        self.is_reusable &= self.is_lean && ended == Ended::Answered;
         for buffer in [&mut reply, &mut text] {
             buffer.clear();
             buffer.shrink_to(ROOM_KEPT_BYTES);
@@ -183,11 +210,17 @@ impl Machine {
     fn compile(&mut self, run: &mut Run<'_, '_>, steps: i64) -> Ended {
         let Script { name, is_function, .. } = *run.script;
         let key = if is_function { run.source } else { name.as_bytes() };
+        let was_reusable = std::mem::take(&mut self.is_reusable);
         let is_known = |compiled: &Compiled| *compiled.key == *key && !name.is_empty();
         if let Some(at) = self.compiled.iter().position(is_known) {
             self.compiled[..=at].rotate_right(1);
             let compiled = &self.compiled[0];
-            self.arena.restore(&compiled.image);
+            let is_littered =
+                self.arena.used_bytes() > compiled.image.len() + lean::GARBAGE_BYTES_MAX;
+            if !was_reusable || at > 0 || is_littered {
+                self.arena.restore(&compiled.image);
+            }
+            self.is_reusable = true;
             let header = self.arena.header();
             (header.steps, header.is_over) = (steps, false);
             libc::kvorum_lua_forget_rounds();
@@ -254,7 +287,7 @@ extern "C-unwind" fn open(mut lua: Lua) -> c_int {
     json::open(lua);
     functions::open(lua);
     msgpack::open(lua);
-    base::seal(lua);
+    base::seal(lua, base::LIBRARIES);
     lua.header().globals = lua.pointer(GLOBALS);
     lua.count_steps();
     lua.collect();
@@ -294,20 +327,13 @@ extern "C-unwind" fn begin(lua: Lua) -> c_int {
     lua.set_top(0);
     let (script, _) = lua.script();
     lua.push_function(base::explain, 0);
-    let (keys, others) = (0..script.keys, script.keys..script.arguments.len());
     let has_failed = if script.is_function {
         functions::push(lua, script.name.as_bytes());
-        push_arguments(lua, script, keys);
-        push_arguments(lua, script, others);
+        push_arguments(lua, script, 0..script.keys);
+        push_arguments(lua, script, script.keys..script.arguments.len());
         lua.fails(2, 1, 1)
     } else {
-        lua.get_at(REGISTRY, GLOBALS_PLACE);
-        push_arguments(lua, script, keys);
-        lua.set_name(-2, b"KEYS");
-        push_arguments(lua, script, others);
-        lua.set_name(-2, b"ARGV");
-        lua.pop(1);
-        lua.get_at(REGISTRY, SCRIPT_PLACE);
+        push_script(lua, script);
         lua.fails(0, 1, 1)
     };
     lua.end_if_over();
@@ -318,6 +344,17 @@ extern "C-unwind" fn begin(lua: Lua) -> c_int {
     }
     lua.end_if_over();
     0
+}
+
+/// Sets `KEYS` and `ARGV`, and pushes the compiled script.
+fn push_script(lua: Lua, script: &Script<'_>) {
+    lua.get_at(REGISTRY, GLOBALS_PLACE);
+    push_arguments(lua, script, 0..script.keys);
+    lua.set_name(-2, b"KEYS");
+    push_arguments(lua, script, script.keys..script.arguments.len());
+    lua.set_name(-2, b"ARGV");
+    lua.pop(1);
+    lua.get_at(REGISTRY, SCRIPT_PLACE);
 }
 
 fn push_arguments(lua: Lua, script: &Script<'_>, range: std::ops::Range<usize>) {

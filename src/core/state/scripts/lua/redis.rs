@@ -13,11 +13,15 @@ use super::libc::print_steps;
 use super::values::push;
 use crate::core::state::scripts::numbers::digits_17;
 
-const FUNCTIONS: &[(&[u8], Function)] = &[
+/// What the lean interpreter has, too.
+pub const DAILY: &[(&[u8], Function)] = &[
     (b"call", call),
     (b"pcall", pcall),
     (b"error_reply", error_reply),
     (b"status_reply", status_reply),
+];
+
+const OTHERS: &[(&[u8], Function)] = &[
     (b"sha1hex", sha1hex),
     (b"log", log),
     (b"setresp", setresp),
@@ -47,8 +51,9 @@ const CALL_STEPS: usize = 40;
 
 /// Puts the table among the globals.
 pub fn open(lua: Lua) {
-    lua.push_table(0, FUNCTIONS.len() + NUMBERS.len() + 2);
-    put_functions(lua, FUNCTIONS);
+    lua.push_table(0, DAILY.len() + OTHERS.len() + NUMBERS.len() + 2);
+    put_functions(lua, DAILY);
+    put_functions(lua, OTHERS);
     for (name, number) in NUMBERS {
         lua.push_integer(*number);
         lua.set_name(-2, name);
@@ -251,13 +256,13 @@ extern "C-unwind" fn debug(_: Lua) -> c_int {
 
 /// Whether the user may call a command. Before cluster version 3 the answer is always yes.
 extern "C-unwind" fn acl_check_cmd(mut lua: Lua) -> c_int {
-    if lua.top() == 0 && !lua.header().counts_loops {
-        refuse(
-            lua,
-            b"ERR Please specify at least one argument for this redis.acl_check_cmd() call",
-        );
-    }
     if !lua.header().counts_loops {
+        if lua.top() == 0 {
+            refuse(
+                lua,
+                b"ERR Please specify at least one argument for this redis.acl_check_cmd() call",
+            );
+        }
         lua.push_boolean(true);
         return 1;
     }

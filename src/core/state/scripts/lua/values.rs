@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{encode_number, parse_integer};
+use kvorum_protocol::resp::{encode_bulk, encode_number, parse_integer};
 
 use super::api::{Kind, Lua};
 use crate::core::state::scripts::numbers::{digits_17, to_integer};
@@ -21,12 +21,6 @@ fn put_line(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     out.push(kind);
     let bytes = parts.iter().copied().flatten();
     out.extend(bytes.map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
-    out.extend_from_slice(b"\r\n");
-}
-
-fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    encode_number(out, b'$', bytes.len());
-    out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
 
@@ -66,7 +60,7 @@ pub fn put(lua: Lua) {
             lua.charge(text.len() / super::BYTES_PER_STEP);
             lua.run(|run| match text.len() + run.out.len() > REPLY_BYTES_MAX {
                 true => put_error(run.out, &[b"ERR the reply is over the limit"]),
-                false => put_bulk(run.out, text),
+                false => encode_bulk(run.out, text),
             });
         }
         Kind::Number => {
@@ -166,6 +160,7 @@ fn put_head(lua: Lua, kind: u8, start: usize, count: c_int) {
 
 /// The keys of the table on top of the stack, with their values if it is a map.
 fn put_members(lua: Lua, kind: u8) {
+    super::lean::give_up(lua);
     let start = lua.run(|run| run.out.len());
     let mut count = 0;
     lua.push_nil();
