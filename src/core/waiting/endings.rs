@@ -17,13 +17,17 @@ use crate::core::state::store::leases::id_of;
 use crate::core::state::store::{Item, KeyHash};
 use crate::core::time::{Instant, Now};
 
-/// So many keys one entry removes, if none is due for long: applying it takes a fraction of a
-/// millisecond, and clients are served between two of them.
-const REMOVED_SOFT: usize = 256;
+/// So many keys one entry removes: applying it takes a fraction of a millisecond, and clients are
+/// served between two of them. It also removes as many as have got a deadline since the last one:
+/// however fast keys end, they are removed as fast.
+const REMOVED_SOFT: usize = 384;
 
-/// For each second that the first key is due, one entry removes so many more: however fast keys
-/// end, they are removed as fast.
-const REMOVED_MORE_A_SECOND: u64 = 256;
+/// The same while clients write, who are answered in the same turn.
+const REMOVED_BESIDE_WRITES: usize = 96;
+
+/// For each second that the first key is due, one entry removes so many more: a slow disk takes few
+/// entries a second.
+const REMOVED_MORE_A_SECOND: u64 = 32;
 
 /// More are never removed at once.
 const REMOVED_MAX: usize = 4096;
@@ -86,8 +90,13 @@ impl Node {
             self.removal = index;
         }
         let first = self.state.store.first_end().filter(|first| *first <= time);
-        let Some(first) = first.filter(|_| self.may_remove(self.removal)) else { return };
-        let removed_max = removed_max(time.0.saturating_sub(first.0));
+        if first.is_some() && !self.may_remove(self.removal) {
+            return;
+        }
+        let new_deadlines = self.state.store.take_new_deadlines();
+        let Some(first) = first else { return };
+        let has_writes = self.log.next_index() > self.removal.next();
+        let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut keys) = (0, 0);
         // One lease is ended as a whole, however many keys it has.
         let leases = self.state.store.due_leases(time).take_while(|item| {
@@ -184,9 +193,10 @@ impl Node {
 }
 
 /// How many keys an entry removes at most when the first of them is due for so long.
-fn removed_max(late_ms: u64) -> usize {
+fn removed_max(has_writes: bool, new_deadlines: usize, late_ms: u64) -> usize {
+    let least = new_deadlines + if has_writes { REMOVED_BESIDE_WRITES } else { REMOVED_SOFT };
     let more = late_ms.saturating_mul(REMOVED_MORE_A_SECOND) / 1000;
-    usize::try_from(more).unwrap_or(REMOVED_MAX).saturating_add(REMOVED_SOFT).min(REMOVED_MAX)
+    usize::try_from(more).unwrap_or(REMOVED_MAX).saturating_add(least).min(REMOVED_MAX)
 }
 
 #[cfg(test)]
@@ -195,7 +205,13 @@ mod tests {
 
     #[test]
     fn the_longer_keys_are_due_the_more_of_them_go_at_once() {
-        assert_eq!([0, 999, 2000].map(removed_max), [256, 511, 768]);
-        assert_eq!([3_600_000, u64::MAX].map(removed_max), [REMOVED_MAX; 2]);
+        let late = |ms| removed_max(false, 0, ms);
+        assert_eq!([0, 999, 2000].map(late), [384, 415, 448]);
+        assert_eq!([3_600_000, u64::MAX].map(late), [REMOVED_MAX; 2]);
+    }
+
+    #[test]
+    fn beside_writes_fewer_go_but_more_than_come() {
+        assert_eq!([0, 800].map(|new| removed_max(true, new, 0)), [96, 896]);
     }
 }

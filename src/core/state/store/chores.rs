@@ -64,6 +64,12 @@ impl Store {
         !self.deadlines.is_empty()
     }
 
+    /// How many deadlines were set since the last call.
+    #[inline]
+    pub fn take_new_deadlines(&mut self) -> usize {
+        std::mem::take(&mut self.deadlines.inserted)
+    }
+
     /// When the first key ends.
     #[must_use]
     pub fn first_deadline(&self) -> Option<LogTimeMs> {
