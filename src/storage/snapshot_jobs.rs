@@ -140,10 +140,7 @@ impl SnapshotWork {
                 }
             }
             SnapshotJob::Load(info, secret) => {
-                log::info!(
-                    "the snapshot of index {} is checked and loaded; reads wait",
-                    info.index
-                );
+                log::info!("the snapshot of index {} is being loaded; reads wait", info.index);
                 let (disk, cluster) = (&*self.disk, Some(self.cluster));
                 let loaded = snapshot::load(disk, &info, cluster, THREADS, secret, self.sessions);
                 tell(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
