@@ -231,6 +231,13 @@ impl BatchBuilder {
         BatchBuilder { bytes: BytesMut::new(), chunk_bytes: 0, count: 0, first_index }
     }
 
+    /// How many entries it has.
+    #[inline]
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
     /// Appends a command and returns its index.
     ///
     /// # Panics

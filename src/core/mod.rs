@@ -49,7 +49,7 @@ pub mod waiting;
 
 pub use node::{
     Asker, MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadOutcome, TransferError,
-    Violation, WriteOutcome,
+    Violation, WriteOutcome, Writers,
 };
 pub use output::{
     Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch, SnapshotPart,

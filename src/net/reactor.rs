@@ -4,10 +4,9 @@
 //! 1. sleep until a socket, the log thread, a signal or a timer has something to say;
 //! 2. take what the log has made durable, and what other members say; apply and answer it;
 //! 3. read every ready connection once, and serve all the requests that are there;
-//! 4. seal the writes of the turn into one batch, and hand it to the log thread and the members;
-//! 5. if nobody reads, wait for the disk a little: most often that is quicker than another turn.
-//!    A leader of others does not: it waits for them;
-//! 6. tell whoever watches keys what has happened to them.
+//! 4. seal the writes of the turn into one batch, unless [`Pacing`] expects more, and hand it to
+//!    the log thread and the members;
+//! 5. tell whoever watches keys what has happened to them.
 //!
 //! Events are edge-triggered: what is not drained is remembered in `queue`, and the next turn
 //! does not sleep.
@@ -18,6 +17,7 @@ mod snapshots;
 mod users;
 mod voice;
 mod windows;
+mod writing;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -29,6 +29,7 @@ use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{LogIndex, Member};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use slab::Slab;
 
 use super::clock;
@@ -42,9 +43,7 @@ use crate::net::clients::{Audience, HashThread, OutboxPool, Server, reason_of, s
 use crate::net::http::Informant;
 use crate::net::log_io::{Fetched, LogReader, LogThread};
 use crate::net::snapshots::{SnapshotReads, SnapshotThread, Wish};
-use crate::storage::{
-    GROUP_BYTES_MAX, LogNews, LogQueue, LogTail, SnapshotWork, Snapshots, SnapshotsConfig,
-};
+use crate::storage::{GROUP_BYTES_MAX, LogQueue, Pacing, SnapshotWork, Snapshots, SnapshotsConfig};
 use crate::wal::Writer;
 
 pub use connections::{Connections, SURPLUS_MAX};
@@ -62,15 +61,6 @@ const RESP_LISTENER: Token = Token(usize::MAX - 4);
 
 /// What a turn reads of one connection. Also its share: the others come next.
 const READ_BUFFER_BYTES: usize = 128 << 10;
-
-/// How long a turn waits for the disk before it goes on without it. Most often the disk is quicker
-/// than another turn, and the writers' next requests then come together: with 50 writers and
-/// nobody else a fifth more throughput than without. Whoever reads would wait for nothing, so it is
-/// only done while nobody does.
-const DISK_WAIT: Duration = Duration::from_micros(200);
-
-/// Without a read for so long, nobody reads.
-const READS_PAUSE: Duration = Duration::from_millis(2);
 
 /// Requests that wait for room in the log are tried again without it, so many bytes at a time.
 const RETRIED_BYTES_MIN: usize = 4 << 20;
@@ -112,6 +102,7 @@ pub struct Reactor {
     out: Output,
     /// Records on their way to the thread that writes them.
     log: LogQueue,
+    pacing: Pacing,
     log_thread: LogThread,
     /// The other members, and who reads the log back for them; `None` for a lone node.
     peers: Option<Peers>,
@@ -129,9 +120,6 @@ pub struct Reactor {
     shared: Box<[u8]>,
     scratch: Vec<u8>,
     pool: OutboxPool,
-    /// How many reads the core had answered at the last look, and when that had changed.
-    reads_seen: u64,
-    read_at: Option<Instant>,
     stopping: bool,
     /// See [`Node::members_version`], at the last look.
     members_version: u64,
@@ -210,6 +198,7 @@ impl Reactor {
             log: LogQueue::new(&node, GROUP_BYTES_MAX),
             node,
             out: Output::default(),
+            pacing: Pacing::default(),
             log_thread,
             peers,
             reader,
@@ -223,8 +212,6 @@ impl Reactor {
             shared: vec![0; READ_BUFFER_BYTES].into(),
             scratch: Vec::new(),
             pool: OutboxPool::default(),
-            reads_seen: 0,
-            read_at: None,
             stopping: false,
             members_version: 0,
             retired_at: None,
@@ -281,8 +268,7 @@ impl Reactor {
     }
 
     fn turn(&mut self, events: &mut Events) -> Result<(), Fatal> {
-        let timeout = self.sleep_for();
-        match self.poll.poll(events, timeout) {
+        match self.await_events(events) {
             Err(error) if error.kind() == ErrorKind::Interrupted => events.clear(),
             Err(error) => return Err(Fatal::Poll(error)),
             Ok(()) => {}
@@ -300,9 +286,12 @@ impl Reactor {
                 Err(error) => return Err(Fatal::Poll(error)),
             }
         }
-        // What is durable first: it must not be given up for having waited.
-        let news = self.log_thread.news().map_err(Fatal::Log)?;
-        self.take_news(news, &now);
+        // What is durable comes first: it must not be given up for having waited. But of writers
+        // that are halved, one half is read first: the disk has it while the other is answered.
+        let half = self.pacing.half();
+        if half.is_none() || self.queue.is_empty() || self.node.deadline() <= now.monotonic {
+            self.hear_log(&now)?;
+        }
         self.hear_peers(&now)?;
         self.hear_of_snapshots(&now);
         self.look_for_removal(&now);
@@ -316,26 +305,15 @@ impl Reactor {
         self.heed_users(&now);
         self.accept(&now);
         self.answer_windows(&now);
-        self.serve_queue(&now);
+        self.serve_queue(&now, half.filter(|_| !self.log.is_busy()));
         self.hash_passwords(&now);
         if !self.node.is_alone() {
             // What reads ask the other members leaves in their own turn.
             self.speak(&now);
         }
-        let submitted = self.submit(&now);
+        self.hear_log(&now)?;
+        self.submit(&now);
         self.flush_peers(&now);
-        let waits_for_others = !self.node.is_alone() && self.node.leads();
-        if submitted && self.queue.is_empty() && !waits_for_others && !self.reads_come(&now) {
-            let news = self.log_thread.wait_for_news(DISK_WAIT).map_err(Fatal::Log)?;
-            if news.is_some() {
-                if self.informant.is_some() {
-                    self.server.latencies.go_on(clock::monotonic());
-                }
-                self.take_news(news, &now);
-                self.submit(&now);
-                self.flush_peers(&now);
-            }
-        }
         self.tell_audience(&now);
         self.tell_observers(&now);
         self.take_snapshot(&now, is_idle);
@@ -343,13 +321,17 @@ impl Reactor {
         Ok(())
     }
 
-    /// Whether clients read at the moment.
-    fn reads_come(&mut self, now: &Now) -> bool {
-        let reads = self.node.reads_answered();
-        if reads != self.reads_seen {
-            (self.reads_seen, self.read_at) = (reads, Some(now.monotonic));
+    /// Waits for events, as long as nothing else is to be done.
+    fn await_events(&mut self, events: &mut Events) -> io::Result<()> {
+        let timeout = self.sleep_for();
+        let Some(until) = self.pacing.deadline() else { return self.poll.poll(events, timeout) };
+        // mio rounds up to milliseconds, which is several syncs.
+        let left = until.since(clock::monotonic()).min(timeout.unwrap_or(Duration::MAX));
+        if !left.is_zero() {
+            let left = Timespec::try_from(left).expect("a batch gathers for a moment");
+            poll(&mut [PollFd::new(self.poll.registry(), PollFlags::IN)], Some(&left))?;
         }
-        self.read_at.is_some_and(|at| now.monotonic.since(at) < READS_PAUSE)
+        self.poll.poll(events, Some(Duration::ZERO))
     }
 
     /// How long the poll may sleep.
@@ -365,7 +347,7 @@ impl Reactor {
         let deadline = self
             .node
             .deadline()
-            .min(self.log.growth_ends(&self.node))
+            .min(self.pacing.deadline().unwrap_or(self.log.growth_ends(&self.node)))
             .min(self.snapshots.deadline())
             .min(self.peers.as_ref().map_or(never, Peers::deadline))
             .min(self.accept_at.unwrap_or(never))
@@ -439,26 +421,6 @@ impl Reactor {
 
     // Core, log and peers
 
-    /// Tells the core what is durable, and delivers what it has to say.
-    fn take_news(&mut self, news: Option<LogNews>, now: &Now) {
-        if let Some(news) = news {
-            let tail = self.log.take_news(&news, &mut self.node);
-            self.snapshots.note_log(news.appended_bytes, news.log_bytes);
-            if let (Some(tail), Some(peers)) = (tail, &mut self.peers) {
-                let last = tail.last.max(self.node.lost_until());
-                peers.set_durable(LogTail { last, ..tail });
-            }
-            if self.node.is_alone() {
-                // The disk writes the next group while this one is applied and answered.
-                self.submit(now);
-            }
-        }
-        self.speak(now);
-        if news.is_some() {
-            self.end_backlog(self.node.write_room_bytes());
-        }
-    }
-
     /// Tells the core what other members say, and what was read back for them.
     fn hear_peers(&mut self, now: &Now) -> Result<(), Fatal> {
         for fetched in self.reader.iter_mut().flat_map(LogReader::take_results) {
@@ -500,10 +462,16 @@ impl Reactor {
 
     /// Delivers what the core has to say.
     fn speak(&mut self, now: &Now) {
+        let waiting = self.node.writers().waiting;
+        let began = (waiting > 0).then(clock::monotonic);
         while self.node.poll(&mut self.out) {
             self.deliver(now);
         }
         self.deliver(now);
+        let answered = waiting.saturating_sub(self.node.writers().waiting);
+        if let Some(began) = began.filter(|_| answered > 0) {
+            self.pacing.note_answers(waiting, answered, [began, clock::monotonic()]);
+        }
     }
 
     /// Lets those try again whose request the core could not take, as many as `room_bytes` are for:
@@ -528,17 +496,6 @@ impl Reactor {
             self.backlog_at = Some(now.monotonic.after(BACKLOG_RETRY));
             self.end_backlog(self.node.write_room_bytes().max(RETRIED_BYTES_MIN));
         }
-    }
-
-    /// Seals the turn, unless its batch should still grow, and hands the records to the log thread,
-    /// unless it is busy. Answers whether it did.
-    fn submit(&mut self, now: &Now) -> bool {
-        if self.log.seal(now, &mut self.node, &mut self.out) {
-            self.deliver(now);
-        }
-        let Some(group) = self.log.next_group(self.node.status().committed) else { return false };
-        self.log_thread.submit(group);
-        true
     }
 
     /// Brings everything that the core has said to where it belongs.

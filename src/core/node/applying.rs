@@ -5,8 +5,9 @@
 
 use std::ops::ControlFlow;
 
+use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::resp::command_of;
-use kvorum_protocol::{LogIndex, Request};
+use kvorum_protocol::{Batch, LogIndex, Request};
 
 use super::Node;
 use crate::core::output::{Answer, Output, Reply};
@@ -57,6 +58,19 @@ impl Node {
     /// [`Output::timed`] has what they took.
     pub fn time_writes(&mut self, clock: fn() -> Instant) {
         self.stopwatch = Stopwatch::new(clock);
+    }
+
+    /// Brings the items near that a batch is going to touch. It changes nothing.
+    pub fn prefetch(&self, batch: &Batch) {
+        let (first, mut store) = (batch.header().first_index, &self.state.store);
+        let _ = for_each_entry(
+            batch.bytes(),
+            BATCH_HEADER_BYTES,
+            first,
+            &mut store,
+            |it| it,
+            |_, _| ControlFlow::Continue(()),
+        );
     }
 
     /// Applies a slice of what is decided; true when `out` is full first.

@@ -39,7 +39,7 @@ use crate::core::waiting::write_queue::PendingWrites;
 use applying::Applying;
 pub use config::NodeConfig;
 pub use requests::{Asker, Options, ReadOutcome, TransferError, Violation, WriteOutcome};
-pub use status::{MemberProgress, NodeStatus};
+pub use status::{MemberProgress, NodeStatus, Writers};
 
 /// One `poll` stops when its answers hold this many bytes of values; the shell polls again.
 pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;

@@ -55,6 +55,17 @@ pub struct NodeStatus {
     pub reads_missed: u64,
 }
 
+/// The writes that are on their way through a leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Writers {
+    /// How many wait for their answer.
+    pub waiting: usize,
+    /// Entries in the open batch.
+    pub open: usize,
+    /// Their bytes.
+    pub open_bytes: usize,
+}
+
 impl Node {
     /// Who leads, as far as this node knows.
     #[inline]
@@ -117,11 +128,12 @@ impl Node {
         self.log.applied()
     }
 
-    /// How many GETs were answered at once.
+    /// The writes that are on their way.
     #[inline]
     #[must_use]
-    pub fn reads_answered(&self) -> u64 {
-        self.reads_found + self.reads_missed
+    pub fn writers(&self) -> Writers {
+        let (open, open_bytes) = (self.log.open_entries(), self.log.open_bytes());
+        Writers { waiting: self.writes.count(), open, open_bytes }
     }
 
     /// How far the others are; nobody unless this node leads.

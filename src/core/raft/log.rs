@@ -442,6 +442,12 @@ impl Log {
         self.open.next_index()
     }
 
+    /// Entries in the open batch.
+    #[inline]
+    pub fn open_entries(&self) -> usize {
+        self.open.count() as usize
+    }
+
     /// Bytes in the open batch.
     #[inline]
     pub fn open_bytes(&self) -> usize {

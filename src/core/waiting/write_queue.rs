@@ -149,6 +149,12 @@ impl PendingWrites {
         }
     }
 
+    /// How many writes wait.
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.common.len() + self.others.iter().map(|queue| queue.writes.len()).sum::<usize>()
+    }
+
     /// Whether any write has a W other than a majority.
     #[inline]
     pub fn has_others(&self) -> bool {

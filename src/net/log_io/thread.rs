@@ -1,5 +1,4 @@
-//! The thread that writes and syncs the log, so that the reactor never waits for the disk longer
-//! than it chooses to.
+//! The thread that writes and syncs the log, so that the reactor never waits for the disk.
 //!
 //! It owns the [`GroupWriter`] and nothing else. The reactor hands over the records of a turn
 //! ([`LogThread::submit`]) and learns from [`LogThread::news`] what became of them. At most one
@@ -10,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::{LogIndex, Lsn};
+use kvorum_protocol::LogIndex;
 use mio::Waker;
 
 use super::times::SyncTimes;
@@ -25,8 +24,8 @@ struct Mailbox {
     /// Everything up to here may be given up.
     release: Option<LogIndex>,
     news: Option<Result<LogNews, WalError>>,
-    /// The reactor sleeps on `news_signal` and needs no wake-up through the poll.
-    reactor_waits: bool,
+    /// What the last group took to write and sync.
+    sync_time: Duration,
     /// The thread sleeps on `group_signal`.
     thread_waits: bool,
     stop: bool,
@@ -36,7 +35,6 @@ struct Mailbox {
 struct Shared {
     mailbox: Mutex<Mailbox>,
     group_signal: Condvar,
-    news_signal: Condvar,
 }
 
 const NO_PANIC: &str = "neither side panics while it holds the mailbox";
@@ -48,13 +46,8 @@ impl Shared {
 
     /// Leaves a message for the reactor.
     fn post(&self, waker: &Waker, change: impl FnOnce(&mut Mailbox)) {
-        let mut mailbox = self.lock();
-        change(&mut mailbox);
-        let direct = mailbox.reactor_waits;
-        drop(mailbox);
-        if direct {
-            self.news_signal.notify_one();
-        } else if let Err(error) = waker.wake() {
+        change(&mut self.lock());
+        if let Err(error) = waker.wake() {
             log::error!("can not wake the reactor: {error}");
         }
     }
@@ -65,8 +58,6 @@ impl Shared {
 pub struct LogThread {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
-    /// The last record that was submitted.
-    submitted: Lsn,
     times: Arc<SyncTimes>,
 }
 
@@ -84,7 +75,7 @@ impl LogThread {
             LogLoop { log, shared: theirs, waker, told: None, times: Arc::clone(&times) };
         let run = move || log_loop.run();
         let thread = thread::Builder::new().name("kvorum-log".into()).spawn(run)?;
-        Ok(LogThread { shared, thread: Some(thread), submitted: Lsn(0), times })
+        Ok(LogThread { shared, thread: Some(thread), times })
     }
 
     /// How long the disk takes.
@@ -94,7 +85,6 @@ impl LogThread {
 
     /// Hands over a group. The one before is durable, as the news have said.
     pub fn submit(&mut self, group: Group) {
-        self.submitted = group.records.last().map_or(self.submitted, |(lsn, _)| *lsn);
         let mut mailbox = self.shared.lock();
         assert!(mailbox.group.is_none(), "one group at a time");
         mailbox.group = Some(group);
@@ -122,24 +112,9 @@ impl LogThread {
         self.shared.lock().news.take().transpose()
     }
 
-    /// The same, after waiting at most `timeout` for the group that is on its way.
-    ///
-    /// # Errors
-    /// As [`news`](LogThread::news).
-    pub fn wait_for_news(&mut self, timeout: Duration) -> Result<Option<LogNews>, WalError> {
-        let deadline = Instant::now() + timeout;
-        let mut mailbox = self.shared.lock();
-        let is_durable = |news: &LogNews| news.durable >= self.submitted;
-        while !mailbox.news.as_ref().is_some_and(|news| news.as_ref().map_or(true, is_durable)) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
-            }
-            mailbox.reactor_waits = true;
-            (mailbox, _) = self.shared.news_signal.wait_timeout(mailbox, left).expect(NO_PANIC);
-            mailbox.reactor_waits = false;
-        }
-        mailbox.news.take().transpose()
+    /// What the last group took to write and sync.
+    pub fn sync_time(&self) -> Duration {
+        self.shared.lock().sync_time
     }
 
     /// Ends the log: writes what is left, syncs it, marks the end, and waits for that.
@@ -216,7 +191,9 @@ impl LogLoop {
                 }
             };
             if is_due {
+                let began = Instant::now();
                 self.measure(|log| log.write().and_then(|()| log.sync()))?;
+                self.shared.lock().sync_time = began.elapsed();
                 self.tell();
             }
             wake_at = self.measure(|log| log.tend(Instant::now()))?;
@@ -276,8 +253,8 @@ impl LogLoop {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::{NodeId, Term};
-    use mio::{Poll, Token};
+    use kvorum_protocol::{Lsn, NodeId, Term};
+    use mio::{Events, Poll, Token};
 
     use super::*;
     use crate::core::{Record, Recovery};
@@ -298,14 +275,16 @@ mod tests {
                 ..WalConfig::new(Identity::random(NodeId(1), None))
             };
             let (writer, _) = wal::open(disk, config, &mut Recovery::new(1)).unwrap();
-            let poll = Poll::new().unwrap();
+            let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(1));
             let waker = Waker::new(poll.registry(), Token(0)).unwrap();
             let mut log = LogThread::start(writer, fsync, Arc::new(waker)).unwrap();
             let vote = Record::TermVote { term: Term(1), voted_for: Some(NodeId(1)) };
             log.submit(Group { records: vec![(Lsn(1), vote)], committed: LogIndex(0) });
-            let news = log.wait_for_news(PATIENCE).unwrap();
-            assert_eq!(news.map(|news| news.durable), Some(Lsn(1)), "with {fsync}");
             let deadline = Instant::now() + PATIENCE;
+            while log.news().unwrap().is_none_or(|news| news.durable < Lsn(1)) {
+                assert!(Instant::now() < deadline, "not durable with {fsync}");
+                poll.poll(&mut events, Some(PATIENCE)).unwrap();
+            }
             let is_marked = || {
                 let mut text = Vec::new();
                 wal::dump(temp.path(), &mut text).unwrap();
@@ -313,7 +292,7 @@ mod tests {
             };
             while !is_marked() {
                 assert!(Instant::now() < deadline, "no mark with {fsync}");
-                log.wait_for_news(Duration::from_millis(20)).unwrap();
+                poll.poll(&mut events, Some(Duration::from_millis(20))).unwrap();
             }
             log.stop().unwrap();
         }

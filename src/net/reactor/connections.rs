@@ -151,8 +151,9 @@ impl Reactor {
         Ok(())
     }
 
-    /// Serves each connection that is queued now, once, as far as the turn's time allows.
-    pub(super) fn serve_queue(&mut self, now: &Now) {
+    /// Serves each connection that is queued now, once, as far as the turn's time allows, and
+    /// until the open batch has `writes_max` entries.
+    pub(super) fn serve_queue(&mut self, now: &Now, writes_max: Option<usize>) {
         self.server.security.iter_mut().for_each(|it| it.handshakes.begin_turn());
         let script_steps_end = self.node.state().script_steps() + self.node.config().slice_steps;
         for served in 0..self.queue.len() {
@@ -203,6 +204,7 @@ impl Reactor {
             }
             let looks_up = served % CLOCK_EVERY == CLOCK_EVERY - 1 || held_bytes > MUCH_BYTES;
             if self.server.buffers_are_full()
+                || writes_max.is_some_and(|max| self.node.writers().open >= max)
                 || self.node.state().script_steps() >= script_steps_end
                 || looks_up && clock::monotonic().since(now.monotonic) > TURN_MAX
             {

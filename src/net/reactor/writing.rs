@@ -1,0 +1,58 @@
+//! A turn's share of the log: what goes to the disk, and what has become durable there.
+
+use super::{Fatal, Reactor};
+use crate::core::{Now, Record};
+use crate::net::clock;
+use crate::storage::LogTail;
+
+/// The items of more writes would leave the cache before they are applied.
+const PREFETCHED_WRITES_MAX: usize = 256;
+
+impl Reactor {
+    /// Tells the core what is durable, and delivers what it has to say.
+    pub(super) fn hear_log(&mut self, now: &Now) -> Result<(), Fatal> {
+        let Some(news) = self.log_thread.news().map_err(Fatal::Log)? else { return Ok(()) };
+        if self.informant.is_some() {
+            self.server.latencies.go_on(clock::monotonic());
+        }
+        self.snapshots.note_log(news.appended_bytes, news.log_bytes);
+        if let Some(tail) = self.log.take_news(&news, &mut self.node) {
+            self.pacing.note_sync(self.log_thread.sync_time());
+            let last = tail.last.max(self.node.lost_until());
+            self.peers.iter_mut().for_each(|peers| peers.set_durable(LogTail { last, ..tail }));
+        }
+        if self.node.is_alone() {
+            // The disk writes the next group while this one is applied and answered.
+            self.submit(now);
+        }
+        self.speak(now);
+        self.end_backlog(self.node.write_room_bytes());
+        Ok(())
+    }
+
+    /// Seals the turn, unless its batch should still grow, and hands the records to the log thread,
+    /// unless it is busy.
+    pub(super) fn submit(&mut self, now: &Now) {
+        let writers = self.node.writers();
+        let may_gather = !self.log.is_busy() && self.node.records().is_empty();
+        if may_gather && self.pacing.gathers(writers, clock::monotonic) {
+            return;
+        }
+        if self.log.seal(now, &mut self.node, &mut self.out) {
+            self.pacing.note_seal(writers.waiting);
+            self.deliver(now);
+        }
+        if let Some(group) = self.log.next_group(self.node.status().committed) {
+            // With nobody left to serve, the loop would only wait for the disk.
+            let is_idle = self.node.is_alone()
+                && self.queue.is_empty()
+                && writers.open == writers.waiting
+                && writers.open <= PREFETCHED_WRITES_MAX;
+            let last = group.records.last().filter(|_| is_idle).cloned();
+            self.log_thread.submit(group);
+            if let Some((_, Record::Batch(batch))) = last {
+                self.node.prefetch(&batch);
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! When a leader's batch goes to a disk that is free.
+//!
+//! Most clients send their next write when the last one is answered. A leader that seals whatever
+//! it has splits them into two cohorts by chance, each of which waits for the sync of the other.
+//! What is better depends on who is slower:
+//!
+//! - **The disk:** the batch *gathers* the writers that were just answered, so that all share one
+//!   sync. It waits for the time of two syncs at most, and ever more rarely if they do not come.
+//!   A lone client with one write at a time never waits.
+//! - **The loop:** the writers are *halved*, so that the disk writes one half while the loop serves
+//!   the other.
+//!
+//! Only speed depends on this: to the core it is a turn that takes longer, or ends sooner.
+
+use std::time::Duration;
+
+use crate::core::{Instant, Writers};
+
+/// No batch waits longer behind the last answer, however slow the disk is.
+const PATIENCE_MAX: Duration = Duration::from_millis(1);
+
+/// A larger batch takes the disk more for its bytes than for its sync: it waits for nobody.
+const GATHERED_BYTES_MAX: usize = 128 << 10;
+
+/// One of so many writers is not waited for.
+const STRAGGLER_IN: usize = 32;
+
+/// With fewer writes, a second sync costs as much as the overlap gains.
+const HALVED_WRITES_MIN: usize = 128;
+
+/// Where waiting is always in vain, one batch in 2 to the power of this tries it.
+const MISSES_MAX: u32 = 7;
+
+/// What a leader has learned of its writers and its disk.
+#[derive(Debug, Default)]
+pub struct Pacing {
+    /// The most writes that have waited at once since the last batch.
+    cohort: usize,
+    /// What the disk takes for a group.
+    sync_time: Average,
+    /// What the loop takes to apply and answer one write.
+    answer_time: Average,
+    /// Until when the batch gathers. `Some` exactly while it does.
+    until: Option<Instant>,
+    /// Rises when a batch has waited in vain, and falls when it has not.
+    misses: u32,
+    /// So many more batches wait for nobody.
+    skips: u32,
+}
+
+/// A moving average that one stall hardly moves.
+#[derive(Debug, Default)]
+struct Average(Duration);
+
+impl Average {
+    fn add(&mut self, sample: Duration) {
+        let limit = if self.0 < Duration::from_nanos(8) { sample } else { 2 * self.0 };
+        self.0 = (7 * self.0 + sample.min(limit)) / 8;
+    }
+}
+
+impl Pacing {
+    /// The disk has taken so long for a group.
+    pub fn note_sync(&mut self, took: Duration) {
+        self.sync_time.add(took);
+    }
+
+    /// Of `waiting` writes, `answered` were applied and answered `during` this time.
+    pub fn note_answers(&mut self, waiting: usize, answered: usize, during: [Instant; 2]) {
+        let [began, ended] = during;
+        self.cohort = self.cohort.max(waiting);
+        self.answer_time.add(ended.since(began) / count(answered).max(1));
+        self.until = self.until.map(|_| ended.after(self.patience()));
+    }
+
+    /// A batch was sealed while so many writes wait.
+    pub fn note_seal(&mut self, waiting: usize) {
+        (self.cohort, self.until) = (waiting, None);
+    }
+
+    /// Half of the writers, if they are to be halved.
+    #[must_use]
+    pub fn half(&self) -> Option<usize> {
+        // To read the writes takes about as long again as to answer them.
+        let is_loop_slower = || 2 * self.answer_time.0 * count(self.cohort) > self.sync_time.0;
+        (self.cohort >= HALVED_WRITES_MIN && is_loop_slower()).then_some(self.cohort / 2)
+    }
+
+    /// Whether the open batch should wait for more writes, though the disk is free.
+    pub fn gathers(&mut self, writers: Writers, clock: impl FnOnce() -> Instant) -> bool {
+        self.cohort = self.cohort.max(writers.waiting);
+        let until = self.until.take();
+        if writers.open == 0 || writers.open_bytes > GATHERED_BYTES_MAX || self.half().is_some() {
+            return false;
+        }
+        if writers.open >= self.cohort - self.cohort / STRAGGLER_IN {
+            self.misses = self.misses.saturating_sub(u32::from(until.is_some()));
+            return false;
+        }
+        if self.skips > 0 {
+            self.skips -= 1;
+            return false;
+        }
+        let now = clock();
+        self.until = Some(until.unwrap_or(now.after(self.patience()))).filter(|at| now < *at);
+        if self.until.is_none() {
+            self.skips = (1 << self.misses) - 1;
+            self.misses = (self.misses + 2).min(MISSES_MAX);
+        }
+        self.until.is_some()
+    }
+
+    /// When a batch that gathers has waited long enough.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.until
+    }
+
+    fn patience(&self) -> Duration {
+        (2 * self.sync_time.0).min(PATIENCE_MAX)
+    }
+}
+
+fn count(writes: usize) -> u32 {
+    u32::try_from(writes).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(us: u64) -> Instant {
+        Instant(us * 1000)
+    }
+
+    fn writers(waiting: usize, open: usize) -> Writers {
+        Writers { waiting, open, open_bytes: 100 * open }
+    }
+
+    /// After many rounds of `cohort` writes, each of which takes a microsecond to answer.
+    fn settled(cohort: usize, sync_us: u64) -> Pacing {
+        let mut pacing = Pacing::default();
+        for _ in 0..200 {
+            pacing.note_sync(Duration::from_micros(sync_us));
+            pacing.note_answers(cohort, cohort, [at(0), at(cohort as u64)]);
+        }
+        pacing
+    }
+
+    #[test]
+    fn a_single_writer_never_waits() {
+        assert!(!settled(1, 200).gathers(writers(1, 1), || at(0)));
+    }
+
+    #[test]
+    fn a_batch_waits_until_those_are_back_who_were_answered() {
+        let mut pacing = settled(50, 200);
+        assert!(pacing.gathers(writers(50, 15), || at(0)));
+        pacing.note_answers(50, 35, [at(0), at(300)]);
+        assert!(pacing.gathers(writers(40, 40), || at(600)), "counted from the answers");
+        assert!(!pacing.gathers(writers(49, 49), || at(650)));
+        assert_eq!(pacing.deadline(), None);
+    }
+
+    #[test]
+    fn no_batch_waits_for_more_than_a_millisecond_and_a_large_one_not_at_all() {
+        let mut pacing = settled(50, 30_000);
+        assert!(!pacing.gathers(Writers { open_bytes: 1 << 20, ..writers(1, 1) }, || at(0)));
+        assert!(
+            pacing.gathers(writers(1, 1), || at(0)) && pacing.gathers(writers(9, 9), || at(999))
+        );
+        assert_eq!(pacing.deadline(), Some(at(1000)));
+        assert!(!pacing.gathers(writers(9, 9), || at(1000)));
+        assert_eq!(pacing.deadline(), None);
+    }
+
+    #[test]
+    fn writers_that_do_not_come_back_are_rarely_waited_for_until_they_do() {
+        let mut pacing = settled(2, 200);
+        let mut waits_in_1000 = |come: usize| {
+            let waited = (0..1000).filter(|_| {
+                pacing.note_seal(2);
+                pacing.gathers(writers(1, 1), || at(0))
+                    && !pacing.gathers(writers(come, come), || at(500))
+            });
+            waited.count()
+        };
+        assert_eq!(waits_in_1000(1), 12);
+        assert!(waits_in_1000(2) > 870);
+    }
+
+    #[test]
+    fn only_many_writers_on_a_quick_disk_are_halved() {
+        assert_eq!([settled(800, 5000).half(), settled(50, 10).half()], [None; 2]);
+        let mut pacing = settled(800, 200);
+        pacing.note_sync(Duration::from_secs(1));
+        assert_eq!(pacing.half(), Some(400), "one stall changes nothing");
+        assert!(!pacing.gathers(writers(800, 1), || at(0)));
+    }
+}
