@@ -81,6 +81,9 @@ pub struct WalConfig {
     pub recycle_bytes_max: u64,
     /// Prepare segments on a thread of their own. Without, [`Writer::tend`] does it.
     pub prepare_in_background: bool,
+    /// While groups have this size, the blocks of a new segment are only reserved: zeros would cost
+    /// more than the metadata that they spare.
+    pub large_group_bytes: u64,
 }
 
 impl WalConfig {
@@ -97,6 +100,7 @@ impl WalConfig {
             reserve_bytes: 256 << 10,
             recycle_bytes_max: LOG_BYTES_BETWEEN_SNAPSHOTS_MAX,
             prepare_in_background: true,
+            large_group_bytes: 64 << 10,
         }
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::layout::segment_name;
-use super::zeros::Pace;
+use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
 use making::TooLittleSpace;
 pub(super) use making::{Released, SPARE_TMP_NAME, Spare, prepare};
@@ -39,6 +39,8 @@ struct Failure {
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     worker: Option<Worker>,
+    /// See [`Demand::has_large_groups`].
+    has_large_groups: bool,
     job_in_flight: bool,
     ready: Option<Spare>,
     /// Oldest first, and handled in this order: after a crash the segments that are left must
@@ -64,6 +66,7 @@ impl Spares {
         Spares {
             disk,
             worker,
+            has_large_groups: false,
             job_in_flight: false,
             ready,
             released,
@@ -126,7 +129,8 @@ impl Spares {
     }
 
     /// Whether the last groups of the log were large, so that zeros are not worth writing.
-    pub fn note_groups(&self, are_large: bool) {
+    pub fn note_groups(&mut self, are_large: bool) {
+        self.has_large_groups = are_large;
         if let Some(worker) = &self.worker {
             worker.note_groups(are_large);
         }
@@ -174,7 +178,9 @@ impl Spares {
         if let Some(worker) = &self.worker {
             worker.start(job);
         } else {
-            let outcome = execute(&*self.disk, &job, Pace::Full);
+            let demand =
+                Demand { hurries: true.into(), has_large_groups: self.has_large_groups.into() };
+            let outcome = execute(&*self.disk, &job, Pace::Background(&demand));
             self.finish((job, outcome));
         }
     }

@@ -20,16 +20,12 @@ const PAUSE_FACTOR: u32 = 4;
 /// What a piece took counts up to here: a disk that hangs for a while needs no longer pause.
 const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
 
-/// From this size on, a group costs less in blocks that were never written than the zeros would
-/// that spare it their metadata.
-pub const LARGE_GROUP_BYTES: u64 = 16 << 10;
-
 /// What the log tells the thread that makes its next segment.
 #[derive(Default)]
 pub struct Demand {
     /// The log is about to need the segment; it unparks the thread then.
     pub hurries: AtomicBool,
-    /// Its last groups were [large](LARGE_GROUP_BYTES).
+    /// Its last groups were [large](super::WalConfig::large_group_bytes).
     pub has_large_groups: AtomicBool,
 }
 

@@ -399,11 +399,31 @@ pub fn run_cluster_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
     Running::open(disk, journal).map(drop)
 }
 
+/// Large groups, for which segments are only reserved; then small ones, which take zeros along.
+pub fn run_reserving_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
+    let config = WalConfig {
+        segment_bytes_min: 128 << 10,
+        segment_bytes_max: 128 << 10,
+        large_group_bytes: 24 << 10,
+        ..config()
+    };
+    let mut log = Running::open_with(disk, journal, config)?;
+    log.vote(journal);
+    for (groups, batches, value_bytes) in [(6, 14, 8000), (56, 1, 20)] {
+        for _ in 0..groups {
+            (0..batches).for_each(|_| log.batch(journal, value_bytes));
+            log.sync(journal)?;
+            log.tend()?;
+        }
+    }
+    log.writer.close().map(drop)
+}
+
 /// A sequence of everything that one log can do.
 pub type Script = fn(&MemoryDisk, &mut Journal) -> Result<(), WalError>;
 
 /// All of them.
-pub const SCRIPTS: [Script; 2] = [run_script, run_cluster_script];
+pub const SCRIPTS: [Script; 3] = [run_script, run_cluster_script, run_reserving_script];
 
 /// After whatever happened: the log comes back, takes more, and comes back again.
 pub fn check_recovers(

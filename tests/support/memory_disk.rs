@@ -490,6 +490,13 @@ impl DiskFile for OpenFile {
         self.disk.state().write(self.file, offset, bytes)
     }
 
+    /// Reserved blocks read as zeros, and are no more durable than written ones.
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let length = state.files[self.file].live.len();
+        state.write(self.file, length, &vec![0; usize::try_from(bytes).unwrap() - length])
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.disk.state().sync(self.file)
     }

@@ -8,7 +8,7 @@ use kvorum_protocol::Lsn;
 
 use super::{WalError, Writer};
 use crate::wal::layout::segment_name;
-use crate::wal::zeros::{LARGE_GROUP_BYTES, PIECE_BYTES};
+use crate::wal::zeros::PIECE_BYTES;
 
 /// After this long without a write, a mark is set behind the last one.
 const MARK_AFTER: Duration = Duration::from_secs(1);
@@ -75,10 +75,11 @@ impl Writer {
     /// next.
     pub(super) fn fill_ahead(&mut self, length: u64) {
         self.group_bytes = (15 * self.group_bytes + length) / 16;
-        let are_large = self.group_bytes >= LARGE_GROUP_BYTES;
-        self.spares.note_groups(are_large);
+        self.spares.note_groups(self.group_bytes >= self.config.large_group_bytes);
+        // Clients wait for these zeros, and not for those of a new segment.
+        let are_small = self.group_bytes < self.config.large_group_bytes / 4;
         let end = self.active.offset + length;
-        if end > self.filled && !are_large {
+        if end > self.filled && are_small {
             self.filled = self.active.bytes.min(end + PIECE_BYTES as u64);
             self.buffer.extend_zeros(usize::try_from(self.filled - end).expect("at most a piece"));
         }
