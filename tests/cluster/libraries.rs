@@ -1,27 +1,63 @@
-//! Libraries for Redis that lock, count and cache with scripts: what they have stored is there when
-//! the leader is killed.
+//! Libraries for Redis in Python and Node.js, unmodified, while the leader is killed. `tests/run`
+//! installs them.
 
-use std::process::Command;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Command, Stdio};
 
 use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
 
-/// Runs one half of the script at a node.
-fn run(phase: &str, address: &str) {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/redis_libraries.py");
+/// Interpreters, and the endings of their scripts.
+const LANGUAGES: [(&str, &str); 2] = [("python3", "py"), ("node", "js")];
+
+/// One phase of a script, at a node.
+fn script((program, ending): (&str, &str), phase: &str, address: &str) -> Command {
+    let script = format!("{}/tests/cluster/redis_libraries.{ending}", env!("CARGO_MANIFEST_DIR"));
     let (_, port) = address.rsplit_once(':').unwrap();
-    let output = Command::new("python3").args([script, phase, port]).output_in_time();
-    let output = output.unwrap_or_else(|error| panic!("python3: {error}; install Python 3"));
-    let said = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{phase}: {}", String::from_utf8_lossy(&said));
+    let mut command = Command::new(program);
+    command.args([&script, phase, port]);
+    command
+}
+
+fn run_all(phase: &str, address: &str) {
+    for language in LANGUAGES {
+        let output = script(language, phase, address).output_in_time().expect(language.0);
+        let said = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{phase}: {}", String::from_utf8_lossy(&said));
+    }
 }
 
 #[test]
-fn locks_limits_and_caches_of_python_libraries_survive_their_leader() {
+fn locks_limits_and_caches_survive_their_leader() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
-    run("before", cluster.address(leader));
+    run_all("before", cluster.address(leader));
     cluster.kill(leader);
-    let next = cluster.leader();
-    run("after", cluster.address(next));
+    run_all("after", cluster.address(cluster.leader()));
+}
+
+#[test]
+fn client_side_caches_stay_right_across_a_failover() {
+    for language in LANGUAGES {
+        let mut cluster = Cluster::start(3);
+        let mut command = script(language, "cache", cluster.address(cluster.followers()[0]));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        // It ends with its input.
+        let mut reader = command.spawn().expect(language.0);
+        let mut input = reader.stdin.take().unwrap();
+        let mut seen = BufReader::new(reader.stdout.take().unwrap()).lines();
+        for number in 0..20 {
+            if number == 10 {
+                cluster.kill(cluster.leader());
+            }
+            let value = number.to_string();
+            let mut writer = Resp::connect(cluster.address(cluster.leader()));
+            assert_eq!(writer.ask(&["SET", "copy", &value]), ["+OK "]);
+            writeln!(input, "{value}").unwrap();
+            assert_eq!(seen.next().expect(language.0).unwrap(), value);
+        }
+        drop(input);
+        assert!(reader.wait().unwrap().success());
+    }
 }

@@ -2,19 +2,24 @@
 
     redis_libraries.py before PORT    takes locks, counts requests, fills a cache
     redis_libraries.py after PORT     finds all of that at the next leader
+    redis_libraries.py cache PORT     reads the key `copy` through a client-side cache: for each line
+                                      of input, until the key has that value
 
 Exits 1 at the first difference.
 """
 
 import sys
+import time
 
 import django
 import flask
 import redis
 from django.conf import settings
 from flask_limiter import Limiter
+from redis.cache import CacheConfig
 from redlock import Lock, Redlock
 
+PATIENCE_S = 60
 PHASE, PORT = sys.argv[1], int(sys.argv[2])
 URL = f"redis://127.0.0.1:{PORT}"
 
@@ -85,5 +90,16 @@ def django_redis():
     check(cache.get("user"), None)
 
 
-for library in [redis_py_lock, redlock, flask_limiter, django_redis]:
+def client_side_cache():
+    client = redis.Redis(port=PORT, protocol=3, cache_config=CacheConfig(), decode_responses=True)
+    for value in map(str.strip, sys.stdin):
+        deadline = time.monotonic() + PATIENCE_S
+        while client.get("copy") != value:
+            assert time.monotonic() < deadline, f"the copy never became {value}"
+        check(len(client.get_cache().collection), 1)
+        print(value, flush=True)
+
+
+SCRIPTED = [redis_py_lock, redlock, flask_limiter, django_redis]
+for library in [client_side_cache] if PHASE == "cache" else SCRIPTED:
     library()

@@ -142,3 +142,27 @@ fn an_outage_longer_than_every_lease_ends_none() {
     assert!(!lease.is_lost() && client.get("service").unwrap().is_some());
     assert!(lock.write(&[Command::set("k", "v")]).unwrap().is_some());
 }
+
+#[test]
+fn a_registry_of_100_000_keys_on_10_000_leases_renews_in_few_entries() {
+    const TTL: Duration = Duration::from_secs(10);
+    let server = Server::start(&["--fsync", "never"]);
+    let client = client_of(&server);
+    let register = |service: usize| {
+        let lease = client.lease(TTL).unwrap();
+        let keys = (0..10).map(|number| format!("services/{service}/{number}"));
+        let writes = keys.flat_map(|key| [Command::set(&key, "here"), lease.attach(&key)]);
+        client.transaction(&[], &writes.collect::<Vec<_>>()).unwrap();
+        lease
+    };
+    let leases: Vec<_> = (0..10_000).map(register).collect();
+    let version = || client.set("mark", "").unwrap().0;
+    let before = version();
+    let_pass(&client, TTL + SECOND);
+    let entries = version() - before;
+    assert!(entries < 200, "{entries} entries for 30,000 renewals");
+    assert!(leases.iter().all(|lease| !lease.is_lost()));
+    assert_eq!(client.list("services/").count(), 100_000);
+    leases.into_iter().for_each(|lease| lease.release().unwrap());
+    assert_eq!(client.list("services/").count(), 0);
+}
