@@ -1,26 +1,21 @@
 //! What values of each size take, beside Redis: `cargo bench --bench sizes`.
 //!
-//! GETs are also measured at a server that looks at nothing: it reads requests of a known length,
-//! and sends the same reply to each. What it takes is the kernel's part of the work, and no server
-//! that uses its sockets in the same way can be quicker. GETs are pinned apart, as in
-//! `versus_redis`; durable work is not. `-- --quick` for a first look.
+//! The third side is the [bare server](support::bare). GETs are pinned apart, as in `versus_redis`;
+//! durable work is not. `-- --quick` for a first look.
 
 #[path = "support/mod.rs"]
 mod support;
 
 use std::error::Error;
-use std::io::{ErrorKind, Read as _, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser;
-use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Token};
-use slab::Slab;
 
+use support::bare::{Bare, Exchange};
 use support::generators::{Data, KEY_SPACE, Load, Sample, Target, kvorum_bench, measure, preload};
 use support::options::{Common, Interrupt};
-use support::process::{Process, cores, on_core};
-use support::servers::{Server, free_addresses};
+use support::process::{cores, on_core};
+use support::servers::Server;
 use support::stats::median;
 
 const SIZES: [u32; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
@@ -28,34 +23,21 @@ const SIZES: [u32; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
 /// Keys and values together, about.
 const DATA_BYTES: u32 = 100_000_000;
 
-/// `GET` of a key of 16 bytes, as `kvorum bench` sends it.
-const REQUEST_BYTES: usize = b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000001\r\n".len();
-
 /// Measures values of each size.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Be the server that looks at nothing, with values of this length
-    #[arg(long, hide = true, requires = "listen")]
-    replies: Option<usize>,
-
-    #[arg(long, hide = true)]
-    listen: Option<std::net::SocketAddr>,
-
     #[command(flatten)]
     common: Common,
 }
 
 fn main() -> ExitCode {
-    let Arguments { replies, listen, common } = Arguments::parse();
-    common.run("sizes", |interrupt| match (replies, listen) {
-        (Some(value_bytes), Some(address)) => reply(address, value_bytes),
-        _ => compare(&common, interrupt),
-    })
+    let Arguments { common } = Arguments::parse();
+    common.run("sizes", |interrupt| compare(&common, interrupt))
 }
 
 fn compare(common: &Common, interrupt: &Interrupt) -> Result<(), Box<dyn Error>> {
     println!("50 connections, no pipeline; in brackets the server's CPU for a request, in us");
-    println!("{:<24}{:>20}{:>20}{:>20}", "requests per second", "kvorum", "Redis", "only replies");
+    println!("{:<24}{:>20}{:>20}{:>20}", "requests per second", "kvorum", "Redis", "bare");
     for kind in ["get", "set"] {
         for value_bytes in SIZES {
             let sides = measure_size(kind, value_bytes, common, interrupt)?;
@@ -99,18 +81,8 @@ fn measure_size(
     for target in &targets {
         preload(target, common)?;
     }
-    let mut replier = None;
-    if reads {
-        let address = free_addresses(1)[0];
-        let mut command = on_core(&std::env::current_exe()?, server_core);
-        command.args(["--bench", "--replies", &value_bytes.to_string()]);
-        let process = Process::spawn(command.args(["--listen", &address.to_string()]))?;
-        while std::net::TcpStream::connect(address).is_err() {
-            interrupt.check()?;
-        }
-        targets.push(target(address, process.id()));
-        replier = Some(process);
-    }
+    let bare = Bare::start(&Exchange::of_bench(kind, data), 0, server_core, common)?;
+    targets.push(Target { data, ..bare.target.clone() });
     let mut sides = vec![Vec::new(); targets.len()];
     for _ in 0..common.runs() {
         for (target, samples) in targets.iter().zip(&mut sides) {
@@ -120,54 +92,5 @@ fn measure_size(
             samples.push(measure(command, target)?);
         }
     }
-    drop(replier);
     Ok(sides)
-}
-
-/// Replies to every request with a value of this length, until the process is ended.
-fn reply(address: std::net::SocketAddr, value_bytes: usize) -> Result<(), Box<dyn Error>> {
-    const LISTENER: Token = Token(usize::MAX);
-    let head = format!("${value_bytes}\r\n").into_bytes();
-    let reply = [&head, &vec![b'x'; value_bytes][..], b"\r\n"].concat();
-    let mut poll = Poll::new()?;
-    let mut listener = TcpListener::bind(address)?;
-    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-    // Each with how many bytes it is owed, the rest of a reply first.
-    let mut connections: Slab<(TcpStream, usize)> = Slab::new();
-    let mut events = Events::with_capacity(1024);
-    let mut requests = vec![0; 64 << 10];
-    loop {
-        poll.poll(&mut events, None)?;
-        for event in &events {
-            if event.token() == LISTENER {
-                while let Ok((mut stream, _)) = listener.accept() {
-                    stream.set_nodelay(true)?;
-                    let token = Token(connections.vacant_key());
-                    let both = Interest::READABLE | Interest::WRITABLE;
-                    poll.registry().register(&mut stream, token, both)?;
-                    connections.insert((stream, 0));
-                }
-                continue;
-            }
-            let Some((stream, owed)) = connections.get_mut(event.token().0) else { continue };
-            if event.is_readable() {
-                match stream.read(&mut requests) {
-                    Ok(0) => {
-                        connections.remove(event.token().0);
-                        continue;
-                    }
-                    Ok(count) => *owed += count / REQUEST_BYTES * reply.len(),
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            while *owed > 0 {
-                let sent = (reply.len() - *owed % reply.len()) % reply.len();
-                match stream.write(&reply[sent..]) {
-                    Ok(count) => *owed -= count,
-                    Err(_) => break,
-                }
-            }
-        }
-    }
 }

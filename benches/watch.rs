@@ -12,15 +12,14 @@ use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use clap::Parser;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use support::generators::{Load, Target, kvorum_bench, measure};
+use support::generators::{Load, Target, kvorum_bench, measure, preload};
 use support::options::{Common, Interrupt};
 use support::servers::Server;
-use support::stats::{median, ratio_range};
+use support::stats::median;
 
 /// Those who watch something else.
-const OTHERS: usize = 9_000;
+const OTHERS: usize = 10_000;
 
 /// Those who watch one key.
 const CROWD: usize = 1000;
@@ -37,16 +36,20 @@ struct Arguments {
 fn main() -> ExitCode {
     let Arguments { common } = Arguments::parse();
     common.run("watch", |interrupt| {
-        let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
         let directory = common.data_directory()?;
-        let mut command = Command::new(&common.kvorum);
-        command.args(["serve", "--listen", "127.0.0.1:0", "--history-bytes", "1gb"]);
-        let server = Server::kvorum(command, &directory.path().join("data"))?;
+        let start = |name: &str, flags: &[&str]| {
+            let mut command = Command::new(&common.kvorum);
+            command
+                .args(["serve", "--listen", "127.0.0.1:0", "--connections-max", "11000"])
+                .args(flags);
+            Server::kvorum(command, &directory.path().join(name))
+        };
+        let server = start("replaying", &["--history-bytes", "1gb"])?;
         // First: what the others write keeps the disk busy for a while after them.
         to_a_crowd(&server)?;
-        beside_others(&common, interrupt, &server)?;
-        replay(&server)
+        replay(&server)?;
+        drop(server);
+        beside_others(&common, interrupt, &[start("one", &[])?, start("other", &[])?])
     })
 }
 
@@ -79,35 +82,38 @@ fn read_lines(stream: &mut TcpStream, count: usize, word: &[u8]) -> Result<(), B
     Ok(())
 }
 
-/// SETs while many watch other keys, and while nobody does.
+/// SETs while many watch other keys, and while nobody does. The difference is smaller than the
+/// drift of a machine from second to second: so two servers take many short turns, and swap their
+/// roles.
 fn beside_others(
     common: &Common,
     interrupt: &Interrupt,
-    server: &Server,
+    servers: &[Server; 2],
 ) -> Result<(), Box<dyn Error>> {
-    let target = Target::one(server.address(), server.pid(), "binary");
+    let targets = servers.each_ref().map(|it| Target::one(it.address(), it.pid(), "binary"));
+    targets.iter().try_for_each(|target| preload(target, common))?;
     for pipeline in [1, 16, 64] {
-        let run = || {
-            let load = Load::closed("set", 50, pipeline);
-            let command = kvorum_bench(Command::new(&common.kvorum), load, &target, common);
-            measure(command, &target)
+        let load = Load { seconds: Some(0.1), ..Load::closed("set", 50, pipeline) };
+        let cpu_us = |target| {
+            let command = kvorum_bench(Command::new(&common.kvorum), load, target, common);
+            measure(command, target).map(|sample| sample.server_us)
         };
-        let (mut alone, mut beside) = (Vec::new(), Vec::new());
-        for _ in 0..common.runs() {
-            alone.push(run()?.server_us);
-            let watchers = (0..OTHERS).map(|n| watch(server, &format!("watched:{n}:")));
+        let mut ratios = Vec::new();
+        for (watched, alone) in [(0, 1), (1, 0)] {
+            let watchers = (0..OTHERS).map(|n| watch(&servers[watched], &format!("watched:{n}:")));
             let _watchers = watchers.collect::<Result<Vec<_>, _>>()?;
-            beside.push(run()?.server_us);
-            interrupt.check()?;
+            for _ in 0..10 * common.runs() * common.seconds() {
+                ratios.push(cpu_us(&targets[watched])? / cpu_us(&targets[alone])?);
+                interrupt.check()?;
+            }
         }
-        let medians = [&beside, &alone].map(|runs| median(runs.iter().copied()));
-        let (least, most) = ratio_range(beside, alone);
+        ratios.sort_by(f64::total_cmp);
+        // The ranks between which the true median lies, 19 times in 20.
+        let (middle, doubt) = (ratios.len() / 2, ratios.len().isqrt() + 1);
+        let [least, ratio, most] = [middle - doubt, middle, middle + doubt].map(|at| ratios[at]);
         println!(
-            "SET, pipeline {pipeline}: {:.3} us of the server beside {OTHERS} watches, {:.3} us \
-             without: ratio {:.2} ({least:.2} to {most:.2})",
-            medians[0],
-            medians[1],
-            medians[0] / medians[1]
+            "SET, pipeline {pipeline}: {ratio:.3} times the server's CPU beside {OTHERS} watches \
+             ({least:.3} to {most:.3})"
         );
     }
     Ok(())

@@ -27,14 +27,14 @@ pub struct Load {
     pub pipeline: u32,
     /// Requests a second in an open loop; closed without.
     pub rate: Option<u32>,
-    /// It goes on until its process is ended.
-    pub is_endless: bool,
+    /// How long it lasts, if not as long as a run.
+    pub seconds: Option<f64>,
 }
 
 impl Load {
     /// A closed loop.
     pub const fn closed(kind: &'static str, connections: u32, pipeline: u32) -> Load {
-        Load { kind, connections, pipeline, rate: None, is_endless: false }
+        Load { kind, connections, pipeline, rate: None, seconds: None }
     }
 }
 
@@ -104,9 +104,9 @@ pub fn kvorum_bench(program: Command, load: Load, target: &Target, options: &Com
     if let Some(rate) = load.rate {
         command.args(["--rate", &rate.to_string()]);
     }
-    let seconds = if load.is_endless { 3600 } else { options.seconds() };
+    let seconds = load.seconds.unwrap_or(options.seconds().into());
     command.args(["--seconds", &seconds.to_string()]);
-    command.args(["--warmup-seconds", &options.warmup_seconds().to_string()]);
+    command.args(["--warmup-seconds", &options.warmup_seconds().min(seconds / 5.0).to_string()]);
     for pid in &target.pids {
         command.args(["--server-pid", &pid.to_string()]);
     }

@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "each comparison uses its own part")]
 
+pub mod bare;
 pub mod generators;
 pub mod options;
 pub mod process;

@@ -6,7 +6,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
+
+use super::bare;
 
 /// Flags that all comparisons have.
 #[derive(Debug, clap::Args)]
@@ -34,6 +37,9 @@ pub struct Common {
     /// Where the servers keep their data, on the disk to measure
     #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     data_dir: PathBuf,
+
+    #[command(flatten)]
+    bare: bare::Flags,
 
     /// What cargo passes
     #[arg(long, hide = true)]
@@ -72,7 +78,14 @@ impl Common {
             println!("This takes minutes and both cores: cargo bench --bench {name}");
             return ExitCode::SUCCESS;
         }
-        match Interrupt::on_signals().and_then(|interrupt| compare(&interrupt)) {
+        let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+            .expect("up to the hard limit");
+        let outcome = match self.bare.bare_listen {
+            Some(address) => bare::serve(address, &self.bare),
+            None => Interrupt::on_signals().and_then(|interrupt| compare(&interrupt)),
+        };
+        match outcome {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("{name}: {error}");

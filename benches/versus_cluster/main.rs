@@ -18,14 +18,15 @@ mod table;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
 
 use rows::{Peer, ROWS, Row, Work};
-use support::generators::Sample;
+use support::bare::{Bare, Exchange};
+use support::generators::{Data, Load, Sample, kvorum_bench, measure};
 use support::options::{Common, Interrupt};
 use table::Results;
 
@@ -93,6 +94,33 @@ trait Contender {
     fn measure(&self) -> Result<Sample, Box<dyn Error>>;
 }
 
+/// Bare servers: what the machine allows.
+struct BareCluster<'a> {
+    /// Connections are spread over them.
+    servers: Vec<Bare>,
+    load: Load,
+    common: &'a Common,
+}
+
+impl Contender for BareCluster<'_> {
+    fn name(&self) -> String {
+        format!(
+            "bare servers: {}",
+            self.servers.iter().map(|it| it.target.pids.len()).sum::<usize>()
+        )
+    }
+
+    fn measure(&self) -> Result<Sample, Box<dyn Error>> {
+        let mut target = self.servers[0].target.clone();
+        for other in &self.servers[1..] {
+            target.servers.extend(&other.target.servers);
+            target.pids.extend(&other.target.pids);
+        }
+        let program = Command::new(&self.common.kvorum);
+        measure(kvorum_bench(program, self.load, &target, self.common), &target)
+    }
+}
+
 /// What all rows need.
 struct Stand<'a> {
     options: &'a Options,
@@ -116,12 +144,28 @@ impl Stand<'_> {
                         }
                     });
                 }
+                if load.pipeline == 1 {
+                    let exchange = Exchange::of_bench(load.kind, Data::default());
+                    let bare = Bare::start(&exchange, NODES - 1, None, common)?;
+                    contenders.push(Box::new(BareCluster { servers: vec![bare], load, common }));
+                }
                 table::print_throughput(row, &self.in_turns(&contenders)?);
             }
             Work::Spread { load, .. } => {
-                let contenders: [Box<dyn Contender + '_>; 2] = [
+                let exchange = Exchange::of_bench(load.kind, Data::default());
+                let bare = |count| {
+                    let servers = (0..count).map(|_| Bare::start(&exchange, 0, None, common));
+                    servers.collect::<Result<_, _>>().map(|servers| BareCluster {
+                        servers,
+                        load,
+                        common,
+                    })
+                };
+                let contenders: [Box<dyn Contender + '_>; 4] = [
                     Box::new(kvorum_cluster::Spread::start(NODES, load, common)?),
                     Box::new(kvorum_cluster::Spread::start(1, load, common)?),
+                    Box::new(bare(NODES)?),
+                    Box::new(bare(1)?),
                 ];
                 table::print_spread(row, &self.in_turns(&contenders)?);
             }

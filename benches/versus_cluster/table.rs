@@ -69,6 +69,7 @@ pub fn print_throughput(row: &Row, results: &[Results]) {
     for (peer, (_, at_least)) in peers.iter().zip(against) {
         passes &= print_line(kvorum, peer, Goal::FasterBy(*at_least));
     }
+    peers[against.len()..].iter().for_each(print_bare);
     if let Some(goal) = p50_us {
         let p50 = median(kvorum.samples.iter().map(|sample| sample.p50_us));
         passes &= p50 < goal;
@@ -79,9 +80,12 @@ pub fn print_throughput(row: &Row, results: &[Results]) {
 
 /// Three nodes, the first, against one: CPU time per request.
 pub fn print_spread(row: &Row, results: &[Results]) {
-    let (Work::Spread { at_most, .. }, [three, one]) = (row.work, results) else { return };
+    let (Work::Spread { at_most, .. }, [three, one, bare @ ..]) = (row.work, results) else {
+        return;
+    };
     println!("{} (ratio: CPU time per request, at most)", row.title);
     let passes = print_line(three, one, Goal::NotDearerThan(at_most));
+    bare.iter().for_each(print_bare);
     print_verdict(row, passes, results);
 }
 
@@ -132,6 +136,17 @@ fn print_line(kvorum: &Results, peer: &Results, goal: Goal) -> bool {
         p50[1],
     );
     is_reached
+}
+
+/// A side without a goal.
+fn print_bare(Results { name, samples }: &Results) {
+    let middle = |of: fn(&Sample) -> f64| median(samples.iter().map(of));
+    println!(
+        "  {name:<20}{:>24.0}{:>53.2}{:>20.0}",
+        middle(|it| it.per_second),
+        middle(|it| it.server_us),
+        middle(|it| it.p50_us)
+    );
 }
 
 /// The last line of a row.

@@ -14,8 +14,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::Options;
 use crate::rows::{Commands, KEY, Row, SAME_KEY};
-use crate::servers::Server;
-use crate::support::generators::{Sample, run};
+use crate::support::bare::Exchange;
+use crate::support::generators::{Sample, Target, run};
 use crate::support::process::on_core;
 
 const CONNECTIONS: usize = 50;
@@ -23,19 +23,19 @@ const CONNECTIONS: usize = 50;
 /// The generator's command line.
 pub fn command(
     row: &Row,
-    server: &Server,
+    target: &Target,
     core: Option<usize>,
     options: &Options,
 ) -> std::io::Result<Command> {
     let mut command = on_core(&std::env::current_exe()?, core);
-    command.args(["--bench", row.name, "--commands-to", &server.port().to_string()]);
+    command.args(["--bench", row.name, "--commands-to", &target.servers[0].port().to_string()]);
     command.args(["--seconds", &options.common.seconds().to_string()]);
     Ok(command)
 }
 
 /// Runs the generator to its end.
-pub fn measure(command: Command, server: &Server) -> Result<Sample, Box<dyn Error>> {
-    let finished = run(command, &[server.pid()])?;
+pub fn measure(command: Command, target: &Target) -> Result<Sample, Box<dyn Error>> {
+    let finished = run(command, &target.pids)?;
     let numbers: Result<Vec<f64>, _> = finished.output.split_whitespace().map(str::parse).collect();
     let [count, per_second, p50_us, p99_us] = numbers?[..] else {
         return Err(format!("no result of the generator: {}", finished.output).into());
@@ -46,6 +46,11 @@ pub fn measure(command: Command, server: &Server) -> Result<Sample, Box<dyn Erro
 fn spell(words: &[&str]) -> String {
     let strings = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
     format!("*{}\r\n{}", words.len(), strings.collect::<String>())
+}
+
+/// What the bare server makes of these commands.
+pub fn exchange(sent: Commands) -> Exchange {
+    Exchange::durable(sent.request.iter().map(|words| spell(words).len()).sum(), sent.reply_lines)
 }
 
 /// Loads a script, and answers its name.

@@ -15,14 +15,15 @@ mod table;
 
 use std::error::Error;
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 
 use clap::Parser;
 
 use generators::{measure_redis_benchmark, redis_benchmark};
 use rows::{BACKGROUND, FOREGROUND, ROWS, Row, Work};
 use servers::{Server, Side};
-use support::generators::{Sample, kvorum_bench, measure, preload};
+use support::bare::{Bare, Exchange};
+use support::generators::{Data, Load, Sample, Target, kvorum_bench, measure, preload};
 use support::options::{Common, Interrupt};
 use support::process::{Process, command_line, cores, on_core};
 
@@ -87,6 +88,8 @@ fn compare(options: &Options, interrupt: &Interrupt) -> Result<(), Box<dyn Error
 struct Comparison {
     kvorum: Vec<Sample>,
     redis: Vec<Sample>,
+    /// Those of the bare server, in rows without a pipeline.
+    bare: Vec<Sample>,
     /// [`Work::GetBesideSet`]: the same without the writes.
     kvorum_alone: Vec<Sample>,
     redis_alone: Vec<Sample>,
@@ -105,9 +108,19 @@ fn measure_row(
         Ok::<_, Box<dyn Error>>(server)
     };
     let servers = [start(Side::Kvorum)?, start(Side::Redis)?];
+    let exchange = match row.work {
+        Work::Throughput(load) if load.pipeline == 1 => {
+            Some(Exchange::of_bench(load.kind, Data::default()))
+        }
+        Work::Commands(sent) if sent.pipeline == 1 => Some(commands::exchange(sent)),
+        Work::GetBesideSet => Some(Exchange::of_bench("get", Data::default())),
+        _ => None,
+    };
+    let bare = exchange.map(|it| Bare::start(&it, 0, server_core, &options.common)).transpose()?;
     let mut comparison = Comparison {
         kvorum: Vec::new(),
         redis: Vec::new(),
+        bare: Vec::new(),
         kvorum_alone: Vec::new(),
         redis_alone: Vec::new(),
         commands: Vec::new(),
@@ -125,6 +138,10 @@ fn measure_row(
             samples.push(sample);
             alone_samples.extend(alone);
         }
+        if let Some(bare) = &bare {
+            let work = Run { server: &servers[0], core: generator_core, options };
+            comparison.bare.push(work.measure_bare(row, bare)?);
+        }
     }
     Ok(comparison)
 }
@@ -137,6 +154,31 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// The same work for the bare server. Writes beside it go to the server of this run: what they
+    /// do to a process that has no part in them is the machine's doing.
+    fn measure_bare(
+        &self,
+        row: &Row,
+        Bare { target, .. }: &Bare,
+    ) -> Result<Sample, Box<dyn Error>> {
+        match row.work {
+            Work::Throughput(load) => measure(self.bench(load, target), target),
+            Work::Commands(_) | Work::RedisBenchmark(_) => {
+                commands::measure(commands::command(row, target, self.core, self.options)?, target)
+            }
+            Work::GetBesideSet => {
+                let mut background = self.bench(BACKGROUND, &self.server.target());
+                let _background = Process::spawn(background.stdout(Stdio::null()))?;
+                measure(self.bench(FOREGROUND, target), target)
+            }
+        }
+    }
+
+    fn bench(&self, load: Load, target: &Target) -> Command {
+        let common = &self.options.common;
+        kvorum_bench(on_core(&common.kvorum, self.core), load, target, common)
+    }
+
     /// Measures, and notes the commands. The first sample is the one without the other work, if
     /// there is any.
     fn measure(
@@ -151,10 +193,7 @@ impl Run<'_> {
             }
         };
         let target = server.target();
-        let bench = |load| {
-            let program = on_core(&options.common.kvorum, core);
-            kvorum_bench(program, load, &target, &options.common)
-        };
+        let bench = |load| self.bench(load, &target);
         note(server.command());
         let work = match row.work {
             Work::Commands(sent) if options.by_redis_benchmark && sent.request.len() == 1 => {
@@ -174,9 +213,9 @@ impl Run<'_> {
                 Ok((None, measure_redis_benchmark(command, server)?))
             }
             Work::Commands(_) => {
-                let command = commands::command(row, server, core, options)?;
+                let command = commands::command(row, &target, core, options)?;
                 note(&command_line(&command));
-                Ok((None, commands::measure(command, server)?))
+                Ok((None, commands::measure(command, &target)?))
             }
             Work::GetBesideSet => {
                 let mut background = bench(BACKGROUND);

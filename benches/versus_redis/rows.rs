@@ -130,7 +130,7 @@ const LIMITER: &[&str] = &[
 pub const FOREGROUND: Load = Load { rate: Some(5_000), ..Load::closed("get", 10, 8) };
 
 /// As many durable SETs as 50 connections bring about.
-pub const BACKGROUND: Load = Load { is_endless: true, ..Load::closed("set", 50, 1) };
+pub const BACKGROUND: Load = Load { seconds: Some(3600.0), ..Load::closed("set", 50, 1) };
 
 const fn load(kind: &'static str, connections: u32, pipeline: u32) -> Work {
     Work::Throughput(Load::closed(kind, connections, pipeline))

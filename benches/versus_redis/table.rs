@@ -79,6 +79,15 @@ fn print_throughput(row: &Row, comparison: &Comparison) {
         format!("{} / {}", saturated(kvorum), saturated(redis)),
         row.redis.describe(),
     );
+    if !comparison.bare.is_empty() {
+        let (rate, cpu_us) =
+            (per_second(&comparison.bare), median(&comparison.bare, |it| it.server_us));
+        println!(
+            "{:<29}{rate:>12.0}{:>20.2}{cpu_us:>36.3}",
+            "  bare server",
+            rate / per_second(redis)
+        );
+    }
 }
 
 fn print_latency(row: &Row, comparison: &Comparison) {
@@ -97,6 +106,7 @@ fn print_latency(row: &Row, comparison: &Comparison) {
         redis_beside / redis_alone,
         row.redis.describe()
     );
+    println!("  bare  {:>9.0} beside the writes to kvorum", p99(&comparison.bare));
 }
 
 /// The commands of each row, in the order in which they were started.

@@ -1,0 +1,236 @@
+//! A server that looks at nothing: it reads requests of a known length, and sends the same reply to
+//! each. What it takes is the part of the kernel, the disk and the generator, which shows how far a
+//! goal can be reached on a machine.
+//!
+//! With a log it reads all that has come, overwrites as many blocks and syncs them before it
+//! replies. With followers, which are such servers too, it also waits until one of them has done
+//! so. It does nothing while it waits, so a server that works meanwhile can be quicker where
+//! requests are many or large.
+
+use std::error::Error;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, DiskFile, FileDisk};
+use mio::net::{TcpListener, TcpStream};
+use mio::{Events, Interest, Poll, Token};
+use rustix::event::{PollFd, PollFlags};
+use slab::Slab;
+use tempfile::TempDir;
+
+use super::generators::{Data, Target};
+use super::options::Common;
+use super::process::{Process, on_core};
+use super::servers::free_addresses;
+
+const LOG_BYTES: usize = 128 << 20;
+const OK: &[u8] = b"+OK\r\n";
+const START_MAX: Duration = Duration::from_secs(60);
+
+/// The flags with which a benchmark calls itself to be such a server.
+#[derive(Debug, clap::Args)]
+pub struct Flags {
+    #[arg(long, hide = true)]
+    pub bare_listen: Option<SocketAddr>,
+    #[arg(long, hide = true, default_value_t = 1)]
+    bare_request_bytes: usize,
+    /// A file with the reply.
+    #[arg(long, hide = true, default_value = "reply")]
+    bare_reply: PathBuf,
+    /// The directory of the log.
+    #[arg(long, hide = true)]
+    bare_log: Option<PathBuf>,
+    #[arg(long, hide = true)]
+    bare_follower: Vec<SocketAddr>,
+}
+
+/// What it gets, and what it does about it.
+pub struct Exchange {
+    request_bytes: usize,
+    reply: Vec<u8>,
+    is_durable: bool,
+}
+
+impl Exchange {
+    /// A `get` or `set` of `kvorum bench`.
+    pub fn of_bench(kind: &str, data: Data) -> Exchange {
+        let request_bytes = b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000001\r\n".len();
+        let mut value = Vec::new();
+        kvorum_protocol::resp::encode_bulk(&mut value, &vec![b'x'; data.value_bytes as usize]);
+        match kind {
+            "get" => Exchange { request_bytes, reply: value, is_durable: false },
+            _ => Exchange::durable(request_bytes + value.len(), 1),
+        }
+    }
+
+    /// A write whose reply has so many lines.
+    pub fn durable(request_bytes: usize, reply_lines: usize) -> Exchange {
+        Exchange { request_bytes, reply: OK.repeat(reply_lines), is_durable: true }
+    }
+}
+
+/// A running one. Its processes end before their data goes.
+pub struct Bare {
+    /// For the generator.
+    pub target: Target,
+    _process: Process,
+    _followers: Vec<Bare>,
+    _data: TempDir,
+}
+
+impl Bare {
+    /// Starts one with so many followers, and waits until it listens.
+    pub fn start(
+        exchange: &Exchange,
+        followers: usize,
+        core: Option<usize>,
+        common: &Common,
+    ) -> Result<Bare, Box<dyn Error>> {
+        let follow = |_| Bare::start(&Exchange::durable(BLOCK_BYTES, 1), 0, core, common);
+        let followers = (0..followers).map(follow).collect::<Result<Vec<_>, _>>()?;
+        let (address, data) = (free_addresses(1)[0], common.data_directory()?);
+        let reply = data.path().join("reply");
+        std::fs::write(&reply, &exchange.reply)?;
+        let mut command = on_core(&std::env::current_exe()?, core);
+        command.args(["--bench", "--bare-listen", &address.to_string(), "--bare-reply"]).arg(reply);
+        command.args(["--bare-request-bytes", &exchange.request_bytes.to_string()]);
+        if exchange.is_durable {
+            command.arg("--bare-log").arg(data.path());
+        }
+        for follower in &followers {
+            command.args(["--bare-follower", &follower.target.servers[0].to_string()]);
+        }
+        let (process, began) = (Process::spawn(&mut command)?, Instant::now());
+        while let Err(error) = std::net::TcpStream::connect(address) {
+            if began.elapsed() > START_MAX {
+                return Err(format!("the bare server did not start: {error}").into());
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        let mut target = Target::one(address, process.id(), "resp");
+        target.pids.extend(followers.iter().flat_map(|follower| &follower.target.pids));
+        Ok(Bare { target, _process: process, _followers: followers, _data: data })
+    }
+}
+
+/// A file that is overwritten again and again, here and at the followers.
+struct Log {
+    file: Box<dyn DiskFile>,
+    offset: usize,
+    blocks: AlignedBuffer,
+    /// Each with the bytes of replies that it owes.
+    followers: Vec<(std::net::TcpStream, usize)>,
+}
+
+impl Log {
+    fn open(flags: &Flags) -> Result<Option<Log>, Box<dyn Error>> {
+        let Some(directory) = &flags.bare_log else { return Ok(None) };
+        let file = FileDisk::open(directory, true)?.create_zeroed("log", LOG_BYTES as u64)?;
+        file.sync()?;
+        let mut log = Log { file, offset: 0, blocks: AlignedBuffer::new(), followers: Vec::new() };
+        for address in &flags.bare_follower {
+            let stream = std::net::TcpStream::connect(address)?;
+            stream.set_nodelay(true)?;
+            log.followers.push((stream, 0));
+        }
+        Ok(Some(log))
+    }
+
+    /// Makes `blocks` durable, here and at one follower.
+    fn commit(&mut self) -> io::Result<()> {
+        self.blocks.pad_to(BLOCK_BYTES);
+        let blocks = self.blocks.as_slice();
+        for (stream, owed) in &mut self.followers {
+            stream.write_all(blocks)?;
+            *owed += blocks.len() / BLOCK_BYTES * OK.len();
+        }
+        let offset = if self.offset + blocks.len() > LOG_BYTES { 0 } else { self.offset };
+        self.file.write_at(offset as u64, blocks)?;
+        self.file.sync()?;
+        self.offset = offset + blocks.len();
+        self.blocks.clear();
+        while self.followers.iter().map(|(_, owed)| *owed).min() > Some(0) {
+            let streams = self.followers.iter().map(|(it, _)| PollFd::new(it, PollFlags::IN));
+            let mut streams: Vec<_> = streams.collect();
+            rustix::event::poll(&mut streams, None)?;
+            let ready: Vec<_> = streams.iter().map(|it| !it.revents().is_empty()).collect();
+            for ((stream, owed), _) in self.followers.iter_mut().zip(ready).filter(|it| it.1) {
+                *owed -= stream.read(&mut [0; BLOCK_BYTES])?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Connection {
+    stream: TcpStream,
+    received_bytes: usize,
+    sent_bytes: usize,
+}
+
+impl Connection {
+    /// Reads all that has come; false at its end.
+    fn receive(&mut self, buffer: &mut [u8], log: &mut Option<Log>) -> bool {
+        loop {
+            let count = match self.stream.read(buffer) {
+                Ok(count) => count,
+                Err(error) => return error.kind() == ErrorKind::WouldBlock,
+            };
+            self.received_bytes += count;
+            log.iter_mut().for_each(|log| log.blocks.extend_from_slice(&buffer[..count]));
+            if count < buffer.len() {
+                return count > 0;
+            }
+        }
+    }
+
+    /// Sends what is owed, as far as the socket takes it. `replies` is several of them.
+    fn send(&mut self, request_bytes: usize, reply_bytes: usize, replies: &[u8]) {
+        while let owed @ 1.. = self.received_bytes / request_bytes * reply_bytes - self.sent_bytes {
+            let rest = &replies[self.sent_bytes % reply_bytes..];
+            let Ok(count) = self.stream.write(&rest[..rest.len().min(owed)]) else { return };
+            self.sent_bytes += count;
+        }
+    }
+}
+
+/// Serves until the process is ended.
+pub fn serve(address: SocketAddr, flags: &Flags) -> Result<(), Box<dyn Error>> {
+    const LISTENER: Token = Token(usize::MAX);
+    let (mut log, reply) = (Log::open(flags)?, std::fs::read(&flags.bare_reply)?);
+    let mut buffer = vec![0; 128 << 10];
+    let replies = reply.repeat(buffer.len().div_ceil(reply.len()));
+    let send = |to: &mut Connection| to.send(flags.bare_request_bytes, reply.len(), &replies);
+    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1024));
+    let mut listener = TcpListener::bind(address)?;
+    rustix::net::listen(&listener, i32::MAX)?;
+    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+    let (mut connections, mut waiting) = (Slab::new(), Vec::new());
+    loop {
+        poll.poll(&mut events, (!waiting.is_empty()).then_some(Duration::ZERO))?;
+        for token in events.iter().map(mio::event::Event::token) {
+            while token == LISTENER
+                && let Ok((mut stream, _)) = listener.accept()
+            {
+                stream.set_nodelay(true)?;
+                let both = Interest::READABLE | Interest::WRITABLE;
+                poll.registry().register(&mut stream, Token(connections.vacant_key()), both)?;
+                connections.insert(Connection { stream, received_bytes: 0, sent_bytes: 0 });
+            }
+            let Some(connection) = connections.get_mut(token.0) else { continue };
+            if !connection.receive(&mut buffer, &mut log) {
+                connections.remove(token.0);
+            } else if log.is_some() {
+                waiting.push(token.0);
+            } else {
+                send(connection);
+            }
+        }
+        if let Some(log) = log.as_mut().filter(|_| events.is_empty()) {
+            log.commit()?;
+            waiting.drain(..).for_each(|slot| connections.get_mut(slot).into_iter().for_each(send));
+        }
+    }
+}
