@@ -281,10 +281,12 @@ mod tests {
             let vote = Record::TermVote { term: Term(1), voted_for: Some(NodeId(1)) };
             log.submit(Group { records: vec![(Lsn(1), vote)], committed: LogIndex(0) });
             let deadline = Instant::now() + PATIENCE;
-            while log.news().unwrap().is_none_or(|news| news.durable < Lsn(1)) {
-                assert!(Instant::now() < deadline, "not durable with {fsync}");
+            let mut durable = Lsn(0);
+            while durable == Lsn(0) && Instant::now() < deadline {
                 poll.poll(&mut events, Some(PATIENCE)).unwrap();
+                durable = log.news().unwrap().map_or(durable, |news| news.durable);
             }
+            assert_eq!(durable, Lsn(1), "with {fsync}");
             let is_marked = || {
                 let mut text = Vec::new();
                 wal::dump(temp.path(), &mut text).unwrap();
