@@ -186,7 +186,7 @@ pub fn entries(
 ///
 /// # Panics
 /// When `offset` is not the start of an entry of such a batch.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn entry_at(bytes: &[u8], offset: usize) -> (Command<'_>, usize) {
     let (entry, rest) =

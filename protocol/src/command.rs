@@ -149,7 +149,7 @@ impl<'a> Command<'a> {
     /// # Errors
     /// Any structure that [`encode`](Command::encode) could not have written, and a value over
     /// [`VALUE_BYTES_MAX`].
-    #[inline]
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
         let (&[opcode, flags, low, high], rest) =
             bytes.split_first_chunk::<HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
@@ -252,7 +252,9 @@ impl<'a> Command<'a> {
                 put(&sequence.to_le_bytes());
             }
         }
-        put(key);
+        if !key.is_empty() {
+            put(key);
+        }
         put(rest);
     }
 

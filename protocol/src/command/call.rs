@@ -26,6 +26,7 @@ impl<'a> Call<'a> {
     ///
     /// # Errors
     /// Lengths that do not add up, a database that does not exist, or no name.
+    #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Call<'a>, DecodeError> {
         let (&[database, c0, c1, c2, c3], mut rest) =
             bytes.split_first_chunk::<HEAD_BYTES>().ok_or(DecodeError::Truncated)?;
@@ -50,6 +51,7 @@ impl<'a> Call<'a> {
     /// # Panics
     /// When there is no argument, or one of them or their number is longer than a `u32` can say:
     /// requests are bounded far below.
+    #[inline]
     pub fn encode<'b>(
         database: u8,
         arguments: impl ExactSizeIterator<Item = &'b [u8]>,

@@ -37,7 +37,7 @@ impl Args {
     }
 
     /// Takes the arguments of a call.
-    #[inline]
+    #[inline(always)]
     pub fn load<'a>(&'a mut self, call: Call<'a>) -> Arguments<'a> {
         self.clear();
         call.ranges().for_each(|(start, length)| self.push(start, length));

@@ -277,7 +277,7 @@ enum Length {
     Incomplete,
 }
 
-#[inline]
+#[inline(always)]
 fn take_length(input: &[u8], at: usize, bytes_max: usize) -> Result<Length, ProtocolError> {
     match input.get(at) {
         None => return Ok(Length::Incomplete),
@@ -335,8 +335,22 @@ enum Number {
 
 /// Takes a decimal number of at most nine digits (`limits.rs` asserts that these are enough) and
 /// its line end. Like Redis, no sign and no leading zero.
-#[inline]
+#[inline(always)]
 fn take_number(input: &[u8], at: usize) -> Number {
+    let digit = |digit: u8| usize::from(digit - b'0');
+    match input.get(at..).and_then(<[u8]>::first_chunk) {
+        Some(&[one @ b'0'..=b'9', b'\r', b'\n', _]) => {
+            Number::Line { number: digit(one), end: at + 3 }
+        }
+        Some(&[ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n']) => {
+            Number::Line { number: 10 * digit(ten) + digit(one), end: at + 4 }
+        }
+        _ => take_any_number(input, at),
+    }
+}
+
+/// The same for the few numbers with more than two digits, and for what is none.
+fn take_any_number(input: &[u8], at: usize) -> Number {
     let mut number = 0;
     let mut digits = 0;
     loop {

@@ -110,7 +110,8 @@ impl<'a> Parts<'a> {
         let mut door = Door::new(store, charter, history, scripts, entry.index);
         door.announced = entry.announced;
         run(&mut door, self.args, self.reply);
-        Replies::outcome(self.reply)
+        // Only a session keeps an outcome, and has use for the short form.
+        entry.command.session.map_or(Applied::Replied, |_| Replies::outcome(self.reply))
     }
 
     /// The door to database 0, for what an entry does that is no command of the table.

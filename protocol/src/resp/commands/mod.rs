@@ -244,13 +244,13 @@ pub(super) fn find(full_name: &[u8]) -> Option<&'static Row> {
 
 /// Finds the command that `args` name (there is at least one) and compares their number with its
 /// arity.
-#[inline]
+#[inline(always)]
 pub(super) fn resolve(args: Arguments<'_>) -> Result<&'static Row, CommandError<'_>> {
     resolve_numbered(args).map(|(_, row)| row)
 }
 
 /// The same, with the number of the command.
-#[inline]
+#[inline(always)]
 pub(super) fn resolve_numbered(
     args: Arguments<'_>,
 ) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
