@@ -8,6 +8,7 @@ mod worker;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::layout::segment_name;
@@ -39,8 +40,8 @@ struct Failure {
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     worker: Option<Worker>,
-    /// See [`Demand::has_large_groups`].
-    has_large_groups: bool,
+    /// Without a worker the log always hurries: it waits for each job.
+    demand: Arc<Demand>,
     job_in_flight: bool,
     ready: Option<Spare>,
     /// Oldest first, and handled in this order: after a crash the segments that are left must
@@ -61,12 +62,15 @@ impl Spares {
         kept_bytes_max: u64,
         in_background: bool,
     ) -> Spares {
-        let worker = if in_background { Worker::spawn(Arc::clone(&disk)) } else { None };
+        let demand = Arc::new(Demand::default());
+        let spawn = || Worker::spawn(Arc::clone(&disk), Arc::clone(&demand));
+        let worker = in_background.then(spawn).flatten();
+        demand.hurries.store(worker.is_none(), Relaxed);
         let released = VecDeque::new();
         Spares {
             disk,
             worker,
-            has_large_groups: false,
+            demand,
             job_in_flight: false,
             ready,
             released,
@@ -130,10 +134,7 @@ impl Spares {
 
     /// Whether the last groups of the log were large, so that zeros are not worth writing.
     pub fn note_groups(&mut self, are_large: bool) {
-        self.has_large_groups = are_large;
-        if let Some(worker) = &self.worker {
-            worker.note_groups(are_large);
-        }
+        self.demand.has_large_groups.store(are_large, Relaxed);
     }
 
     fn hurry(&self, hurries: bool) {
@@ -178,9 +179,7 @@ impl Spares {
         if let Some(worker) = &self.worker {
             worker.start(job);
         } else {
-            let demand =
-                Demand { hurries: true.into(), has_large_groups: self.has_large_groups.into() };
-            let outcome = execute(&*self.disk, &job, Pace::Background(&demand));
+            let outcome = execute(&*self.disk, &job, Pace::Background(&self.demand));
             self.finish((job, outcome));
         }
     }

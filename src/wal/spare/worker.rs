@@ -36,10 +36,9 @@ pub struct Worker {
 
 impl Worker {
     /// `None` when no thread can be had: the work is then done on the spot.
-    pub fn spawn(disk: Arc<dyn Disk>) -> Option<Worker> {
+    pub fn spawn(disk: Arc<dyn Disk>, demand: Arc<Demand>) -> Option<Worker> {
         let (jobs, waiting) = channel::<Job>();
         let (done, outcomes) = channel();
-        let demand = Arc::new(Demand::default());
         let theirs = Arc::clone(&demand);
         let work = move || {
             for job in waiting {
@@ -60,11 +59,6 @@ impl Worker {
         if let Some(thread) = self.thread.as_ref().filter(|_| hurries && !did) {
             thread.thread().unpark();
         }
-    }
-
-    /// See [`Demand::has_large_groups`].
-    pub fn note_groups(&self, are_large: bool) {
-        self.demand.has_large_groups.store(are_large, Ordering::Relaxed);
     }
 
     pub fn start(&self, job: Job) {
