@@ -8,5 +8,6 @@ use kvorum::allocator::Allocator;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
+    kvorum::allocator::enlarge_arenas();
     kvorum::cli::main()
 }
