@@ -41,6 +41,8 @@ impl Reactor {
         if self.log.seal(now, &mut self.node, &mut self.out) {
             self.pacing.note_seal(writers.waiting);
             self.deliver(now);
+            // Before the log thread is woken: the way to a follower's disk is the longer one.
+            self.flush_peers(now);
         }
         if let Some(group) = self.log.next_group(self.node.status().committed) {
             // With nobody left to serve, the loop would only wait for the disk.
