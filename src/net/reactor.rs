@@ -3,7 +3,7 @@
 //!
 //! 1. sleep until a socket, the log thread, a signal or a timer has something to say;
 //! 2. take what the log has made durable, and what other members say; apply and answer it;
-//! 3. read every ready connection once, and serve all the requests that are there;
+//! 3. read every ready connection once, a few at a time, and serve all the requests that are there;
 //! 4. seal the writes of the turn into one batch, unless [`Pacing`] expects more, and hand it to
 //!    the log thread and the members;
 //! 5. tell whoever watches keys what has happened to them.
@@ -13,6 +13,7 @@
 
 mod connections;
 mod finish;
+mod read_ahead;
 mod snapshots;
 mod users;
 mod voice;
@@ -52,6 +53,7 @@ pub use voice::Voice;
 pub use windows::Ending;
 
 use connections::{BACKLOG_RETRY, connection_mut, enqueue, soil};
+use read_ahead::ReadAhead;
 
 const LISTENER: Token = Token(usize::MAX);
 const LOG: Token = Token(usize::MAX - 1);
@@ -118,6 +120,7 @@ pub struct Reactor {
     informant: Option<Informant>,
     /// The read buffer of all connections.
     shared: Box<[u8]>,
+    read_ahead: ReadAhead,
     scratch: Vec<u8>,
     pool: OutboxPool,
     stopping: bool,
@@ -210,6 +213,7 @@ impl Reactor {
             server,
             informant: None,
             shared: vec![0; READ_BUFFER_BYTES].into(),
+            read_ahead: ReadAhead::new(),
             scratch: Vec::new(),
             pool: OutboxPool::default(),
             stopping: false,
@@ -289,8 +293,11 @@ impl Reactor {
         // What is durable comes first: it must not be given up for having waited. But of writers
         // that are halved, one half is read first: the disk has it while the other is answered.
         let half = self.pacing.half();
+        let mut has_answered_half = false;
         if half.is_none() || self.queue.is_empty() || self.node.deadline() <= now.monotonic {
+            let applied = self.node.applied();
             self.hear_log(&now)?;
+            has_answered_half = half.is_some() && self.node.applied() > applied;
         }
         self.hear_peers(&now)?;
         self.hear_of_snapshots(&now);
@@ -311,7 +318,11 @@ impl Reactor {
             // What reads ask the other members leaves in their own turn.
             self.speak(&now);
         }
-        self.hear_log(&now)?;
+        // Halves that are answered in a row come back as one. News since the first look at the log
+        // end the next poll.
+        if !has_answered_half {
+            self.hear_log(&now)?;
+        }
         self.submit(&now);
         self.flush_peers(&now);
         self.tell_audience(&now);

@@ -5,6 +5,7 @@ mod support;
 
 mod cache;
 mod contract_text;
+mod crowds;
 mod faults;
 mod field;
 mod hostile;

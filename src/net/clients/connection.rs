@@ -33,6 +33,9 @@ use securing::Security;
 /// Room that an inbox may keep beyond twice what it holds.
 const INBOX_SLACK_BYTES: usize = 16 << 10;
 
+/// Longer replies are sent at once, while they are in the cache.
+const DEFERRED_BYTES_MAX: usize = 16 << 10;
+
 /// How long a request may stay unfinished, plus a second for each portion of it. A client that
 /// sends a byte now and then must not hold a connection for ever.
 const UNFINISHED_MAX: Duration = Duration::from_secs(60);
@@ -74,6 +77,8 @@ pub enum Next {
     Wait,
     /// The same, and [look](Connection::look) from time to time whether its client does anything.
     AwaitClient,
+    /// [Deliver](Connection::deliver) its replies in this turn, together with those of others.
+    Deliver,
     /// Serve it again next turn, it has more.
     Again,
     /// Serve it again when the log has room.
@@ -225,8 +230,21 @@ impl Connection {
     /// Reads once, serves what is there, sends what that produced.
     ///
     /// `shared` is the read buffer of all connections: input is parsed in place there, and only
-    /// the unfinished rest is kept by the connection.
-    pub fn serve(&mut self, turn: &mut Turn<'_>, shared: &mut [u8], pool: &mut OutboxPool) -> Next {
+    /// the unfinished rest is kept by the connection. `ahead` is what was
+    /// [read ahead](Connection::read_ahead).
+    pub fn serve(
+        &mut self,
+        turn: &mut Turn<'_>,
+        mut ahead: &[u8],
+        shared: &mut [u8],
+        pool: &mut OutboxPool,
+    ) -> Next {
+        if self.pause == Pause::Abort {
+            return Next::Drop;
+        }
+        if !self.awaits_request() {
+            self.keep(std::mem::take(&mut ahead));
+        }
         if let Some(next) = self.send(pool) {
             return next;
         }
@@ -248,14 +266,18 @@ impl Connection {
             return self.hold(turn, shared);
         }
         let inbox_bytes_max = turn.server.inbox_bytes_max(&self.client, self.inbox.len());
-        match self.fill(shared, inbox_bytes_max) {
+        let filled = match ahead {
+            [] => self.fill(shared, inbox_bytes_max),
+            input => Ok(Filled::Shared(input)),
+        };
+        match filled {
             Err(_) => return Next::Drop,
             Ok(Filled::Nothing) => {}
-            Ok(Filled::Shared(length)) => {
-                let served = self.dispatch(turn, &shared[..length], pool);
+            Ok(Filled::Shared(input)) => {
+                let served = self.dispatch(turn, input, pool);
                 self.note_progress(served.consumed);
                 self.inbox.clear();
-                self.inbox.extend_from_slice(&shared[served.consumed..length]);
+                self.inbox.extend_from_slice(&input[served.consumed..]);
                 self.pause = served.pause;
             }
             Ok(Filled::Inbox) => {
@@ -375,6 +397,9 @@ impl Connection {
         let is_drained = waits_for_input && !self.readable && self.ending == Ending::No;
         if is_drained && self.resp().is_some_and(|resp| resp.holds_back(self.outbox.len())) {
             return Next::Wait;
+        }
+        if is_drained && (1..DEFERRED_BYTES_MAX).contains(&self.outbox.len()) {
+            return Next::Deliver;
         }
         if let Some(next) = self.send(pool) {
             return next;

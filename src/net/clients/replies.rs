@@ -2,10 +2,11 @@
 //! leave together. A large value goes from the store straight to the socket: to copy it among the
 //! other replies first costs nearly as much as sending it.
 
-use std::io::{IoSlice, Write};
+use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
 
 use mio::net::TcpStream;
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const SENT_ALONE_BYTES_MIN: usize = 64 << 10;
@@ -66,12 +67,15 @@ impl<'a> Replies<'a> {
 
     /// Answers how many bytes behind the outbox the socket has taken.
     fn offer(&mut self, value: &[u8], end: &[u8]) -> usize {
-        let Some(mut socket) = self.socket else { return 0 };
+        let Some(socket) = self.socket else { return 0 };
         let unsent = &self.outbox[*self.sent..];
         let unsent_bytes = unsent.len();
         let parts = [unsent, value, end].map(IoSlice::new);
-        // What is wrong with the socket is found again when the outbox is sent.
-        let taken = socket.write_vectored(&parts).unwrap_or(0);
+        // Not writev, whose way leads through the file system. What is wrong with the socket is
+        // found again when the outbox is sent.
+        let taken =
+            sendmsg(socket, &parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)
+                .unwrap_or(0);
         self.sent_bytes += taken;
         if taken < unsent_bytes + value.len() + end.len() || self.sent_bytes >= SENT_BYTES_MAX {
             self.socket = None;

@@ -156,12 +156,17 @@ impl Reactor {
     pub(super) fn serve_queue(&mut self, now: &Now, writes_max: Option<usize>) {
         self.server.security.iter_mut().for_each(|it| it.handshakes.begin_turn());
         let script_steps_end = self.node.state().script_steps() + self.node.config().slice_steps;
-        for served in 0..self.queue.len() {
+        let queued = self.queue.len();
+        for served in 0..queued {
+            self.read_ahead(now, queued - served);
             let Some(id) = self.queue.pop_front() else { break };
+            let input = self.read_ahead.take(id, self.node.store());
             let Some(mut connection) = take_connection(&mut self.connections, id) else { continue };
             connection.queued = false;
             if connection.client().is_too_fast(now.monotonic) {
                 self.server.slowed_total += 1;
+                connection.keep(input);
+                self.server.count_buffers(&mut connection);
                 self.connections[slot_of(id)] = Some(connection);
                 self.slowed.push(id);
                 self.slowed_until.get_or_insert(now.monotonic.after(SLOWED_FOR));
@@ -180,7 +185,7 @@ impl Reactor {
                 wishes: &mut self.wishes,
                 scratch: &mut self.scratch,
             };
-            let next = connection.serve(&mut turn, &mut self.shared, &mut self.pool);
+            let next = connection.serve(&mut turn, input, &mut self.shared, &mut self.pool);
             if connection.unfinished_since.is_some() {
                 self.sweep_within(now.monotonic, SWEEP_INTERVAL);
             }
@@ -200,6 +205,8 @@ impl Reactor {
             self.connections[slot_of(id)] = Some(connection);
             self.settle(id, next);
             for killed in std::mem::take(&mut self.server.control.killed) {
+                // What was served before is still answered.
+                self.send_dirty();
                 self.drop_connection(killed);
             }
             let looks_up = served % CLOCK_EVERY == CLOCK_EVERY - 1 || held_bytes > MUCH_BYTES;
@@ -211,6 +218,7 @@ impl Reactor {
                 break;
             }
         }
+        self.send_dirty();
         self.shed(now.monotonic);
     }
 
@@ -234,6 +242,11 @@ impl Reactor {
         match next {
             Next::Wait => {}
             Next::AwaitClient => self.sweep_within(clock::monotonic(), LOOK_INTERVAL),
+            Next::Deliver => {
+                if let Some(connection) = connection_mut(&mut self.connections, id) {
+                    soil(connection, id, &mut self.dirty);
+                }
+            }
             Next::Again => self.enqueue(id),
             Next::AwaitBacklog => {
                 self.await_backlog.push_back(id);

@@ -346,6 +346,12 @@ impl Item {
         prefetch(self.header.as_ptr().wrapping_add(128));
     }
 
+    /// The same for the first KiB of the value; the processor guesses the rest.
+    #[inline]
+    pub fn prefetch_value(&self) {
+        self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
+    }
+
     fn write_head(
         &mut self,
         version: LogIndex,

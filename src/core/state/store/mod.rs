@@ -206,6 +206,12 @@ impl Store {
         hash
     }
 
+    /// The same for keys that are hashed already.
+    #[inline]
+    pub fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        hashes.into_iter().for_each(|hash| self.shards[shard_of(hash)].prefetch(hash));
+    }
+
     /// Starts bringing the items of keys near. A run of requests is looked up much faster behind
     /// this, because their cache misses overlap; more so when all were
     /// [announced](Store::announce).
@@ -215,6 +221,14 @@ impl Store {
             if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
                 item.prefetch();
             }
+        }
+    }
+
+    /// The same for a long value, whose item is near.
+    #[inline]
+    pub fn prefetch_value(&self, hash: KeyHash) {
+        if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
+            item.prefetch_value();
         }
     }
 

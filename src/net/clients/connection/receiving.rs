@@ -2,28 +2,85 @@
 
 use std::io::{self, ErrorKind, Read};
 
+use kvorum_protocol::binary::decode_request;
+use kvorum_protocol::resp::{Decoded, Decoder};
+use kvorum_protocol::{Read::Get, Request};
 use mio::net::TcpStream;
 
-use super::Connection;
+use super::{Connection, Protocol, Security};
+use crate::net::clients::settings::Server;
 use crate::net::clients::turn::Pause;
 use crate::tls::Stream;
 
 /// What one connection may read in a turn while it receives one large request.
 const LARGE_READ_BYTES: usize = 1 << 20;
 
+/// A longer request is not decoded twice.
+const GLANCE_BYTES: usize = 256;
+
+const RESP_GET: &[u8] = b"*2\r\n$3\r\nGET";
+
 /// Where the input of this turn is.
-pub(super) enum Filled {
+pub(super) enum Filled<'a> {
     /// There is none.
     Nothing,
-    /// In the shared buffer: the number of its bytes.
-    Shared(usize),
+    /// In a buffer of all connections.
+    Shared(&'a [u8]),
     /// In the connection's own inbox.
     Inbox,
 }
 
 impl Connection {
+    /// Whether whatever comes next begins a request, and is served at once.
+    pub(super) fn awaits_request(&self) -> bool {
+        let is_served =
+            self.is_open() && self.refused.is_none() && self.security != Security::Handshake;
+        let is_drained = self.inbox.is_empty() && self.unread_bytes() == 0;
+        is_served && is_drained && matches!(self.pause, Pause::NeedMore { .. })
+    }
+
+    /// Reads before its turn, if it awaits a request; answers how many bytes. They have to go to
+    /// [`serve`](Connection::serve) or [`keep`](Connection::keep).
+    pub fn read_ahead(&mut self, buffer: &mut [u8]) -> usize {
+        if !self.readable || !self.awaits_request() {
+            return 0;
+        }
+        self.read_into(buffer.len(), |stream| stream.read(buffer)).unwrap_or_else(|_| {
+            self.pause = Pause::Abort;
+            0
+        })
+    }
+
+    /// Keeps what was read ahead and can not be served now.
+    pub fn keep(&mut self, input: &[u8]) {
+        if self.is_open() {
+            self.held.push(input);
+        }
+    }
+
+    /// The key of the GET with which `input` begins, as far as a glance tells.
+    pub fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut Server) -> Option<&'a [u8]> {
+        let limits = server.limits();
+        let input = &input[..input.len().min(GLANCE_BYTES)];
+        match self.protocol {
+            Protocol::Binary(_) => match decode_request(input, &limits).ok()??.0.request {
+                Ok(Request::Read(Get(key))) => Some(key),
+                _ => None,
+            },
+            Protocol::Resp(_) if input.get(..RESP_GET.len())?.eq_ignore_ascii_case(RESP_GET) => {
+                let decoded = Decoder::default().decode(input, &limits, &mut server.args);
+                matches!(decoded, Ok(Decoded::Command { .. })).then(|| server.args.of(input).get(1))
+            }
+            _ => None,
+        }
+    }
+
     /// Brings input near: from the socket, or what a pause has left over.
-    pub(super) fn fill(&mut self, shared: &mut [u8], inbox_bytes_max: usize) -> io::Result<Filled> {
+    pub(super) fn fill<'a>(
+        &mut self,
+        shared: &'a mut [u8],
+        inbox_bytes_max: usize,
+    ) -> io::Result<Filled<'a>> {
         let Pause::NeedMore { at_least } = self.pause else { return Ok(Filled::Inbox) };
         if !self.held.is_empty() {
             self.held.take(&mut self.inbox, at_least);
@@ -39,7 +96,11 @@ impl Connection {
             shared[..had].copy_from_slice(&self.inbox);
             let space = shared.len() - had;
             let count = self.read_into(space, |stream| stream.read(&mut shared[had..]))?;
-            return Ok(if count == 0 { Filled::Nothing } else { Filled::Shared(had + count) });
+            return Ok(if count == 0 {
+                Filled::Nothing
+            } else {
+                Filled::Shared(&shared[..had + count])
+            });
         }
         // One large request: straight to where it stays. Memory follows what has arrived, not
         // what the client claims.

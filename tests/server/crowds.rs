@@ -1,0 +1,109 @@
+//! Connections whose requests are there at the same moment, and so are read together.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use crate::support::client::Raw;
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+use crate::support::until;
+
+fn spell(words: &[&str]) -> String {
+    let strings = words.iter().map(|word| bulk(word));
+    format!("*{}\r\n{}", words.len(), strings.collect::<String>())
+}
+
+fn bulk(word: &str) -> String {
+    format!("${}\r\n{word}\r\n", word.len())
+}
+
+fn expect(client: &mut Raw, reply: &str) {
+    assert!(client.bytes(reply.len()) == reply.as_bytes(), "not {reply:.40}");
+}
+
+/// More than are read at once. The key of each is its number.
+fn crowd(server: &Server, value: impl Fn(usize) -> String) -> Vec<Raw> {
+    let connect = |number: usize| {
+        let mut client = server.raw();
+        client.send(spell(&["SET", &number.to_string(), &value(number)]).as_bytes());
+        expect(&mut client, "+OK\r\n");
+        client
+    };
+    (0..40).map(connect).collect()
+}
+
+#[test]
+fn each_gets_its_own_replies_wherever_its_input_is_cut() {
+    let server = Server::start(&[]);
+    let value = |number: usize| number.to_string().repeat(number * number * 8);
+    let mut clients = crowd(&server, value);
+    for half in 0..2 {
+        server.pause();
+        for (number, client) in clients.iter_mut().enumerate() {
+            let get = spell(&["GET", &number.to_string()]);
+            let input = get.repeat(2) + &spell(&["ECHO", &value(number)]);
+            let halves: [&str; 2] = input.split_at(number).into();
+            client.send(halves[half].as_bytes());
+        }
+        server.resume();
+        assert_eq!(server.text().ask("PING"), "PONG");
+    }
+    for (number, client) in clients.iter_mut().enumerate() {
+        expect(client, &bulk(&value(number)).repeat(3));
+    }
+}
+
+#[test]
+fn what_was_read_before_the_address_became_too_fast_is_served_later_and_in_order() {
+    let server = Server::start(&["--requests-per-second-max", "300"]);
+    let mut clients = crowd(&server, |_| "0".to_owned());
+    server.pause();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.send(spell(&["INCR", &number.to_string()]).repeat(12).as_bytes());
+    }
+    server.resume();
+    let counted: String = (1..=12).map(|count| format!(":{count}\r\n")).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.send(spell(&["GET", &number.to_string()]).as_bytes());
+        client.finish();
+    }
+    for client in &mut clients {
+        assert_eq!(String::from_utf8(client.rest()).unwrap(), counted.clone() + &bulk("12"));
+    }
+}
+
+#[test]
+fn a_connection_that_was_reset_goes_and_its_neighbours_are_served() {
+    let server = Server::start(&[]);
+    let mut broken = TcpStream::connect(server.address()).unwrap();
+    broken.write_all(b"PING\n").and_then(|()| broken.read_exact(&mut [0; 5])).unwrap();
+    socket2::SockRef::from(&broken).set_linger(Some(Duration::ZERO)).unwrap();
+    let mut other = Resp::connect(server.address());
+    assert_eq!(other.ask(&["SET", "k", "v"]), ["+OK "]);
+    server.pause();
+    drop(broken);
+    other.send(&["GET", "k"]);
+    server.resume();
+    assert_eq!(other.next(), "$1 v ");
+    until("it is gone", || {
+        other.ask(&["INFO", "clients"])[0].contains("connected_clients:1\r\n").then_some(())
+    });
+}
+
+#[test]
+fn connections_may_be_killed_between_their_read_and_their_turn() {
+    let server = Server::start(&[]);
+    let mut clients = crowd(&server, |_| "v".to_owned());
+    server.pause();
+    for (number, client) in clients.iter_mut().enumerate().take(9) {
+        let words: &[_] =
+            if number == 4 { &["CLIENT", "KILL", "USER", "default"] } else { &["GET", "0"] };
+        client.send(spell(words).as_bytes());
+    }
+    server.resume();
+    expect(&mut clients[4], ":39\r\n");
+    let said = clients[..4].iter_mut().map(Raw::rest);
+    assert_eq!(said.collect::<Vec<_>>(), [b"$1\r\nv\r\n"; 4], "they were served before");
+    assert_eq!(server.text().ask("PING"), "PONG");
+}
