@@ -2,6 +2,9 @@
 //! each. What it takes is the part of the kernel, the disk and the generator, which shows how far a
 //! goal can be reached on a machine.
 //!
+//! The reply to a GET is one of as many copies as there are keys: a value has to come from memory,
+//! though nothing is looked up.
+//!
 //! With a log it reads all that has come, overwrites as many blocks and syncs them before it
 //! replies. With followers, which are such servers too, it also waits until one of them has done
 //! so. It does nothing while it waits, so a server that works meanwhile can be quicker where
@@ -11,11 +14,15 @@ use std::error::Error;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, DiskFile, FileDisk};
+use memmap2::{Advice, MmapMut};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
 use rustix::event::{PollFd, PollFlags};
 use slab::Slab;
 use tempfile::TempDir;
@@ -26,6 +33,8 @@ use super::process::{Process, on_core};
 use super::servers::free_addresses;
 
 const LOG_BYTES: usize = 128 << 20;
+/// So many connections are read before they are answered, which is quicker than one by one.
+const READ_TOGETHER: usize = 16;
 const OK: &[u8] = b"+OK\r\n";
 const START_MAX: Duration = Duration::from_secs(60);
 
@@ -39,6 +48,12 @@ pub struct Flags {
     /// A file with the reply.
     #[arg(long, hide = true, default_value = "reply")]
     bare_reply: PathBuf,
+    /// How many copies of it there are to choose from.
+    #[arg(long, hide = true, default_value_t = 1)]
+    bare_copies: usize,
+    /// Write and sync in a second thread.
+    #[arg(long, hide = true)]
+    bare_log_thread: bool,
     /// The directory of the log.
     #[arg(long, hide = true)]
     bare_log: Option<PathBuf>,
@@ -50,7 +65,10 @@ pub struct Flags {
 pub struct Exchange {
     request_bytes: usize,
     reply: Vec<u8>,
+    copies: u32,
     is_durable: bool,
+    /// Whether a second thread waits for the disk, as in a server whose loop never does.
+    pub has_log_thread: bool,
 }
 
 impl Exchange {
@@ -60,14 +78,26 @@ impl Exchange {
         let mut value = Vec::new();
         kvorum_protocol::resp::encode_bulk(&mut value, &vec![b'x'; data.value_bytes as usize]);
         match kind {
-            "get" => Exchange { request_bytes, reply: value, is_durable: false },
+            "get" => Exchange {
+                request_bytes,
+                reply: value,
+                copies: data.keys,
+                is_durable: false,
+                has_log_thread: false,
+            },
             _ => Exchange::durable(request_bytes + value.len(), 1),
         }
     }
 
     /// A write whose reply has so many lines.
     pub fn durable(request_bytes: usize, reply_lines: usize) -> Exchange {
-        Exchange { request_bytes, reply: OK.repeat(reply_lines), is_durable: true }
+        Exchange {
+            request_bytes,
+            reply: OK.repeat(reply_lines),
+            copies: 1,
+            is_durable: true,
+            has_log_thread: false,
+        }
     }
 }
 
@@ -88,7 +118,9 @@ impl Bare {
         core: Option<usize>,
         common: &Common,
     ) -> Result<Bare, Box<dyn Error>> {
-        let follow = |_| Bare::start(&Exchange::durable(BLOCK_BYTES, 1), 0, core, common);
+        let has_log_thread = exchange.has_log_thread;
+        let append = Exchange { has_log_thread, ..Exchange::durable(BLOCK_BYTES, 1) };
+        let follow = |_| Bare::start(&append, 0, core, common);
         let followers = (0..followers).map(follow).collect::<Result<Vec<_>, _>>()?;
         let (address, data) = (free_addresses(1)[0], common.data_directory()?);
         let reply = data.path().join("reply");
@@ -96,6 +128,8 @@ impl Bare {
         let mut command = on_core(&std::env::current_exe()?, core);
         command.args(["--bench", "--bare-listen", &address.to_string(), "--bare-reply"]).arg(reply);
         command.args(["--bare-request-bytes", &exchange.request_bytes.to_string()]);
+        command.args(["--bare-copies", &exchange.copies.to_string()]);
+        command.args(has_log_thread.then_some("--bare-log-thread"));
         if exchange.is_durable {
             command.arg("--bare-log").arg(data.path());
         }
@@ -115,10 +149,32 @@ impl Bare {
     }
 }
 
-/// A file that is overwritten again and again, here and at the followers.
+/// Makes blocks durable, and gives them back.
+type Writer = Box<dyn FnMut(AlignedBuffer) -> io::Result<AlignedBuffer> + Send>;
+
+/// Overwrites a file again and again.
+fn overwriting(file: Box<dyn DiskFile>) -> Writer {
+    let mut end = 0;
+    Box::new(move |blocks| {
+        let offset = if end + blocks.len() > LOG_BYTES { 0 } else { end };
+        end = offset + blocks.len();
+        file.write_at(offset as u64, blocks.as_slice())?;
+        file.sync().map(|()| blocks)
+    })
+}
+
+fn in_thread(mut write: Writer) -> Writer {
+    let ((jobs, waiting), (done, outcomes)) = (channel(), channel());
+    std::thread::spawn(move || waiting.iter().all(|blocks| done.send(write(blocks)).is_ok()));
+    Box::new(move |blocks| {
+        jobs.send(blocks).expect("the thread runs on");
+        outcomes.recv().expect("the thread runs on")
+    })
+}
+
+/// The log here and at the followers.
 struct Log {
-    file: Box<dyn DiskFile>,
-    offset: usize,
+    write: Writer,
     blocks: AlignedBuffer,
     /// Each with the bytes of replies that it owes.
     followers: Vec<(std::net::TcpStream, usize)>,
@@ -129,7 +185,9 @@ impl Log {
         let Some(directory) = &flags.bare_log else { return Ok(None) };
         let file = FileDisk::open(directory, true)?.create_zeroed("log", LOG_BYTES as u64)?;
         file.sync()?;
-        let mut log = Log { file, offset: 0, blocks: AlignedBuffer::new(), followers: Vec::new() };
+        let write = overwriting(file);
+        let write = if flags.bare_log_thread { in_thread(write) } else { write };
+        let mut log = Log { write, blocks: AlignedBuffer::new(), followers: Vec::new() };
         for address in &flags.bare_follower {
             let stream = std::net::TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
@@ -146,10 +204,7 @@ impl Log {
             stream.write_all(blocks)?;
             *owed += blocks.len() / BLOCK_BYTES * OK.len();
         }
-        let offset = if self.offset + blocks.len() > LOG_BYTES { 0 } else { self.offset };
-        self.file.write_at(offset as u64, blocks)?;
-        self.file.sync()?;
-        self.offset = offset + blocks.len();
+        self.blocks = (self.write)(std::mem::take(&mut self.blocks))?;
         self.blocks.clear();
         while self.followers.iter().map(|(_, owed)| *owed).min() > Some(0) {
             let streams = self.followers.iter().map(|(it, _)| PollFd::new(it, PollFlags::IN));
@@ -201,8 +256,19 @@ pub fn serve(address: SocketAddr, flags: &Flags) -> Result<(), Box<dyn Error>> {
     const LISTENER: Token = Token(usize::MAX);
     let (mut log, reply) = (Log::open(flags)?, std::fs::read(&flags.bare_reply)?);
     let mut buffer = vec![0; 128 << 10];
-    let replies = reply.repeat(buffer.len().div_ceil(reply.len()));
-    let send = |to: &mut Connection| to.send(flags.bare_request_bytes, reply.len(), &replies);
+    let count = flags.bare_copies + buffer.len() / reply.len();
+    let mut replies = MmapMut::map_anon(count * reply.len())?;
+    // As kvorum's allocator does; a kernel without huge pages refuses it.
+    let _ = replies.advise(Advice::HugePage);
+    replies.chunks_mut(reply.len()).for_each(|copy| copy.copy_from_slice(&reply));
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut answer = |waiting: &mut Vec<usize>, connections: &mut Slab<Connection>| {
+        for slot in waiting.drain(..) {
+            let Some(connection) = connections.get_mut(slot) else { continue };
+            let start = rng.random_range(0..flags.bare_copies) * reply.len();
+            connection.send(flags.bare_request_bytes, reply.len(), &replies[start..]);
+        }
+    };
     let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1024));
     let mut listener = TcpListener::bind(address)?;
     rustix::net::listen(&listener, i32::MAX)?;
@@ -222,15 +288,16 @@ pub fn serve(address: SocketAddr, flags: &Flags) -> Result<(), Box<dyn Error>> {
             let Some(connection) = connections.get_mut(token.0) else { continue };
             if !connection.receive(&mut buffer, &mut log) {
                 connections.remove(token.0);
-            } else if log.is_some() {
-                waiting.push(token.0);
             } else {
-                send(connection);
+                waiting.push(token.0);
+            }
+            if log.is_none() && waiting.len() == READ_TOGETHER {
+                answer(&mut waiting, &mut connections);
             }
         }
-        if let Some(log) = log.as_mut().filter(|_| events.is_empty()) {
-            log.commit()?;
-            waiting.drain(..).for_each(|slot| connections.get_mut(slot).into_iter().for_each(send));
+        if log.is_none() || events.is_empty() {
+            log.iter_mut().try_for_each(Log::commit)?;
+            answer(&mut waiting, &mut connections);
         }
     }
 }

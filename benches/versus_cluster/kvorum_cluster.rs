@@ -134,32 +134,43 @@ impl Contender for AtLeader<'_> {
 }
 
 /// R = 1: every node answers by itself; connections are spread over all of them.
-pub struct Spread<'a>(AtLeader<'a>);
+pub struct Spread<'a> {
+    clusters: Vec<Cluster<'a>>,
+    load: Load,
+}
 
 impl<'a> Spread<'a> {
-    /// A fresh cluster that holds all keys.
+    /// So many fresh clusters, each of which holds all keys.
     pub fn start(
+        count: usize,
         size: usize,
         load: Load,
         options: &'a Common,
     ) -> Result<Spread<'a>, Box<dyn Error>> {
-        let cluster = Cluster::start(size, &["--read-quorum", "1"], options)?;
-        cluster.preload()?;
-        Ok(Spread(AtLeader { cluster, load }))
+        let start = |_| Cluster::start(size, &["--read-quorum", "1"], options);
+        let clusters = (0..count).map(start).collect::<Result<Vec<_>, _>>()?;
+        clusters.iter().try_for_each(Cluster::preload)?;
+        Ok(Spread { clusters, load })
     }
 }
 
 impl Contender for Spread<'_> {
     fn name(&self) -> String {
-        match self.0.cluster.addresses.len() {
-            1 => "one node".to_owned(),
-            count => format!("{count} nodes"),
+        match (self.clusters.len(), self.clusters[0].addresses.len()) {
+            (1, 1) => "one node".to_owned(),
+            (count, 1) => format!("{count} lone nodes"),
+            (count, size) => format!("{} nodes", count * size),
         }
     }
 
     fn measure(&self) -> Result<Sample, Box<dyn Error>> {
-        let Spread(AtLeader { cluster, load }) = self;
-        cluster.run(*load, &cluster.target(&cluster.addresses))
+        let mut targets = self.clusters.iter().map(|cluster| cluster.target(&cluster.addresses));
+        let mut target = targets.next().expect("there is a cluster");
+        for other in targets {
+            target.servers.extend(other.servers);
+            target.pids.extend(other.pids);
+        }
+        self.clusters[0].run(self.load, &target)
     }
 }
 

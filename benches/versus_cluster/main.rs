@@ -96,28 +96,21 @@ trait Contender {
 
 /// Bare servers: what the machine allows.
 struct BareCluster<'a> {
-    /// Connections are spread over them.
-    servers: Vec<Bare>,
+    name: &'static str,
+    leader: Bare,
     load: Load,
     common: &'a Common,
 }
 
 impl Contender for BareCluster<'_> {
     fn name(&self) -> String {
-        format!(
-            "bare servers: {}",
-            self.servers.iter().map(|it| it.target.pids.len()).sum::<usize>()
-        )
+        self.name.to_owned()
     }
 
     fn measure(&self) -> Result<Sample, Box<dyn Error>> {
-        let mut target = self.servers[0].target.clone();
-        for other in &self.servers[1..] {
-            target.servers.extend(&other.target.servers);
-            target.pids.extend(&other.target.pids);
-        }
+        let target = &self.leader.target;
         let program = Command::new(&self.common.kvorum);
-        measure(kvorum_bench(program, self.load, &target, self.common), &target)
+        measure(kvorum_bench(program, self.load, target, self.common), target)
     }
 }
 
@@ -145,27 +138,23 @@ impl Stand<'_> {
                     });
                 }
                 if load.pipeline == 1 {
-                    let exchange = Exchange::of_bench(load.kind, Data::default());
-                    let bare = Bare::start(&exchange, NODES - 1, None, common)?;
-                    contenders.push(Box::new(BareCluster { servers: vec![bare], load, common }));
+                    for (name, has_log_thread) in [("bare", false), ("bare, log thread", true)] {
+                        let mut exchange = Exchange::of_bench(load.kind, Data::default());
+                        exchange.has_log_thread = has_log_thread;
+                        let leader = Bare::start(&exchange, NODES - 1, None, common)?;
+                        contenders.push(Box::new(BareCluster { name, leader, load, common }));
+                    }
                 }
                 table::print_throughput(row, &self.in_turns(&contenders)?);
             }
             Work::Spread { load, .. } => {
-                let exchange = Exchange::of_bench(load.kind, Data::default());
-                let bare = |count| {
-                    let servers = (0..count).map(|_| Bare::start(&exchange, 0, None, common));
-                    servers.collect::<Result<_, _>>().map(|servers| BareCluster {
-                        servers,
-                        load,
-                        common,
-                    })
-                };
-                let contenders: [Box<dyn Contender + '_>; 4] = [
-                    Box::new(kvorum_cluster::Spread::start(NODES, load, common)?),
-                    Box::new(kvorum_cluster::Spread::start(1, load, common)?),
-                    Box::new(bare(NODES)?),
-                    Box::new(bare(1)?),
+                let spread =
+                    |clusters, size| kvorum_cluster::Spread::start(clusters, size, load, common);
+                // Lone nodes share the cores and caches as a cluster does, and replicate nothing.
+                let contenders: [Box<dyn Contender + '_>; 3] = [
+                    Box::new(spread(1, NODES)?),
+                    Box::new(spread(1, 1)?),
+                    Box::new(spread(NODES, 1)?),
                 ];
                 table::print_spread(row, &self.in_turns(&contenders)?);
             }

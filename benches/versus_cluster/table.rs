@@ -69,7 +69,7 @@ pub fn print_throughput(row: &Row, results: &[Results]) {
     for (peer, (_, at_least)) in peers.iter().zip(against) {
         passes &= print_line(kvorum, peer, Goal::FasterBy(*at_least));
     }
-    peers[against.len()..].iter().for_each(print_bare);
+    peers[against.len()..].iter().for_each(print_control);
     if let Some(goal) = p50_us {
         let p50 = median(kvorum.samples.iter().map(|sample| sample.p50_us));
         passes &= p50 < goal;
@@ -80,12 +80,12 @@ pub fn print_throughput(row: &Row, results: &[Results]) {
 
 /// Three nodes, the first, against one: CPU time per request.
 pub fn print_spread(row: &Row, results: &[Results]) {
-    let (Work::Spread { at_most, .. }, [three, one, bare @ ..]) = (row.work, results) else {
+    let (Work::Spread { at_most, .. }, [three, one, controls @ ..]) = (row.work, results) else {
         return;
     };
     println!("{} (ratio: CPU time per request, at most)", row.title);
     let passes = print_line(three, one, Goal::NotDearerThan(at_most));
-    bare.iter().for_each(print_bare);
+    controls.iter().for_each(print_control);
     print_verdict(row, passes, results);
 }
 
@@ -139,7 +139,7 @@ fn print_line(kvorum: &Results, peer: &Results, goal: Goal) -> bool {
 }
 
 /// A side without a goal.
-fn print_bare(Results { name, samples }: &Results) {
+fn print_control(Results { name, samples }: &Results) {
     let middle = |of: fn(&Sample) -> f64| median(samples.iter().map(of));
     println!(
         "  {name:<20}{:>24.0}{:>53.2}{:>20.0}",
