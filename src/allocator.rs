@@ -36,7 +36,7 @@ static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
 /// of two pages in one slot the first is lost.
 static FRESH: [AtomicUsize; 61] = [const { AtomicUsize::new(0) }; _];
 
-/// The highest page in use.
+/// The highest page in use; 0 before the first block.
 static TOP: AtomicUsize = AtomicUsize::new(0);
 
 static PREFAULTER: OnceLock<Thread> = OnceLock::new();
@@ -48,6 +48,9 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if TOP.load(Relaxed) == 0 {
+            enlarge_arenas();
+        }
         // SAFETY: the contract is the caller's. Every block of mimalloc is aligned to a word.
         let block = unsafe {
             match layout.align() <= size_of::<usize>() {
@@ -104,8 +107,9 @@ fn note_fresh(page: usize, block_bytes: usize) {
 }
 
 /// Makes mimalloc take addresses in large steps, unless those are limited: the start of an arena
-/// can not be touched ahead. To be called before anything is allocated.
-pub fn enlarge_arenas() {
+/// can not be touched ahead. The first block makes the first arena, before `main` begins.
+#[cold]
+fn enlarge_arenas() {
     if getrlimit(Resource::As).current.is_none() {
         // SAFETY: it stores one word, of which mimalloc takes any value.
         unsafe { libmimalloc_sys::mi_option_set_default(OPTION_ARENA_RESERVE, ARENA_KIB) }
@@ -114,6 +118,8 @@ pub fn enlarge_arenas() {
 
 /// From now on memory is touched ahead. Without a thread for that, all goes on as before.
 pub fn start_prefaulting() {
+    let top = TOP.load(Relaxed);
+    pages_behind(top, top).for_each(touch);
     let run = || loop {
         thread::park();
         for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {

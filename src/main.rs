@@ -8,6 +8,5 @@ use kvorum::allocator::Allocator;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
-    kvorum::allocator::enlarge_arenas();
     kvorum::cli::main()
 }

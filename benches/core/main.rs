@@ -39,7 +39,6 @@ const NOW: Now = Now { monotonic: Instant(0), wall_ms: 1000 };
 const TO: ReplyTo = ReplyTo::new(1, 1);
 
 fn main() {
-    kvorum::allocator::enlarge_arenas();
     let arguments: Vec<String> = std::env::args().collect();
     let number_behind = |option: &str, otherwise: u64| {
         let at = arguments.iter().position(|argument| argument == option)?;
