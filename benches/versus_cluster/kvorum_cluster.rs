@@ -136,6 +136,7 @@ impl Contender for AtLeader<'_> {
 /// R = 1: every node answers by itself; connections are spread over all of them.
 pub struct Spread<'a> {
     clusters: Vec<Cluster<'a>>,
+    protocol: &'static str,
     load: Load,
 }
 
@@ -144,21 +145,21 @@ impl<'a> Spread<'a> {
     pub fn start(
         count: usize,
         size: usize,
+        protocol: &'static str,
         load: Load,
         options: &'a Common,
     ) -> Result<Spread<'a>, Box<dyn Error>> {
         let start = |_| Cluster::start(size, &["--read-quorum", "1"], options);
         let clusters = (0..count).map(start).collect::<Result<Vec<_>, _>>()?;
         clusters.iter().try_for_each(Cluster::preload)?;
-        Ok(Spread { clusters, load })
+        Ok(Spread { clusters, protocol, load })
     }
 }
 
 impl Contender for Spread<'_> {
     fn name(&self) -> String {
         match (self.clusters.len(), self.clusters[0].addresses.len()) {
-            (1, 1) => "one node".to_owned(),
-            (count, 1) => format!("{count} lone nodes"),
+            (count, 1) => format!("{count} alone, {}", self.protocol),
             (count, size) => format!("{} nodes", count * size),
         }
     }
@@ -166,6 +167,7 @@ impl Contender for Spread<'_> {
     fn measure(&self) -> Result<Sample, Box<dyn Error>> {
         let mut targets = self.clusters.iter().map(|cluster| cluster.target(&cluster.addresses));
         let mut target = targets.next().expect("there is a cluster");
+        target.protocol = self.protocol;
         for other in targets {
             target.servers.extend(other.servers);
             target.pids.extend(other.pids);

@@ -148,14 +148,15 @@ impl Stand<'_> {
                 table::print_throughput(row, &self.in_turns(&contenders)?);
             }
             Work::Spread { load, .. } => {
-                let spread =
-                    |clusters, size| kvorum_cluster::Spread::start(clusters, size, load, common);
                 // Lone nodes share the cores and caches as a cluster does, and replicate nothing.
-                let contenders: [Box<dyn Contender + '_>; 3] = [
-                    Box::new(spread(1, NODES)?),
-                    Box::new(spread(1, 1)?),
-                    Box::new(spread(NODES, 1)?),
-                ];
+                // Only over RESP does the generator take servers of several clusters.
+                let sides =
+                    [(1, NODES, "binary"), (1, 1, "binary"), (NODES, 1, "resp"), (1, 1, "resp")];
+                let mut contenders: Vec<Box<dyn Contender + '_>> = Vec::new();
+                for (count, size, protocol) in sides {
+                    let side = kvorum_cluster::Spread::start(count, size, protocol, load, common)?;
+                    contenders.push(Box::new(side));
+                }
                 table::print_spread(row, &self.in_turns(&contenders)?);
             }
             Work::Failover { .. } => {
