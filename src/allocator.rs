@@ -13,7 +13,6 @@ use std::thread::{self, Thread};
 
 use mimalloc::MiMalloc;
 use rustix::mm::{Advice, madvise};
-use rustix::process::{Resource, getrlimit};
 
 /// Pages are huge pages here, and are numbered by their address.
 const PAGE_BYTES: usize = 2 << 20;
@@ -25,10 +24,6 @@ const PAGES_AHEAD: usize = 2;
 /// behind all others.
 const RUN_PAGES: usize = 16;
 
-/// `mi_option_arena_reserve`, which the bindings do not name, and its value.
-const OPTION_ARENA_RESERVE: libmimalloc_sys::mi_option_t = 23;
-const ARENA_KIB: std::ffi::c_long = 4 << 20;
-
 /// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
 
@@ -36,7 +31,7 @@ static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
 /// of two pages in one slot the first is lost.
 static FRESH: [AtomicUsize; 61] = [const { AtomicUsize::new(0) }; _];
 
-/// The highest page in use; 0 before the first block.
+/// The highest page in use.
 static TOP: AtomicUsize = AtomicUsize::new(0);
 
 static PREFAULTER: OnceLock<Thread> = OnceLock::new();
@@ -48,9 +43,6 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if TOP.load(Relaxed) == 0 {
-            enlarge_arenas();
-        }
         // SAFETY: the contract is the caller's. Every block of mimalloc is aligned to a word.
         let block = unsafe {
             match layout.align() <= size_of::<usize>() {
@@ -106,20 +98,8 @@ fn note_fresh(page: usize, block_bytes: usize) {
     }
 }
 
-/// Makes mimalloc take addresses in large steps, unless those are limited: the start of an arena
-/// can not be touched ahead. The first block makes the first arena, before `main` begins.
-#[cold]
-fn enlarge_arenas() {
-    if getrlimit(Resource::As).current.is_none() {
-        // SAFETY: it stores one word, of which mimalloc takes any value.
-        unsafe { libmimalloc_sys::mi_option_set_default(OPTION_ARENA_RESERVE, ARENA_KIB) }
-    }
-}
-
 /// From now on memory is touched ahead. Without a thread for that, all goes on as before.
 pub fn start_prefaulting() {
-    let top = TOP.load(Relaxed);
-    pages_behind(top, top).for_each(touch);
     let run = || loop {
         thread::park();
         for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
@@ -136,8 +116,8 @@ pub fn start_prefaulting() {
 fn pages_behind(page: usize, top: usize) -> impl Iterator<Item = usize> {
     let end_of_run = |page: usize| (page + 1).next_multiple_of(RUN_PAGES);
     let beyond_run = (page + 1 + PAGES_AHEAD).saturating_sub(end_of_run(page));
-    // Both, because runs are not aligned everywhere. Blocks of a new size begin a run at any time.
-    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run.max(1)))
+    // Both, because runs are not aligned everywhere.
+    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run))
 }
 
 fn touch(page: usize) {
@@ -161,7 +141,7 @@ mod tests {
     #[test]
     fn a_full_run_goes_on_behind_all_others() {
         let behind = |page, top| pages_behind(page, top).collect::<Vec<_>>();
-        assert_eq!(behind(16, 50), [17, 18, 64]);
+        assert_eq!(behind(16, 50), [17, 18]);
         assert_eq!(behind(30, 50), [31, 32, 64]);
         assert_eq!(behind(31, 50), [32, 33, 64, 65]);
     }
@@ -172,11 +152,5 @@ mod tests {
         touch(bytes.as_ptr().addr().div_ceil(PAGE_BYTES));
         touch(0);
         assert!(std::hint::black_box(bytes).iter().all(|byte| *byte == 7));
-    }
-
-    #[test]
-    fn the_option_is_that_of_arenas_which_have_one_gib() {
-        // SAFETY: it reads one word, which no test of this process writes.
-        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(OPTION_ARENA_RESERVE) }, 1 << 20);
     }
 }
