@@ -258,6 +258,16 @@ fn no_command_fails_whatever_the_number_of_its_words() {
     }
 }
 
+#[test]
+fn deadlines_of_one_duration_are_compared_as_in_redis() {
+    let words = |text: &str| text.split(' ').map(|word| word.into()).collect::<Command>();
+    let commands = ["SET k v EX 1000", "EXPIRE k 1000 gt", "EXPIRE k 1000 LT"].repeat(100);
+    let sequence: Vec<_> = commands.into_iter().map(words).collect();
+    if let Some(found) = difference(&mut Redis::start(), "2", &sequence) {
+        panic!("{found}");
+    }
+}
+
 /// The log and snapshots hold no longer one.
 #[test]
 fn no_command_makes_a_value_longer_than_any() {
@@ -361,6 +371,9 @@ fn difference(redis: &mut Redis, version: &str, sequence: &[Command]) -> Option<
     node.ask(now(), &hello);
     let mut is_timed = false;
     for command in sequence {
+        if compares_deadlines(command) {
+            redis.ask(&words("DEBUG SLEEP 0.003"));
+        }
         let time_ms = now();
         let (theirs, ours) = (redis.ask(command), node.ask(time_ms, command));
         if is_short(command) {
@@ -387,6 +400,12 @@ fn difference(redis: &mut Redis, version: &str, sequence: &[Command]) -> Option<
         return Some(Difference { command: command.clone(), theirs, ours });
     }
     None
+}
+
+/// Whether the answer depends on which of two deadlines is later. For equal durations that is the
+/// second only if a millisecond has passed, which has to be so on both sides.
+fn compares_deadlines(command: &[Vec<u8>]) -> bool {
+    command.iter().any(|word| word.eq_ignore_ascii_case(b"GT") || word.eq_ignore_ascii_case(b"LT"))
 }
 
 /// Whether a key ends a millisecond later: what comes behind has to find it gone on both sides.
