@@ -35,6 +35,8 @@ pub struct Leading {
     /// Leadership is being handed over.
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
+    /// When a heartbeat goes early, to tell of a commit; never while all have been told.
+    notice_at: Instant,
     /// When to count who was heard (check-quorum; Raft thesis, section 6.2).
     count_at: Instant,
     /// The commit index in the last message to all.
@@ -58,6 +60,7 @@ impl Leading {
             audit: Audit::default(),
             transfer: None,
             heartbeat_at: now,
+            notice_at: Instant::NEVER,
             count_at: now.after(election_timeout),
             told_commit: LogIndex(0),
             durable_since: (Lsn(0), now),
@@ -96,7 +99,11 @@ impl Leading {
             return reads;
         }
         let transfer = self.transfer.as_ref().map_or(Instant::NEVER, |transfer| transfer.deadline);
-        self.heartbeat_at.min(self.count_at).min(transfer).min(reads)
+        self.next_heartbeat().min(self.count_at).min(transfer).min(reads)
+    }
+
+    fn next_heartbeat(&self) -> Instant {
+        self.heartbeat_at.min(self.notice_at)
     }
 
     /// One of the others.
@@ -122,7 +129,7 @@ impl Node {
             }
         }
         self.tick_transfer();
-        if self.leading.as_ref().is_some_and(|leading| now >= leading.heartbeat_at) {
+        if self.leading.as_ref().is_some_and(|leading| now >= leading.next_heartbeat()) {
             self.send_heartbeats();
         }
     }
@@ -147,7 +154,7 @@ impl Node {
         let (term, commit) = (self.raft.term(), self.log.committed());
         let leading = self.leading.as_mut().expect("a leader leads");
         leading.heartbeat_at = self.now.after(self.config.heartbeat);
-        leading.told_commit = commit;
+        (leading.told_commit, leading.notice_at) = (commit, Instant::NEVER);
         let round = leading.rounds.begun();
         let members: Vec<NodeId> = leading.members.iter().map(|member| member.id).collect();
         for member in &members {
@@ -264,6 +271,7 @@ impl Node {
             let leading = self.leading.as_mut().expect("a leader sends");
             let member = leading.member_mut(to).expect("to a member");
             member.sent(last, bytes, self.now);
+            member.told_commit = self.log.committed();
             self.send_append(to, prev, sent);
         }
     }
@@ -327,13 +335,16 @@ impl Node {
         self.fetch_snapshot_for(at);
     }
 
-    /// Makes sure that everybody hears of the commit index before long.
+    /// Makes sure that everybody hears of the commit index before long. While writes follow each
+    /// other, their Appends tell it.
     fn notice_commit(&mut self) {
         let (now, committed) = (self.now, self.log.committed());
         let Some(leading) = &mut self.leading else { return };
-        if leading.told_commit < committed && !leading.members.is_empty() {
-            leading.heartbeat_at = leading.heartbeat_at.min(now.after(COMMIT_NOTICE_DELAY));
-        }
+        let is_news = |member: &Progress| member.told_commit.max(leading.told_commit) < committed;
+        leading.notice_at = match leading.members.iter().any(is_news) {
+            true => leading.notice_at.min(now.after(COMMIT_NOTICE_DELAY)),
+            false => Instant::NEVER,
+        };
     }
 
     /// The last entry that at least `voters` members hold durably. The others' marks are what they

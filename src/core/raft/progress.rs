@@ -86,6 +86,8 @@ pub struct Progress {
     pub heard_at: Option<Instant>,
     /// The connection to it broke, and no other stands yet.
     pub is_parted: bool,
+    /// The commit index that went with the last entries to it.
+    pub told_commit: LogIndex,
     /// The next entry to send.
     next: LogIndex,
     mode: Mode,
@@ -112,6 +114,7 @@ impl Progress {
             round: 0,
             heard_at: None,
             is_parted: false,
+            told_commit: LogIndex(0),
             next,
             mode: Mode::Probe { asked: None },
             begun: None,
