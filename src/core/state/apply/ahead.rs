@@ -1,8 +1,8 @@
 //! Looking ahead in a batch, so that an entry finds its items in the cache.
 //!
 //! A key costs two cache misses, one after the other: the line of the table, then the item. Both
-//! are begun while earlier entries are applied. They are spread evenly: a processor walks only a
-//! few page tables at once, and would wait for the rest of a burst.
+//! are begun while earlier entries are applied. They are begun in small bursts: even a prefetch
+//! holds the processor up while it walks the page tables, and it walks a few of them at once.
 
 use std::ops::ControlFlow;
 
@@ -10,11 +10,11 @@ use kvorum_protocol::{Command, LogIndex, Op, batch};
 
 use crate::core::state::store::{KeyHash, Store};
 
-/// How many entries are looked at ahead, and how many keys of each.
-pub(super) const LOOKAHEAD: usize = 16;
+/// So many keys are fetched together: their lines of the table, and a burst later their items.
+const BURST: usize = 8;
 
-/// An item is fetched so many keys after its line of the table.
-const ITEM_LAG: usize = LOOKAHEAD / 2;
+/// How many entries are looked at ahead, and how many keys of each.
+pub(super) const LOOKAHEAD: usize = 3 * BURST;
 
 /// An entry on its way to the state.
 #[derive(Clone, Copy)]
@@ -29,24 +29,44 @@ pub struct Entry<'a> {
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
 
-/// The keys whose lines of the table are on their way.
+/// Keys on their way to the cache.
 #[derive(Default)]
 pub(super) struct Prefetcher {
-    hashes: [Option<KeyHash>; ITEM_LAG],
+    /// Nothing is fetched for these yet.
+    fresh: [Option<KeyHash>; BURST],
+    /// Invariant: below `BURST`, and `fresh` has no key from here on.
     count: usize,
+    /// Their lines of the table are on their way.
+    lined: [Option<KeyHash>; BURST],
 }
 
 impl Prefetcher {
-    /// Fetches the line of a key in its database, and the item of an earlier key.
+    /// Hashes a key in its database, and has it fetched soon.
     #[inline]
     pub(super) fn announce(&mut self, store: &Store, key: Option<(u8, &[u8])>) -> Option<KeyHash> {
-        let hash = key.map(|(database, key)| store.announce(database, key));
-        store.prefetch(std::mem::replace(&mut self.hashes[self.count % ITEM_LAG], hash));
+        let hash = key.map(|(database, key)| store.hash_in(database, key));
+        self.fresh[self.count] = hash;
         self.count += 1;
+        if self.count == BURST {
+            self.burst(store);
+        }
         hash
     }
 
-    /// The same for the keys of an entry. Answers [`Entry::announced`].
+    #[inline(never)]
+    fn burst(&mut self, store: &Store) {
+        store.prefetch_lines(self.fresh.iter().flatten().copied());
+        store.prefetch(self.lined.iter().flatten().copied());
+        (self.lined, self.count) = (std::mem::take(&mut self.fresh), 0);
+    }
+
+    /// No more keys come.
+    fn finish(&mut self, store: &Store) {
+        self.burst(store);
+        self.burst(store);
+    }
+
+    /// Announces the keys of an entry. Answers [`Entry::announced`].
     #[inline]
     fn announce_op<'a>(&mut self, store: &Store, op: &Op<'a>) -> Option<(&'a [u8], KeyHash)> {
         match op {
@@ -103,7 +123,7 @@ pub fn for_each_entry<'a, S>(
                 raised = decoded;
             }
             if offset == bytes.len() {
-                store.prefetch(prefetcher.hashes.into_iter().flatten());
+                prefetcher.finish(store);
             }
         }
         if applied == decoded {

@@ -88,7 +88,9 @@ impl Store {
         let mut due = self.deadlines.due(time);
         let groups = std::iter::from_fn(move || {
             let group: [_; LOOKAHEAD] = std::array::from_fn(|_| due.next());
-            self.prefetch(group.iter().flatten().map(|(_, hash)| *hash));
+            let hashes = || group.iter().flatten().map(|(_, hash)| *hash);
+            self.prefetch_lines(hashes());
+            self.prefetch(hashes());
             group[0].is_some().then_some(group)
         });
         groups.flatten().flatten().filter_map(|(deadline, hash)| self.item_with(deadline, hash))

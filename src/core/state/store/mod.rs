@@ -202,7 +202,7 @@ impl Store {
     #[must_use]
     pub fn announce(&self, database: u8, key: &[u8]) -> KeyHash {
         let hash = self.hasher.hash_in(database, key);
-        self.shards[shard_of(hash)].prefetch(hash);
+        self.prefetch_lines([hash]);
         hash
     }
 
