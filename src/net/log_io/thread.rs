@@ -191,25 +191,23 @@ impl LogLoop {
                 }
             };
             if is_due {
-                let began = Instant::now();
-                self.measure(|log| log.write().and_then(|()| log.sync()))?;
-                self.shared.lock().sync_time = began.elapsed();
+                let ((), took) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
+                self.shared.lock().sync_time = took;
                 self.tell();
             }
-            wake_at = self.measure(|log| log.tend(Instant::now()))?;
+            (wake_at, _) = self.measure(|log| log.tend(Instant::now()))?;
             self.tell();
         }
     }
 
-    /// Has the disk do something, and notes how long it takes if that is a sync.
+    /// Has the disk do something, and answers how long it took. A sync is noted in `times`.
     fn measure<T>(
         &mut self,
         act: impl FnOnce(&mut GroupWriter) -> Result<T, WalError>,
-    ) -> Result<T, WalError> {
+    ) -> Result<(T, Duration), WalError> {
         let (syncs, began_at) = (self.log.syncs(), self.times.begin());
         let done = act(&mut self.log)?;
-        self.times.end(began_at, self.log.syncs() > syncs);
-        Ok(done)
+        Ok((done, self.times.end(began_at, self.log.syncs() > syncs)))
     }
 
     /// Tells the reactor how the log stands, if that is new to it.

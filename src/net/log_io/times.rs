@@ -34,14 +34,15 @@ impl SyncTimes {
         now
     }
 
-    /// It has done it. Only what it has synced is measured.
-    pub fn end(&self, began_at: Instant, has_synced: bool) {
+    /// It has done it. Answers how long that took; only what it has synced is counted.
+    pub fn end(&self, began_at: Instant, has_synced: bool) -> Duration {
         self.busy_since_us.store(0, Relaxed);
+        let took = began_at.elapsed();
         if has_synced {
-            let took_us = micros(began_at.elapsed());
-            self.counts[bucket(took_us)].fetch_add(1, Relaxed);
-            self.sum_us.fetch_add(took_us, Relaxed);
+            self.counts[bucket(micros(took))].fetch_add(1, Relaxed);
+            self.sum_us.fetch_add(micros(took), Relaxed);
         }
+        took
     }
 
     /// What was measured so far.

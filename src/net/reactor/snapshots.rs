@@ -3,7 +3,7 @@
 use kvorum_protocol::Response;
 
 use super::Reactor;
-use super::connections::connection_mut;
+use super::connections::{connection_mut, soil};
 use crate::allocator::release_free_memory;
 use crate::core::{Now, ReplyTo};
 use crate::net::clock;
@@ -53,9 +53,6 @@ impl Reactor {
         let Some(connection) = connection_mut(&mut self.connections, id) else { return };
         connection.complete(to.tag, response, self.node.applied(), &mut self.pool);
         self.server.latencies.complete(to.stamp);
-        if !connection.dirty {
-            connection.dirty = true;
-            self.dirty.push(id);
-        }
+        soil(connection, id, &mut self.dirty);
     }
 }
