@@ -478,10 +478,11 @@ impl Reactor {
         while self.node.poll(&mut self.out) {
             self.deliver(now);
         }
-        self.deliver(now);
         let answered = waiting.saturating_sub(self.node.writers().waiting);
-        if let Some(began) = began.filter(|_| answered > 0) {
-            self.pacing.note_answers(waiting, answered, [began, clock::monotonic()]);
+        let applying = began.filter(|_| answered > 0).map(|began| (began, clock::monotonic()));
+        self.deliver(now);
+        if let Some((began, applied)) = applying {
+            self.pacing.note_answers(waiting, answered, [began, applied, clock::monotonic()]);
         }
     }
 

@@ -25,8 +25,14 @@ const GATHERED_BYTES_MAX: usize = 128 << 10;
 /// One of so many writers is not waited for.
 const STRAGGLER_IN: usize = 32;
 
-/// With fewer writes, a second sync costs as much as the overlap gains.
+/// With fewer writes a second sync costs as much as the overlap gains, unless they are *heavy*, as
+/// transactions and scripts are.
 const HALVED_WRITES_MIN: usize = 128;
+const HALVED_HEAVY_WRITES_MIN: usize = 32;
+
+/// Writes are heavy when applying them takes more than this part of the time of their answers. The
+/// rest is the kernel's, for sending.
+const HEAVY_ONE_IN: u32 = 6;
 
 /// Where waiting is always in vain, one batch in 2 to the power of this tries it.
 const MISSES_MAX: u32 = 7;
@@ -40,6 +46,8 @@ pub struct Pacing {
     sync_time: Average,
     /// What the loop takes to apply and answer one write.
     answer_time: Average,
+    /// The part of that for applying.
+    apply_time: Average,
     /// Until when the batch gathers. `Some` exactly while it does.
     until: Option<Instant>,
     /// Rises when a batch has waited in vain, and falls when it has not.
@@ -65,11 +73,13 @@ impl Pacing {
         self.sync_time.add(took);
     }
 
-    /// Of `waiting` writes, `answered` were applied and answered `during` this time.
-    pub fn note_answers(&mut self, waiting: usize, answered: usize, during: [Instant; 2]) {
-        let [began, ended] = during;
+    /// Of `waiting` writes, `answered` were applied from the first of `times` to the second, and
+    /// answered until the third.
+    pub fn note_answers(&mut self, waiting: usize, answered: usize, times: [Instant; 3]) {
+        let ([began, applied, ended], answered) = (times, count(answered).max(1));
         self.cohort = self.cohort.max(waiting);
-        self.answer_time.add(ended.since(began) / count(answered).max(1));
+        self.apply_time.add(applied.since(began) / answered);
+        self.answer_time.add(ended.since(began) / answered);
         self.until = self.until.map(|_| ended.after(self.patience()));
     }
 
@@ -83,7 +93,9 @@ impl Pacing {
     pub fn half(&self) -> Option<usize> {
         // To read the writes takes about as long again as to answer them.
         let is_loop_slower = || 2 * self.answer_time.0 * count(self.cohort) > self.sync_time.0;
-        (self.cohort >= HALVED_WRITES_MIN && is_loop_slower()).then_some(self.cohort / 2)
+        let are_heavy = self.apply_time.0 * HEAVY_ONE_IN > self.answer_time.0;
+        let writes_min = if are_heavy { HALVED_HEAVY_WRITES_MIN } else { HALVED_WRITES_MIN };
+        (self.cohort >= writes_min && is_loop_slower()).then_some(self.cohort / 2)
     }
 
     /// Whether the open batch should wait for more writes, though the disk is free.
@@ -142,7 +154,7 @@ mod tests {
         let mut pacing = Pacing::default();
         for _ in 0..200 {
             pacing.note_sync(Duration::from_micros(sync_us));
-            pacing.note_answers(cohort, cohort, [at(0), at(cohort as u64)]);
+            pacing.note_answers(cohort, cohort, [at(0), at(0), at(cohort as u64)]);
         }
         pacing
     }
@@ -156,7 +168,7 @@ mod tests {
     fn a_batch_waits_until_those_are_back_who_were_answered() {
         let mut pacing = settled(50, 200);
         assert!(pacing.gathers(writers(50, 15), || at(0)));
-        pacing.note_answers(50, 35, [at(0), at(300)]);
+        pacing.note_answers(50, 35, [at(0), at(0), at(300)]);
         assert!(pacing.gathers(writers(40, 40), || at(600)), "counted from the answers");
         assert!(!pacing.gathers(writers(49, 49), || at(650)));
         assert_eq!(pacing.deadline(), None);
@@ -196,5 +208,16 @@ mod tests {
         pacing.note_sync(Duration::from_secs(1));
         assert_eq!(pacing.half(), Some(400), "one stall changes nothing");
         assert!(!pacing.gathers(writers(800, 1), || at(0)));
+    }
+
+    #[test]
+    fn fewer_writers_are_halved_when_their_writes_are_heavy() {
+        let half = |cohort, apply_us, sync_us| {
+            let mut pacing = settled(cohort, sync_us);
+            (0..200).for_each(|_| pacing.note_answers(cohort, cohort, [0, apply_us, 600].map(at)));
+            pacing.half()
+        };
+        assert_eq!(half(50, 160, 300), Some(25));
+        assert_eq!([half(50, 50, 300), half(50, 160, 5000), half(8, 160, 300)], [None; 3]);
     }
 }
