@@ -67,6 +67,10 @@ const READ_BUFFER_BYTES: usize = 128 << 10;
 /// Requests that wait for room in the log are tried again without it, so many bytes at a time.
 const RETRIED_BYTES_MIN: usize = 4 << 20;
 
+/// Clients that come before the node is ready wait at the port, where a lone node would tell them
+/// that it has no leader. But only so long: a node whose disk is stuck has to answer, too.
+const OPENING_DELAY_MAX: Duration = Duration::from_secs(5);
+
 /// How long the poll may sleep after the signal.
 const FINISH_POLL: Duration = Duration::from_millis(10);
 
@@ -78,6 +82,8 @@ pub struct Reactor {
     listener: Listener,
     /// When to accept again; `None` while nobody is known to wait.
     accept_at: Option<Instant>,
+    /// Nobody is accepted before this.
+    opens_at: Instant,
     orders: Orders,
     connections: Connections,
     /// Distinguishes the connections that a slot has held, so that neither a late event nor a late
@@ -185,6 +191,7 @@ impl Reactor {
             waker,
             listener,
             accept_at: None,
+            opens_at: Instant::default(),
             orders,
             connections: Slab::with_capacity(server.connections_max),
             generation: 0,
@@ -230,6 +237,7 @@ impl Reactor {
     /// What makes the process stop.
     pub fn run_until_ready(&mut self) -> Result<bool, Fatal> {
         self.orders.begin();
+        self.opens_at = clock::monotonic().after(OPENING_DELAY_MAX);
         let mut events = Events::with_capacity(16);
         let has_members = |node: &Node| node.status().durable > LogIndex(0);
         while !(self.node.is_ready() || !self.node.is_alone() && has_members(&self.node)) {
@@ -238,6 +246,8 @@ impl Reactor {
             }
             self.turn(&mut events)?;
         }
+        self.opens_at = Instant::default();
+        self.accept_at = Some(self.opens_at);
         Ok(true)
     }
 
@@ -379,7 +389,7 @@ impl Reactor {
     fn note_events(&mut self, events: &Events, now: &Now) {
         for event in events {
             match event.token() {
-                LISTENER | RESP_LISTENER => self.accept_at = Some(now.monotonic),
+                LISTENER | RESP_LISTENER => self.accept_at = Some(now.monotonic.max(self.opens_at)),
                 LOG => {}
                 SIGNALS => self.obey(),
                 PEER_LISTENER => {

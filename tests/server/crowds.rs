@@ -2,9 +2,11 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::thread;
 use std::time::Duration;
 
-use crate::support::client::Raw;
+use crate::support::client::{Raw, Text};
+use crate::support::cluster::free_address;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
@@ -106,4 +108,21 @@ fn connections_may_be_killed_between_their_read_and_their_turn() {
     let said = clients[..4].iter_mut().map(Raw::rest);
     assert_eq!(said.collect::<Vec<_>>(), [b"$1\r\nv\r\n"; 4], "they were served before");
     assert_eq!(server.text().ask("PING"), "PONG");
+}
+
+/// As an application that is started with its server, and only waits for the port.
+#[test]
+fn the_first_client_of_a_lone_node_is_served() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    for _ in 0..10 {
+        let address = free_address();
+        thread::scope(|scope| {
+            let server =
+                scope.spawn(|| Server::start_in(directory.path(), &["--listen", &address]));
+            while TcpStream::connect(&address).is_err() && !server.is_finished() {
+                thread::yield_now();
+            }
+            assert_eq!(Text::connect(&address).ask("SET k v"), "OK");
+        });
+    }
 }

@@ -306,7 +306,7 @@ impl Drop for Cluster {
 
 /// An address that nobody listens on. Below the ports that the kernel gives to outgoing
 /// connections, so that it stays free until a node takes it, and takes it again.
-fn free_address() -> String {
+pub fn free_address() -> String {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 22_000;
     static NEXT: AtomicU32 = AtomicU32::new(0);
