@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, Thread};
 
 use mimalloc::MiMalloc;
+use rustix::io::Errno;
 use rustix::mm::{Advice, madvise};
+use rustix::thread::sched_getcpu;
 
 /// Pages are huge pages here, and are numbered by their address.
 const PAGE_BYTES: usize = 2 << 20;
@@ -24,6 +26,9 @@ const PAGES_AHEAD: usize = 2;
 /// behind all others.
 const RUN_PAGES: usize = 16;
 
+/// So often the touching thread gives way on a busy core; the pages ahead do not last longer.
+const YIELDS_MAX: usize = 6;
+
 /// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
 
@@ -33,6 +38,9 @@ static FRESH: [AtomicUsize; 61] = [const { AtomicUsize::new(0) }; _];
 
 /// The highest page in use.
 static TOP: AtomicUsize = AtomicUsize::new(0);
+
+/// The core on which the last page came into use.
+static CORE: AtomicUsize = AtomicUsize::new(0);
 
 static PREFAULTER: OnceLock<Thread> = OnceLock::new();
 
@@ -94,16 +102,25 @@ fn note_fresh(page: usize, block_bytes: usize) {
     // A larger block may be room that is never filled.
     if let Some(prefaulter) = PREFAULTER.get().filter(|_| last < page + PAGES_AHEAD) {
         (page..=last).for_each(|page| FRESH[page % FRESH.len()].store(page, Relaxed));
+        CORE.store(sched_getcpu(), Relaxed);
         prefaulter.unpark();
     }
 }
 
 /// From now on memory is touched ahead. Without a thread for that, all goes on as before.
 pub fn start_prefaulting() {
+    touch(TOP.load(Relaxed) + 1);
+    // The first call may allocate.
+    CORE.store(sched_getcpu(), Relaxed);
     let run = || loop {
         thread::park();
+        leave_core(CORE.load(Relaxed));
         for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
-            pages_behind(page, TOP.load(Relaxed)).filter(|page| !is_used(*page)).for_each(touch);
+            for page in pages_behind(page, TOP.load(Relaxed)) {
+                if !is_used(page) && !touch(page) {
+                    open_arena();
+                }
+            }
         }
     };
     match thread::Builder::new().name("kvorum-prefault".into()).spawn(run) {
@@ -116,15 +133,37 @@ pub fn start_prefaulting() {
 fn pages_behind(page: usize, top: usize) -> impl Iterator<Item = usize> {
     let end_of_run = |page: usize| (page + 1).next_multiple_of(RUN_PAGES);
     let beyond_run = (page + 1 + PAGES_AHEAD).saturating_sub(end_of_run(page));
-    // Both, because runs are not aligned everywhere.
-    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run))
+    // Both, because runs are not aligned everywhere. Blocks of a new size begin a run at any time.
+    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run.max(1)))
 }
 
-fn touch(page: usize) {
+/// Answers false where nothing is mapped.
+fn touch(page: usize) -> bool {
     let start = std::ptr::without_provenance_mut(page * PAGE_BYTES);
     // SAFETY: this advice changes no byte and no mapping. It fails where nothing writable is
     // mapped, and before Linux 5.14. One byte brings a huge page, or next to nothing without those.
-    let _ = unsafe { madvise(start, 1, Advice::LinuxPopulateWrite) };
+    unsafe { madvise(start, 1, Advice::LinuxPopulateWrite) != Err(Errno::NOMEM) }
+}
+
+/// The heap is near the end of an arena, the GiB of addresses that mimalloc takes at once. Asked
+/// for a whole run, mimalloc opens the next one now, in this thread. Its first run begins with
+/// a page of mimalloc's own, so the block is the second.
+fn open_arena() {
+    // SAFETY: the block is freed as it came; null may be freed, too.
+    let block = unsafe {
+        let block = libmimalloc_sys::mi_malloc(RUN_PAGES * PAGE_BYTES);
+        libmimalloc_sys::mi_free(block);
+        block.addr()
+    };
+    touch((block / PAGE_BYTES + 1).saturating_sub(RUN_PAGES));
+}
+
+/// The kernel likes to wake a thread on the core of its waker, which would then wait for the touch
+/// after all. A thread that gives way is soon taken by a core that is idle, if there is one.
+fn leave_core(core: usize) {
+    for _ in (0..YIELDS_MAX).take_while(|_| sched_getcpu() == core) {
+        thread::yield_now();
+    }
 }
 
 /// Gives free memory back to the kernel now. mimalloc would do so later, and meanwhile take fresh
@@ -141,7 +180,7 @@ mod tests {
     #[test]
     fn a_full_run_goes_on_behind_all_others() {
         let behind = |page, top| pages_behind(page, top).collect::<Vec<_>>();
-        assert_eq!(behind(16, 50), [17, 18]);
+        assert_eq!(behind(16, 50), [17, 18, 64]);
         assert_eq!(behind(30, 50), [31, 32, 64]);
         assert_eq!(behind(31, 50), [32, 33, 64, 65]);
     }
@@ -149,7 +188,7 @@ mod tests {
     #[test]
     fn a_touch_changes_no_byte_and_may_go_anywhere() {
         let bytes = vec![7_u8; 2 * PAGE_BYTES];
-        touch(bytes.as_ptr().addr().div_ceil(PAGE_BYTES));
+        assert!(touch(bytes.as_ptr().addr().div_ceil(PAGE_BYTES)));
         touch(0);
         assert!(std::hint::black_box(bytes).iter().all(|byte| *byte == 7));
     }

@@ -16,12 +16,12 @@ const GOAL_NS: u128 = 1_000_000;
 
 /// Inserts `keys` keys of 16 bytes with values of 100, and prints what that took.
 pub fn run(keys: u64) {
-    kvorum::allocator::start_prefaulting();
     let resident_before = resident_bytes();
     let mut store = Store::new(1);
     let began = Instant::now();
     let mut wall = histogram();
     let mut cpu = histogram();
+    kvorum::allocator::start_prefaulting();
     let (mut wall_at, mut cpu_at) = (Instant::now(), thread_cpu_ns());
     let mut slow = Vec::new();
     for number in 0..keys {

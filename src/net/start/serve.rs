@@ -108,11 +108,11 @@ impl Service {
                 log::warn!("relaxed: {}", relaxed.words());
             }
             reactor.warn_of_strangers();
+            crate::allocator::start_prefaulting();
             if is_ready {
                 self.moved_to.iter().try_for_each(|place| reactor.move_lone(place))?;
                 announce(self.id, self.listen);
             }
-            crate::allocator::start_prefaulting();
             reactor.run()
         });
         if let Err(Fatal::Outvoted(disagreement)) = &served
