@@ -23,7 +23,7 @@ use kvorum_protocol::{Command as Write, Op, Read, Request, Response};
 
 use support::options::{Common, Interrupt};
 use support::servers::Server;
-use support::stats::{median, ratio_range};
+use support::stats::{Ratio, median};
 
 const THREADS: usize = 16;
 const CONNECTIONS_MAX: usize = 10;
@@ -170,11 +170,9 @@ impl Stand<'_> {
         for (side, median) in sides.iter().zip(medians) {
             println!("  {:32} {median:9.0} requests/s", side.name);
         }
-        let [above, below] = samples;
-        let (least, most) = ratio_range(above, below);
-        let ratio = medians[0] / medians[1];
-        let verdict = if ratio >= goal { "pass" } else { "short" };
-        println!("  ratio {ratio:.2} ({least:.2} to {most:.2}), goal {goal}: {verdict}");
+        let ratio = Ratio::of(&samples[0], &samples[1], |rate| *rate);
+        let verdict = if ratio.median >= goal { "pass" } else { "short" };
+        println!("  ratio {ratio}, goal {goal}: {verdict}");
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! What values of each size take, beside Redis: `cargo bench --bench sizes`.
 //!
-//! The third side is the [bare server](support::bare). GETs are pinned apart, as in `versus_redis`;
-//! durable work is not. `-- --quick` for a first look.
+//! Beside them stand the [bare servers](support::bare). GETs are pinned apart, as in
+//! `versus_redis`; durable work is not. `-- --quick` for a first look.
 
 #[path = "support/mod.rs"]
 mod support;
@@ -16,7 +16,7 @@ use support::generators::{Data, KEY_SPACE, Load, Sample, Target, kvorum_bench, m
 use support::options::{Common, Interrupt};
 use support::process::{cores, on_core};
 use support::servers::Server;
-use support::stats::median;
+use support::stats::{Ratio, median};
 
 const SIZES: [u32; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
 
@@ -36,29 +36,42 @@ fn main() -> ExitCode {
 }
 
 fn compare(common: &Common, interrupt: &Interrupt) -> Result<(), Box<dyn Error>> {
-    println!("50 connections, no pipeline; in brackets the server's CPU for a request, in us");
-    println!("{:<24}{:>20}{:>20}{:>20}", "requests per second", "kvorum", "Redis", "bare");
+    println!("50 connections, no pipeline; ratios are to Redis, with the middle half of them");
+    println!("{:<20}{:>12}{:>22}{:>12}{:>22}", "", "requests/s", "ratio", "CPU, us", "ratio");
     for kind in ["get", "set"] {
         for value_bytes in SIZES {
             let sides = measure_size(kind, value_bytes, common, interrupt)?;
-            print!("{kind} of {value_bytes:<16}");
-            for samples in sides {
+            println!("{kind} of {value_bytes}");
+            for Side { name, samples, .. } in &sides {
                 let middle = |of: fn(&Sample) -> f64| median(samples.iter().map(of));
-                print!("{:>11.0} ({:>6.1})", middle(|it| it.per_second), middle(|it| it.server_us));
+                let to_redis = |of: fn(&Sample) -> f64| Ratio::of(samples, &sides[1].samples, of);
+                println!(
+                    "  {name:<18}{:>12.0}{:>22}{:>12.1}{:>22}",
+                    middle(|it| it.per_second),
+                    to_redis(|it| it.per_second),
+                    middle(|it| it.server_us),
+                    to_redis(|it| it.server_us)
+                );
             }
-            println!();
         }
     }
     Ok(())
 }
 
-/// The runs of each side, which take turns.
+/// A server, and its runs.
+struct Side {
+    name: &'static str,
+    target: Target,
+    samples: Vec<Sample>,
+}
+
+/// kvorum, Redis and the bare servers, which take turns.
 fn measure_size(
     kind: &'static str,
     value_bytes: u32,
     common: &Common,
     interrupt: &Interrupt,
-) -> Result<Vec<Vec<Sample>>, Box<dyn Error>> {
+) -> Result<Vec<Side>, Box<dyn Error>> {
     let reads = kind == "get";
     let [server_core, generator_core] = cores(reads)?;
     let directory = common.data_directory()?;
@@ -76,16 +89,14 @@ fn measure_size(
     ];
     let keys = (DATA_BYTES / value_bytes).min(KEY_SPACE);
     let data = Data { keys, value_bytes };
-    let target = |address, pid| Target { data, ..Target::one(address, pid, "resp") };
-    let mut targets = servers.each_ref().map(|it| target(it.address(), it.pid())).to_vec();
-    for target in &targets {
-        preload(target, common)?;
-    }
-    let bare = Bare::start(&Exchange::of_bench(kind, data), 0, server_core, common)?;
-    targets.push(Target { data, ..bare.target.clone() });
-    let mut sides = vec![Vec::new(); targets.len()];
+    let side = |name, target| Side { name, target: Target { data, ..target }, samples: Vec::new() };
+    let [kvorum, redis] = servers.each_ref().map(|it| Target::one(it.address(), it.pid(), "resp"));
+    let mut sides = vec![side("kvorum", kvorum), side("Redis", redis)];
+    sides.iter().try_for_each(|side| preload(&side.target, common))?;
+    let bare = Bare::start_each(&Exchange::of_bench(kind, data), 0, server_core, common)?;
+    sides.extend(bare.iter().map(|it| side(it.name, it.target.clone())));
     for _ in 0..common.runs() {
-        for (target, samples) in targets.iter().zip(&mut sides) {
+        for Side { target, samples, .. } in &mut sides {
             interrupt.check()?;
             let program = on_core(&common.kvorum, generator_core);
             let command = kvorum_bench(program, Load::closed(kind, 50, 1), target, common);

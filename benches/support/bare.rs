@@ -67,8 +67,6 @@ pub struct Exchange {
     reply: Vec<u8>,
     copies: u32,
     is_durable: bool,
-    /// Whether a second thread waits for the disk, as in a server whose loop never does.
-    pub has_log_thread: bool,
 }
 
 impl Exchange {
@@ -78,31 +76,21 @@ impl Exchange {
         let mut value = Vec::new();
         kvorum_protocol::resp::encode_bulk(&mut value, &vec![b'x'; data.value_bytes as usize]);
         match kind {
-            "get" => Exchange {
-                request_bytes,
-                reply: value,
-                copies: data.keys,
-                is_durable: false,
-                has_log_thread: false,
-            },
+            "get" => Exchange { request_bytes, reply: value, copies: data.keys, is_durable: false },
             _ => Exchange::durable(request_bytes + value.len(), 1),
         }
     }
 
     /// A write whose reply has so many lines.
     pub fn durable(request_bytes: usize, reply_lines: usize) -> Exchange {
-        Exchange {
-            request_bytes,
-            reply: OK.repeat(reply_lines),
-            copies: 1,
-            is_durable: true,
-            has_log_thread: false,
-        }
+        Exchange { request_bytes, reply: OK.repeat(reply_lines), copies: 1, is_durable: true }
     }
 }
 
 /// A running one. Its processes end before their data goes.
 pub struct Bare {
+    /// For a table.
+    pub name: &'static str,
     /// For the generator.
     pub target: Target,
     _process: Process,
@@ -111,16 +99,30 @@ pub struct Bare {
 }
 
 impl Bare {
-    /// Starts one with so many followers, and waits until it listens.
-    pub fn start(
+    /// Starts one that waits for the disk in its loop and, for durable work, one that has a thread
+    /// do so, as a server must whose reads and heartbeats go on when the disk is stuck.
+    pub fn start_each(
         exchange: &Exchange,
         followers: usize,
         core: Option<usize>,
         common: &Common,
+    ) -> Result<Vec<Bare>, Box<dyn Error>> {
+        let kinds = std::iter::once(false).chain(exchange.is_durable.then_some(true));
+        kinds
+            .map(|has_log_thread| Bare::start(exchange, has_log_thread, followers, core, common))
+            .collect()
+    }
+
+    /// Starts one with so many followers, and waits until it listens.
+    fn start(
+        exchange: &Exchange,
+        has_log_thread: bool,
+        followers: usize,
+        core: Option<usize>,
+        common: &Common,
     ) -> Result<Bare, Box<dyn Error>> {
-        let has_log_thread = exchange.has_log_thread;
-        let append = Exchange { has_log_thread, ..Exchange::durable(BLOCK_BYTES, 1) };
-        let follow = |_| Bare::start(&append, 0, core, common);
+        let append = Exchange::durable(BLOCK_BYTES, 1);
+        let follow = |_| Bare::start(&append, has_log_thread, 0, core, common);
         let followers = (0..followers).map(follow).collect::<Result<Vec<_>, _>>()?;
         let (address, data) = (free_addresses(1)[0], common.data_directory()?);
         let reply = data.path().join("reply");
@@ -145,7 +147,8 @@ impl Bare {
         }
         let mut target = Target::one(address, process.id(), "resp");
         target.pids.extend(followers.iter().flat_map(|follower| &follower.target.pids));
-        Ok(Bare { target, _process: process, _followers: followers, _data: data })
+        let name = if has_log_thread { "bare, log thread" } else { "bare" };
+        Ok(Bare { name, target, _process: process, _followers: followers, _data: data })
     }
 }
 

@@ -1,15 +1,38 @@
 //! What several runs come down to.
 
+use std::fmt;
+
 pub use kvorum::bench::median;
 
 /// More than this of one core used by others makes a figure doubtful.
 pub const OTHERS_TOLERATED: f64 = 0.25;
 
-/// The least and the greatest ratio of neighbouring runs.
-pub fn ratio_range(
-    numerators: impl IntoIterator<Item = f64>,
-    denominators: impl IntoIterator<Item = f64>,
-) -> (f64, f64) {
-    let ratios = numerators.into_iter().zip(denominators).map(|(above, below)| above / below);
-    ratios.fold((f64::INFINITY, 0.0), |(least, most), ratio| (least.min(ratio), most.max(ratio)))
+/// One side to another, run by run. The machine's speed drifts from second to second: a ratio of
+/// two medians would compare runs that are far apart.
+#[derive(Clone, Copy, Debug)]
+pub struct Ratio {
+    /// Of the ratios of neighbouring runs.
+    pub median: f64,
+    /// The middle half of them is between these.
+    quartiles: [f64; 2],
+}
+
+impl Ratio {
+    /// Of a figure of two sides that took turns.
+    pub fn of<T>(above: &[T], below: &[T], figure: impl Fn(&T) -> f64) -> Ratio {
+        let pairs = above.iter().zip(below);
+        let mut ratios: Vec<_> =
+            pairs.map(|(above, below)| figure(above) / figure(below)).collect();
+        ratios.sort_by(f64::total_cmp);
+        let quarter = ratios.len() / 4;
+        let quartiles = [ratios[quarter], ratios[ratios.len() - 1 - quarter]];
+        Ratio { median: median(ratios), quartiles }
+    }
+}
+
+impl fmt::Display for Ratio {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Ratio { median, quartiles: [low, high] } = self;
+        f.pad(&format!("{median:.2} ({low:.2} to {high:.2})"))
+    }
 }

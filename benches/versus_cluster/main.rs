@@ -3,9 +3,9 @@
 //!
 //! All nodes and the generator share the cores, nothing is pinned. Each row starts fresh clusters,
 //! fills them, and measures them in turns (A B A B ...), so that a machine whose speed drifts is
-//! the same for all. The table shows medians, and the least and greatest ratio of neighbouring
-//! runs. `-- --quick` for a first look, `-- --only set-50x16` for single rows, `-- --help` for the
-//! rest. Nothing is asserted: a row ends with `pass` or `short`.
+//! the same for all. The table shows medians, also of the ratios of neighbouring runs.
+//! `-- --quick` for a first look, `-- --only set-50x16` for single rows, `-- --help` for the rest.
+//! Nothing is asserted: a row ends with `pass` or `short`.
 
 mod etcd;
 mod failover;
@@ -96,7 +96,6 @@ trait Contender {
 
 /// Bare servers: what the machine allows.
 struct BareCluster<'a> {
-    name: &'static str,
     leader: Bare,
     load: Load,
     common: &'a Common,
@@ -104,7 +103,7 @@ struct BareCluster<'a> {
 
 impl Contender for BareCluster<'_> {
     fn name(&self) -> String {
-        self.name.to_owned()
+        self.leader.name.to_owned()
     }
 
     fn measure(&self) -> Result<Sample, Box<dyn Error>> {
@@ -138,11 +137,9 @@ impl Stand<'_> {
                     });
                 }
                 if load.pipeline == 1 {
-                    for (name, has_log_thread) in [("bare", false), ("bare, log thread", true)] {
-                        let mut exchange = Exchange::of_bench(load.kind, Data::default());
-                        exchange.has_log_thread = has_log_thread;
-                        let leader = Bare::start(&exchange, NODES - 1, None, common)?;
-                        contenders.push(Box::new(BareCluster { name, leader, load, common }));
+                    let exchange = Exchange::of_bench(load.kind, Data::default());
+                    for leader in Bare::start_each(&exchange, NODES - 1, None, common)? {
+                        contenders.push(Box::new(BareCluster { leader, load, common }));
                     }
                 }
                 table::print_throughput(row, &self.in_turns(&contenders)?);

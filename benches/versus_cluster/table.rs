@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::Options;
 use crate::rows::{Row, Work};
 use crate::support::generators::Sample;
-use crate::support::stats::{OTHERS_TOLERATED, median, ratio_range};
+use crate::support::stats::{OTHERS_TOLERATED, Ratio, median};
 
 /// What was measured of a contender.
 pub struct Results {
@@ -43,12 +43,11 @@ pub fn print_header(options: &Options) {
         common.seconds()
     );
     println!(
-        "{:<22}{:>12}{:>12}{:>8}{:>14}{:>8}{:>5}{:>9}{:>9}{:>10}{:>10}",
+        "{:<22}{:>12}{:>12}{:>24}{:>8}{:>5}{:>9}{:>9}{:>10}{:>10}",
         "per second against",
         "kvorum",
         "peer",
-        "ratio",
-        "least..most",
+        "ratio (middle half)",
         "goal",
         "",
         "us/op k",
@@ -69,7 +68,9 @@ pub fn print_throughput(row: &Row, results: &[Results]) {
     for (peer, (_, at_least)) in peers.iter().zip(against) {
         passes &= print_line(kvorum, peer, Goal::FasterBy(*at_least));
     }
-    peers[against.len()..].iter().for_each(print_control);
+    let (peers, controls) = peers.split_at(against.len());
+    let etcd = peers.last().expect("every row has it last");
+    controls.iter().for_each(|control| print_control(control, etcd, |it| it.per_second));
     if let Some(goal) = p50_us {
         let p50 = median(kvorum.samples.iter().map(|sample| sample.p50_us));
         passes &= p50 < goal;
@@ -80,12 +81,13 @@ pub fn print_throughput(row: &Row, results: &[Results]) {
 
 /// Three nodes, the first, against one: CPU time per request.
 pub fn print_spread(row: &Row, results: &[Results]) {
-    let (Work::Spread { at_most, .. }, [three, one, controls @ ..]) = (row.work, results) else {
+    let (Work::Spread { at_most, .. }, [three, one, lone_nodes, lone_node]) = (row.work, results)
+    else {
         return;
     };
     println!("{} (ratio: CPU time per request, at most)", row.title);
     let passes = print_line(three, one, Goal::NotDearerThan(at_most));
-    controls.iter().for_each(print_control);
+    print_control(lone_nodes, lone_node, |it| it.server_us);
     print_verdict(row, passes, results);
 }
 
@@ -109,26 +111,23 @@ pub fn print_failover(row: &Row, gaps: &[Vec<Duration>; 2]) {
 /// One comparison; whether the goal is reached.
 fn print_line(kvorum: &Results, peer: &Results, goal: Goal) -> bool {
     let both = |figure: fn(&Sample) -> f64| {
-        [kvorum, peer].map(|side| side.samples.iter().map(figure).collect::<Vec<_>>())
+        [kvorum, peer].map(|side| side.samples.iter().map(figure)).map(median)
     };
-    let [rates, costs, p50s] =
+    let [rate, cost, p50] =
         [both(|one| one.per_second), both(|one| one.server_us), both(|one| one.p50_us)];
-    let [rate, cost, p50] = [&rates, &costs, &p50s].map(|both| both.clone().map(median));
-    let (ratio, [ours, theirs]) = match goal {
-        Goal::FasterBy(_) => (rate[0] / rate[1], rates),
-        Goal::NotDearerThan(_) => (cost[0] / cost[1], costs),
-    };
+    let ratio = Ratio::of(&kvorum.samples, &peer.samples, |one| match goal {
+        Goal::FasterBy(_) => one.per_second,
+        Goal::NotDearerThan(_) => one.server_us,
+    });
     let (limit, is_reached) = match goal {
-        Goal::FasterBy(least) => (least, ratio >= least),
-        Goal::NotDearerThan(most) => (most, ratio <= most),
+        Goal::FasterBy(least) => (least, ratio.median >= least),
+        Goal::NotDearerThan(most) => (most, ratio.median <= most),
     };
-    let (least, most) = ratio_range(ours, theirs);
     println!(
-        "  {:<20}{:>12.0}{:>12.0}{ratio:>8.2}{:>14}{limit:>8.1}{:>5}{:>9.2}{:>9.2}{:>10.0}{:>10.0}",
+        "  {:<20}{:>12.0}{:>12.0}{ratio:>24}{limit:>8.1}{:>5}{:>9.2}{:>9.2}{:>10.0}{:>10.0}",
         peer.name,
         rate[0],
         rate[1],
-        format!("{least:.2}..{most:.2}"),
         yes(is_reached),
         cost[0],
         cost[1],
@@ -138,12 +137,13 @@ fn print_line(kvorum: &Results, peer: &Results, goal: Goal) -> bool {
     is_reached
 }
 
-/// A side without a goal.
-fn print_control(Results { name, samples }: &Results) {
+/// A side without a goal in the place of kvorum, and the ratio of its `figure` to that of `peer`.
+fn print_control(Results { name, samples }: &Results, peer: &Results, figure: fn(&Sample) -> f64) {
     let middle = |of: fn(&Sample) -> f64| median(samples.iter().map(of));
     println!(
-        "  {name:<20}{:>24.0}{:>53.2}{:>20.0}",
+        "  {name:<20}{:>12.0}{:>36}{:>22.2}{:>19.0}",
         middle(|it| it.per_second),
+        Ratio::of(samples, &peer.samples, figure),
         middle(|it| it.server_us),
         middle(|it| it.p50_us)
     );

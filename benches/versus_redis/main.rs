@@ -2,8 +2,8 @@
 //!
 //! Each row starts a fresh server of each side, stores a million keys in both, and then measures
 //! them in turns (A B A B ...), so that a machine whose speed drifts is the same for both. The
-//! table shows medians, and the least and greatest ratio of neighbouring runs. `-- --quick` for a
-//! first look, `-- get-p1 set-p1` for single rows, `-- --help` for the rest.
+//! table shows medians, also of the ratios of neighbouring runs. `-- --quick` for a first look,
+//! `-- get-p1 set-p1` for single rows, `-- --help` for the rest.
 
 mod commands;
 mod generators;
@@ -88,8 +88,8 @@ fn compare(options: &Options, interrupt: &Interrupt) -> Result<(), Box<dyn Error
 struct Comparison {
     kvorum: Vec<Sample>,
     redis: Vec<Sample>,
-    /// Those of the bare server, in rows without a pipeline.
-    bare: Vec<Sample>,
+    /// Those of the bare servers by their names, in rows without a pipeline.
+    bare: Vec<(&'static str, Vec<Sample>)>,
     /// [`Work::GetBesideSet`]: the same without the writes.
     kvorum_alone: Vec<Sample>,
     redis_alone: Vec<Sample>,
@@ -116,11 +116,12 @@ fn measure_row(
         Work::GetBesideSet => Some(Exchange::of_bench("get", Data::default())),
         _ => None,
     };
-    let bare = exchange.map(|it| Bare::start(&it, 0, server_core, &options.common)).transpose()?;
+    let bare = exchange.map(|it| Bare::start_each(&it, 0, server_core, &options.common));
+    let bare = bare.transpose()?.unwrap_or_default();
     let mut comparison = Comparison {
         kvorum: Vec::new(),
         redis: Vec::new(),
-        bare: Vec::new(),
+        bare: bare.iter().map(|it| (it.name, Vec::new())).collect(),
         kvorum_alone: Vec::new(),
         redis_alone: Vec::new(),
         commands: Vec::new(),
@@ -138,9 +139,9 @@ fn measure_row(
             samples.push(sample);
             alone_samples.extend(alone);
         }
-        if let Some(bare) = &bare {
+        for (bare, (_, samples)) in bare.iter().zip(&mut comparison.bare) {
             let work = Run { server: &servers[0], core: generator_core, options };
-            comparison.bare.push(work.measure_bare(row, bare)?);
+            samples.push(work.measure_bare(row, bare)?);
         }
     }
     Ok(comparison)

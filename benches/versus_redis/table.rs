@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::rows::{Row, Work};
 use crate::support::generators::Sample;
-use crate::support::stats::{self, OTHERS_TOLERATED, ratio_range};
+use crate::support::stats::{self, OTHERS_TOLERATED, Ratio};
 use crate::{Comparison, Options};
 
 /// A thread that is on a CPU for this share of the time can do no more.
@@ -23,12 +23,11 @@ pub fn print_header(options: &Options) {
         options.common.seconds()
     );
     println!(
-        "{:<29}{:>12}{:>12}{:>8}{:>14}{:>8}{:>5}{:>9}{:>9}  {:<24}Redis",
+        "{:<29}{:>12}{:>12}{:>22}{:>8}{:>5}{:>9}{:>9}  {:<24}Redis",
         "requests per second",
         "kvorum",
         "Redis",
-        "ratio",
-        "least..most",
+        "ratio (middle half)",
         "target",
         "",
         "us/op k",
@@ -61,32 +60,24 @@ pub fn print_row(row: &Row, comparison: &Comparison) {
 fn print_throughput(row: &Row, comparison: &Comparison) {
     let Comparison { kvorum, redis, .. } = comparison;
     let per_second = |samples: &[Sample]| median(samples, |sample| sample.per_second);
-    let ratio = per_second(kvorum) / per_second(redis);
-    let all =
-        |samples: &[Sample]| samples.iter().map(|sample| sample.per_second).collect::<Vec<_>>();
-    let (least, most) = ratio_range(all(kvorum), all(redis));
+    let to_redis = |samples| Ratio::of(samples, redis, |sample| sample.per_second);
+    let ratio = to_redis(kvorum);
     println!(
-        "{:<29}{:>12.0}{:>12.0}{:>8.2}{:>14}{:>8.2}{:>5}{:>9.3}{:>9.3}  {:<24}{}",
+        "{:<29}{:>12.0}{:>12.0}{:>22}{:>8.2}{:>5}{:>9.3}{:>9.3}  {:<24}{}",
         row.title,
         per_second(kvorum),
         per_second(redis),
         ratio,
-        format!("{least:.2}..{most:.2}"),
         row.target,
-        if ratio >= row.target { "yes" } else { "NO" },
+        if ratio.median >= row.target { "yes" } else { "NO" },
         median(kvorum, |sample| sample.server_us),
         median(redis, |sample| sample.server_us),
         format!("{} / {}", saturated(kvorum), saturated(redis)),
         row.redis.describe(),
     );
-    if !comparison.bare.is_empty() {
-        let (rate, cpu_us) =
-            (per_second(&comparison.bare), median(&comparison.bare, |it| it.server_us));
-        println!(
-            "{:<29}{rate:>12.0}{:>20.2}{cpu_us:>36.3}",
-            "  bare server",
-            rate / per_second(redis)
-        );
+    for (name, samples) in &comparison.bare {
+        let (rate, cpu_us) = (per_second(samples), median(samples, |it| it.server_us));
+        println!("  {name:<27}{rate:>12.0}{:>34}{cpu_us:>22.3}", to_redis(samples));
     }
 }
 
@@ -106,7 +97,7 @@ fn print_latency(row: &Row, comparison: &Comparison) {
         redis_beside / redis_alone,
         row.redis.describe()
     );
-    println!("  bare  {:>9.0} beside the writes to kvorum", p99(&comparison.bare));
+    println!("  bare  {:>9.0} beside the writes to kvorum", p99(&comparison.bare[0].1));
 }
 
 /// The commands of each row, in the order in which they were started.
