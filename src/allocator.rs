@@ -133,8 +133,8 @@ pub fn start_prefaulting() {
 fn pages_behind(page: usize, top: usize) -> impl Iterator<Item = usize> {
     let end_of_run = |page: usize| (page + 1).next_multiple_of(RUN_PAGES);
     let beyond_run = (page + 1 + PAGES_AHEAD).saturating_sub(end_of_run(page));
-    // Both, because runs are not aligned everywhere. Blocks of a new size begin a run at any time.
-    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run.max(1)))
+    // Both, because runs are not aligned everywhere.
+    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run))
 }
 
 /// Answers false where nothing is mapped.
@@ -146,8 +146,8 @@ fn touch(page: usize) -> bool {
 }
 
 /// The heap is near the end of an arena, the GiB of addresses that mimalloc takes at once. Asked
-/// for a whole run, mimalloc opens the next one now, in this thread. Its first run begins with
-/// a page of mimalloc's own, so the block is the second.
+/// for a whole run, mimalloc opens the next one now, in this thread. An arena begins with a
+/// page of mimalloc's own: small blocks will come behind that page, and this one a run later.
 fn open_arena() {
     // SAFETY: the block is freed as it came; null may be freed, too.
     let block = unsafe {
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn a_full_run_goes_on_behind_all_others() {
         let behind = |page, top| pages_behind(page, top).collect::<Vec<_>>();
-        assert_eq!(behind(16, 50), [17, 18, 64]);
+        assert_eq!(behind(16, 50), [17, 18]);
         assert_eq!(behind(30, 50), [31, 32, 64]);
         assert_eq!(behind(31, 50), [32, 33, 64, 65]);
     }
