@@ -260,7 +260,6 @@ fn no_command_fails_whatever_the_number_of_its_words() {
 
 #[test]
 fn deadlines_of_one_duration_are_compared_as_in_redis() {
-    let words = |text: &str| text.split(' ').map(|word| word.into()).collect::<Command>();
     let commands = ["SET k v EX 1000", "EXPIRE k 1000 gt", "EXPIRE k 1000 LT"].repeat(100);
     let sequence: Vec<_> = commands.into_iter().map(words).collect();
     if let Some(found) = difference(&mut Redis::start(), "2", &sequence) {
@@ -271,7 +270,6 @@ fn deadlines_of_one_duration_are_compared_as_in_redis() {
 /// The log and snapshots hold no longer one.
 #[test]
 fn no_command_makes_a_value_longer_than_any() {
-    let words = |text: &str| text.split(' ').map(|word| word.into()).collect::<Command>();
     let mut node = Node::new();
     let mut refuses = |command: &str| node.ask(0, &words(command)).starts_with(b"-ERR");
     assert!(!refuses("SETBIT k 536870911 1"));
@@ -286,6 +284,10 @@ fn no_command_makes_a_value_longer_than_any() {
         assert!(refuses(command), "{command}");
     }
     assert_eq!(node.ask(0, &words("STRLEN k")), b":67108864\r\n");
+}
+
+fn words(text: &str) -> Command {
+    text.split(' ').map(|word| word.into()).collect()
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -361,7 +363,6 @@ fn shorten(
 
 /// What the two answer differently first, if anything.
 fn difference(redis: &mut Redis, version: &str, sequence: &[Command]) -> Option<Difference> {
-    let words = |text: &str| text.split(' ').map(|word| word.into()).collect::<Command>();
     let mut node = Node::new();
     let hello = words(&format!("HELLO {version}"));
     for command in [words("RESET"), hello.clone(), words("FLUSHALL")] {
