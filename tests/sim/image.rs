@@ -100,6 +100,11 @@ impl LogImage {
         self.awaits_install.is_some() && self.replaced == last
     }
 
+    /// Whether a later snapshot has come behind one whose record was never written.
+    pub fn is_overtaken_by(&self, snapshot: &LogEnd) -> bool {
+        self.awaits_install.is_some_and(|index| index < snapshot.index)
+    }
+
     /// The last member list in it.
     pub fn list(&self) -> Option<&(LogIndex, MemberList)> {
         self.lists.last()

@@ -154,7 +154,8 @@ impl Invariants {
         image.lost.clone_from(&durable.lost);
         let ends = [log_end, image.end()];
         let is_same = image.lsn != durable.lsn || ends.contains(&durable.end());
-        ensure(is_same, "what is durable survives a crash", || {
+        let is_overtaken = snapshot.is_some_and(|end| durable.is_overtaken_by(end));
+        ensure(is_same || is_overtaken, "what is durable survives a crash", || {
             format!("the log ended at {}, now it does at {}", durable.end(), image.end())
         })?;
         let is_there = image.lsn >= durable.lsn;
