@@ -3,14 +3,31 @@
 use kvorum_protocol::keyspace::Keyspace;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, look, look_at_all};
-use kvorum_protocol::{LogIndex, Read, Response, ValueList, ValueListBuilder};
+use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
 
 use crate::core::output::{Answer, Refusal};
 use crate::core::state::State;
 use crate::core::state::store::KeyHash;
 
-/// How many keys of a GET_MANY are brought near before the first is looked up.
-const GET_MANY_AHEAD: usize = 64;
+/// What GETs of these keys find.
+fn get_each<'a>(
+    state: &'a State,
+    keys: &KeyList<'_>,
+) -> impl Iterator<Item = Option<(LogIndex, &'a [u8])>> {
+    let hashed = keys.iter().map(|key| (key, state.store.hash(key)));
+    state.store.prefetched(hashed).map(|(key, hash)| state.get_hashed(hash, key))
+}
+
+/// Appends the list of their values, or nothing.
+fn get_many(state: &State, keys: &KeyList<'_>, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    let start = out.len();
+    let count = u32::try_from(keys.len()).expect("bounded by KEYS_PER_READ_MAX");
+    let mut list = ValueListBuilder::new(count, out);
+    get_each(state, keys).try_for_each(|found| list.push(found)).map_err(|_| {
+        out.truncate(start);
+        Refusal::ReplyTooLarge
+    })
+}
 
 /// What a GET answers.
 #[inline]
@@ -23,10 +40,9 @@ pub fn value_response(found: Option<(LogIndex, &[u8])>) -> Response<'_> {
 
 /// How many bytes of values a read answers.
 pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
-    let bytes_of = |key| state.get(key).map_or(0, |(_, value)| value.len());
     match read {
-        Read::Get(key) => bytes_of(key),
-        Read::GetMany(keys) => keys.iter().map(bytes_of).sum(),
+        Read::Get(key) => state.get(key).map_or(0, |(_, value)| value.len()),
+        Read::GetMany(keys) => get_each(state, keys).flatten().map(|(_, value)| value.len()).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
         // Whatever of its arguments is a key.
         Read::Call(call) => {
@@ -50,17 +66,10 @@ pub fn look_up<'a>(
     match read {
         Read::Get(key) => Ok(value_response(state.get(key))),
         Read::GetMany(keys) => {
-            let count = u32::try_from(keys.len()).expect("bounded by KEYS_PER_REQUEST_MAX");
-            let mut list = ValueListBuilder::new(count, scratch);
-            store.prefetch(keys.iter().take(GET_MANY_AHEAD).map(|key| store.hash(key)));
-            let built = keys.iter().try_for_each(|key| list.push(state.get(key)));
-            built.map_err(|_| Refusal::ReplyTooLarge)?;
+            get_many(state, keys, scratch)?;
             Ok(Response::Values(ValueList::decode(scratch).expect("just written")))
         }
-        Read::Exists(keys) => {
-            let count = keys.iter().filter(|key| state.get(key).is_some()).count();
-            Ok(Response::Number(count as u64))
-        }
+        Read::Exists(keys) => Ok(Response::Number(get_each(state, keys).flatten().count() as u64)),
         Read::Length(key) => {
             let length = state.get(key).map_or(0, |(_, value)| value.len());
             Ok(Response::Number(length as u64))
@@ -112,14 +121,8 @@ pub fn look_up_into(state: &State, read: &Read<'_>, values: &mut Vec<u8>) -> Ans
         };
     }
     if let Read::GetMany(keys) = read {
-        let count = u32::try_from(keys.len()).expect("bounded by KEYS_PER_REQUEST_MAX");
-        let mut list = ValueListBuilder::new(count, values);
-        let built = keys.iter().try_for_each(|key| list.push(state.get(key)));
-        if built.is_err() {
-            values.truncate(start);
-            return Answer::Refused(Refusal::ReplyTooLarge);
-        }
-        return Answer::Values { start, end: values.len() };
+        let got = get_many(state, keys, values);
+        return got.map_or_else(Answer::Refused, |()| Answer::Values { start, end: values.len() });
     }
     match look_up(state, read, &mut Vec::new()) {
         Ok(Response::Value { version, value }) => {

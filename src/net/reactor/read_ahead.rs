@@ -82,8 +82,6 @@ impl Reactor {
                 connection.and_then(|it| it.key_of_get(&buffer[range.clone()], &mut self.server));
             *hash = key.map(|key| store.hash(key));
         }
-        let hashes = || inputs.iter().filter_map(|input| input.hash);
-        store.prefetch_lines(hashes());
-        store.prefetch(hashes());
+        store.prefetch_all(inputs.iter().filter_map(|input| input.hash));
     }
 }

@@ -9,9 +9,6 @@ use super::{SHARDS, Store};
 /// How many items a call looks at, about.
 const ITEMS_SOFT: usize = 2048;
 
-/// How many items that are due are brought near at once, so that their cache misses overlap.
-const LOOKAHEAD: usize = 16;
-
 impl Store {
     /// Whether [`do_chores`](Store::do_chores) would find anything to do.
     #[inline]
@@ -85,15 +82,8 @@ impl Store {
 
     /// The items of keys that are due at `time` and not removed yet, the earliest first.
     pub fn due_items(&self, time: LogTimeMs) -> impl Iterator<Item = &Item> {
-        let mut due = self.deadlines.due(time);
-        let groups = std::iter::from_fn(move || {
-            let group: [_; LOOKAHEAD] = std::array::from_fn(|_| due.next());
-            let hashes = || group.iter().flatten().map(|(_, hash)| *hash);
-            self.prefetch_lines(hashes());
-            self.prefetch(hashes());
-            group[0].is_some().then_some(group)
-        });
-        groups.flatten().flatten().filter_map(|(deadline, hash)| self.item_with(deadline, hash))
+        let due = self.prefetched(self.deadlines.due(time));
+        due.filter_map(|(deadline, hash)| self.item_with(deadline, hash))
     }
 
     /// The items of all keys with a deadline, the earliest first.

@@ -51,6 +51,9 @@ mod writes;
 /// How many small tables.
 pub const SHARDS: usize = 1 << 12;
 
+/// How many items are brought near at once, so that their cache misses overlap.
+const PREFETCHED_TOGETHER: usize = 16;
+
 /// All keys and values, with the log index that last changed each.
 pub struct Store {
     shards: Box<[Shard]>,
@@ -224,7 +227,27 @@ impl Store {
         }
     }
 
-    /// The same for a long value, whose item is near.
+    /// Both for keys that are hashed already.
+    #[inline]
+    pub fn prefetch_all(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
+        self.prefetch_lines(hashes.clone());
+        self.prefetch(hashes);
+    }
+
+    /// Passes on things that have the hash of a key, when its item is on its way.
+    pub fn prefetched<T: Copy>(
+        &self,
+        mut things: impl Iterator<Item = (T, KeyHash)>,
+    ) -> impl Iterator<Item = (T, KeyHash)> {
+        let groups = std::iter::from_fn(move || {
+            let group: [_; PREFETCHED_TOGETHER] = std::array::from_fn(|_| things.next());
+            self.prefetch_all(group.iter().flatten().map(|(_, hash)| *hash));
+            group[0].is_some().then_some(group)
+        });
+        groups.flatten().flatten()
+    }
+
+    /// Starts bringing a long value near, whose item is.
     #[inline]
     pub fn prefetch_value(&self, hash: KeyHash) {
         if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
