@@ -116,13 +116,16 @@ pub const WATCH_BYTES_MAX: usize = 64 << 20;
 /// The longest `host:port` of a member, in bytes: its length is a `u8`.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
-/// The most arguments of a RESP command: as many pairs as a read may have keys, and a name. An MSET
-/// of so many is refused, but in words, and the connection goes on.
+/// The most arguments of a RESP command: as many pairs as a read may have keys, and a name.
 pub const RESP_ARGS_MAX: usize = 2 * KEYS_PER_READ_MAX + 1;
 
 /// The most bytes that RESP spends on one argument beside its content: `$`, a length of at most
 /// nine digits, and two line ends.
 pub const RESP_ARG_FRAMING_BYTES_MAX: usize = 14;
+
+/// What each argument of a RESP command beyond the first [`KEYS_PER_REQUEST_MAX`] adds to its
+/// limit: so a million keys of 30 bytes pass, or a million pairs of 50.
+pub const RESP_FURTHER_ARG_BYTES: usize = 16;
 
 /// A RESP argument of so many bytes is read even when keys and values must be shorter, so that
 /// the words of every command pass.
@@ -211,6 +214,14 @@ impl Limits {
     pub fn request_bytes_max(&self) -> usize {
         (self.key_bytes_max + self.value_bytes_max + 64).max(1 << 20)
     }
+
+    /// The most bytes of a RESP command with so many arguments, as it is sent.
+    #[inline]
+    #[must_use]
+    pub fn resp_command_bytes_max(&self, args: usize) -> usize {
+        let further = args.saturating_sub(KEYS_PER_REQUEST_MAX) * RESP_FURTHER_ARG_BYTES;
+        self.request_bytes_max() + RESP_ARG_FRAMING_BYTES_MAX * (args + 1) + further
+    }
 }
 
 /// A client that talks to a cluster asks for the members when its list is older than this.
@@ -235,5 +246,7 @@ const _: () = assert!(HANDSHAKE_FRAME_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 const _: () = assert!(SESSION_WINDOW_MAX as usize <= SESSION_SLOTS_MAX);
 const _: () = assert!(REPLY_BYTES_MAX > VALUE_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX < 1_000_000_000, "a RESP length has at most nine digits");
-const _: () =
-    assert!(COMMAND_BYTES_MAX + RESP_ARGS_MAX * RESP_ARG_FRAMING_BYTES_MAX < u32::MAX as usize / 4);
+const _: () = assert!(
+    COMMAND_BYTES_MAX + RESP_ARGS_MAX * (RESP_ARG_FRAMING_BYTES_MAX + RESP_FURTHER_ARG_BYTES)
+        < u32::MAX as usize / 4
+);

@@ -7,6 +7,7 @@ mod clients;
 mod examples;
 mod kills;
 mod libraries;
+mod many_keys;
 mod membership;
 mod messages;
 mod milestones;

@@ -96,7 +96,8 @@ impl Op {
 
     /// Whether it has to be linearizable.
     pub fn is_strict(&self) -> bool {
-        self.history.is_some() || matches!(self.wish, Wish::Commands(_))
+        let is_local = self.quorum == Some(Quorum::Count(1));
+        self.history.is_some() || matches!(self.wish, Wish::Commands(_)) && !is_local
     }
 }
 
@@ -339,7 +340,8 @@ impl World {
     fn say(&mut self, client: u32, commands: Commands) {
         let only_reads = commands.only_reads;
         let wish = Wish::Commands(Rc::new(commands));
-        let quorum = self.strict_quorum(only_reads);
+        let is_local = only_reads && self.chance.happens(0.25);
+        let quorum = if is_local { Some(Quorum::Count(1)) } else { self.strict_quorum(only_reads) };
         if !only_reads && self.has_session(client) {
             return self.begin_course(client, wish, quorum);
         }

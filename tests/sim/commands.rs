@@ -177,7 +177,8 @@ impl World {
         let lifetime = lifetime(&mut self.chance);
         let version = self.clients.versions.get(&key).copied().unwrap_or(0).to_string();
         let value = self.clients.new_value().to_string();
-        let words: &[&str] = match self.chance.below(12) {
+        let (other, other_value) = (self.some_key(), self.clients.new_value().to_string());
+        let words: &[&str] = match self.chance.below(15) {
             0 | 1 => &["SET", &value, "PX", &lifetime],
             2 => &["SET", &value, "PX", &lifetime, "NX"],
             3 => &["SET", &value, "XX", "GET", "KEEPTTL"],
@@ -187,6 +188,10 @@ impl World {
             8 => &["PEXPIRE", &lifetime],
             9 => &["CAS", &version, &value],
             10 => &["GETDEL"],
+            // A slice may end between their keys.
+            11 => &["MSET", &value, &other, &other_value],
+            12 => &["MSETNX", &value, &other, &other_value],
+            13 => &["DEL", &other],
             _ => &["DEL"],
         };
         let mut words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
@@ -215,9 +220,11 @@ impl World {
                 && self.options.faults.full_disk.is_none()
                 && self.options.faults.disk_error.is_none();
             let time = if is_exact { self.leader_times.since(op.called_at) } else { LogTimeMs(0) };
-            let is_right = effects.keys().explain(commands, told, (op.decided, applied), time);
+            // R = 1 may see any state that there was, but a whole one.
+            let first = if op.is_strict() { op.decided } else { LogIndex(0) };
+            let is_right = effects.keys().explain(commands, told, (first, applied), time);
             return ensure(is_right, "a read sees one state since it was called", || {
-                format!("{}, {}..{applied}, time {time:?}", shown(), op.decided)
+                format!("{}, {first}..{applied}, time {time:?}", shown())
             });
         }
         let version = match told {

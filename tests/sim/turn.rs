@@ -62,7 +62,7 @@ impl World {
         let machine = &mut self.machines[place];
         let local = machine.clock.now(self.now).monotonic;
         let process = machine.process.as_mut().expect("it was put back");
-        let has_applied = process.core.applied() > applied;
+        let has_applied = process.core.applied() > applied || process.core.is_midway();
         process.hurries = if deadline > local || has_applied { 0 } else { process.hurries + 1 };
         ensure(process.hurries < HURRIES_MAX, "timers that have run out are done with", || {
             let status = process.core.status();
@@ -175,7 +175,7 @@ impl World {
         let (status, core) = (process.core.status(), &process.core);
         self.checks.goes_by(place, core.members_index(), core.members())?;
         self.checks.shows(place, &status)?;
-        if self.bug != Some(Bug::DeleteSkipped) && !core.is_loading() {
+        if self.bug != Some(Bug::DeleteSkipped) && !core.is_loading() && !core.is_midway() {
             self.checks.hashes(place, status.applied, process.core.state().hash())?;
         }
         for member in process.core.progress() {

@@ -5,7 +5,7 @@ use super::args::Arguments;
 use super::connection_state::NameError;
 use super::encode::Reply;
 use crate::error::{DecodeError, ErrorCode};
-use crate::limits::{KEYS_PER_REQUEST_MAX, RESP_NAME_BYTES_MAX};
+use crate::limits::RESP_NAME_BYTES_MAX;
 
 /// Redis shows at most so much of an unknown command and of its arguments.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -23,8 +23,6 @@ pub(super) enum CommandError<'a> {
     Syntax,
     /// A key, value or request is over its limit.
     OverLimit(DecodeError),
-    /// A write of so many keys, which would be one entry of the log.
-    TooManyKeys(usize),
     /// SELECT's or WAIT's argument is no number.
     NotAnInteger,
     /// WAITAOF's numlocal is neither 0 nor 1.
@@ -139,11 +137,6 @@ impl CommandError<'_> {
             }
             CommandError::Syntax => b"ERR syntax error".into(),
             CommandError::OverLimit(error) => format!("ERR {error}").into(),
-            CommandError::TooManyKeys(count) => format!(
-                "ERR {count} keys are over the limit of {KEYS_PER_REQUEST_MAX} keys for one write; \
-                 nothing was applied, send them in parts"
-            )
-            .into(),
             CommandError::NotAnInteger => b"ERR value is not an integer or out of range".into(),
             CommandError::NotZeroOrOne => {
                 b"ERR value is out of range, must be between 0 and 1".into()

@@ -8,9 +8,7 @@ use std::fmt;
 
 use super::args::Args;
 use super::inline;
-use crate::limits::{
-    Limits, RESP_ARG_FRAMING_BYTES_MAX, RESP_ARGS_MAX, RESP_BULK_BYTES_MIN, RESP_INLINE_BYTES_MAX,
-};
+use crate::limits::{Limits, RESP_ARGS_MAX, RESP_BULK_BYTES_MIN, RESP_INLINE_BYTES_MAX};
 
 /// Reads commands off the front of one connection's input.
 ///
@@ -166,8 +164,7 @@ impl Decoder {
             *self = Decoder { scanned: end, args_total: number, args_left: number, skips: false };
         }
         let bytes_max = bulk_bytes_max(limits);
-        let request_bytes_max =
-            limits.request_bytes_max() + RESP_ARG_FRAMING_BYTES_MAX * (self.args_total + 1);
+        let request_bytes_max = limits.resp_command_bytes_max(self.args_total);
         while self.args_left > 0 {
             let (start, length) = match take_length(input, self.scanned, bytes_max)? {
                 Length::Line { start, length } => (start, length),

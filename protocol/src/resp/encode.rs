@@ -3,6 +3,7 @@
 use super::decimal::encode_number;
 use super::neutral;
 use super::shape::Shape;
+use super::slice::Slice;
 use crate::error::ErrorCode;
 use crate::limits::REPLY_BYTES_MAX;
 use crate::response::Response;
@@ -113,6 +114,8 @@ pub(super) struct Reply<'o> {
     /// What the command may still do for it, in bytes that are copied in the same time. Only
     /// scripts have a limit, and one that reaches it gets no reply.
     pub(super) work_left: usize,
+    /// Which of its keys the command is to work on now.
+    pub(super) slice: Slice,
 }
 
 /// The most digits of a `u64`.
@@ -122,12 +125,12 @@ impl<'o> Reply<'o> {
     /// Writes what is bounded otherwise.
     #[inline]
     pub(super) fn new(out: &'o mut Vec<u8>, version: Version) -> Reply<'o> {
-        Reply { out, version, end: usize::MAX, work_left: usize::MAX }
+        Reply { out, version, end: usize::MAX, work_left: usize::MAX, slice: Slice::WHOLE }
     }
 
     /// Writes a neutral reply, in which values come no further than to `end`.
     pub(super) fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
-        Reply { out, version: Version::Resp3, end, work_left: usize::MAX }
+        Reply { out, version: Version::Resp3, end, work_left: usize::MAX, slice: Slice::WHOLE }
     }
 
     /// Counts work that is about to be done; false when that is too much.

@@ -51,6 +51,7 @@ mod queue;
 mod run;
 mod script;
 mod shape;
+mod slice;
 mod slow_log;
 mod spelled;
 mod subscriptions;
@@ -74,10 +75,12 @@ pub use observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work
 pub use orders::{LogLevel, Order, Setting};
 pub use push::Push;
 pub use run::{
-    check_call, grows_data, is_alone, is_message, is_read, look, look_at_all, run, run_transaction,
+    check_call, grows_data, is_alone, is_message, is_read, look, look_at_all, run, run_slice,
+    run_transaction,
 };
 pub use script::{ScriptKeys, is_permitted, run_for_script};
 pub use shape::Shape;
+pub use slice::Slice;
 pub use slow_log::SlowLog;
 pub use spelled::{Spelled, command_of};
 pub use subscriptions::SubscriptionKind;

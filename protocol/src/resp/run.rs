@@ -9,6 +9,7 @@ use super::command_error::CommandError;
 use super::commands::resolve;
 use super::commands::row::{Row, Run, State};
 use super::encode::Reply;
+use super::slice::Slice;
 use crate::command::{Call, Check, Expected, Transaction, check_key, check_value};
 use crate::error::DecodeError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -102,12 +103,41 @@ fn run_upto(
     out: &mut Vec<u8>,
 ) {
     let arguments = args.load(call);
-    answer(out, end, |reply| match state(&resolve(arguments)?.run) {
+    answer(out, end, |reply| run_row(state, keys, arguments, reply));
+}
+
+/// As [`run`], but only the next slice. While the call [is midway](Slice::is_midway) it is to be
+/// run again, with the same `args`, and nothing else may change or see a key.
+pub fn run_slice(
+    keys: &mut dyn KeyspaceMut,
+    call: Call<'_>,
+    slice: &mut Slice,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) {
+    let arguments = if slice.is_midway() { args.of(call.as_bytes()) } else { args.load(call) };
+    answer(out, out.len() + REPLY_BYTES_MAX, |reply| {
+        reply.slice = *slice;
+        run_row(Run::state_alone, keys, arguments, reply).map(|()| *slice = reply.slice)
+    });
+    if !slice.is_midway() {
+        args.trim();
+    }
+}
+
+#[inline]
+fn run_row<'a>(
+    state: fn(&Run) -> Option<State>,
+    keys: &mut dyn KeyspaceMut,
+    arguments: Arguments<'a>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
+    match state(&resolve(arguments)?.run) {
         Some(State::Change(run)) => run(arguments, keys, reply),
         Some(State::Look(run)) => run(arguments, keys, reply),
         Some(State::Answer(run)) => run(arguments, reply),
         None => Err(CommandError::NotHere(arguments.get(0))),
-    });
+    }
 }
 
 fn answer<'a>(

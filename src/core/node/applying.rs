@@ -1,7 +1,8 @@
 //! Entries that are decided change the state, and their clients are answered.
 //!
 //! That is done in slices, between which the members are served: a backlog, or a pipeline of long
-//! scripts, makes no election. Linearizable reads wait meanwhile for all that is decided.
+//! scripts, makes no election. Linearizable reads wait meanwhile for all that is decided. A slice
+//! may end within a command on very many keys; then all reads wait for the end of that entry.
 
 use std::ops::ControlFlow;
 
@@ -19,6 +20,9 @@ use crate::core::time::Instant;
 
 /// What an entry takes beside its scripts, in their steps.
 const ENTRY_STEPS: u64 = 25;
+
+/// What each further key of an entry takes.
+const KEY_STEPS: u64 = 10;
 
 /// With more bytes decided and not applied, the log takes no entries.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
@@ -45,13 +49,28 @@ impl Node {
     #[inline]
     pub(in crate::core) fn is_between_slices(&self) -> bool {
         seeded!(self, ReadsBetweenSlices, return false);
-        self.applying.is_paused && self.log.unapplied_bytes() > 0
+        self.is_midway() || self.applying.is_paused && self.log.unapplied_bytes() > 0
+    }
+
+    /// Whether an entry is applied in part, so that the keys are those of no index.
+    #[inline]
+    #[must_use]
+    pub fn is_midway(&self) -> bool {
+        self.state.slice.is_midway()
+    }
+
+    /// The first index whose keys a read can still see.
+    #[inline]
+    pub(in crate::core) fn first_readable(&self) -> LogIndex {
+        seeded!(self, ReadsWithinEntry, return self.log.applied());
+        if self.is_midway() { self.log.applied().next() } else { self.log.applied() }
     }
 
     /// A count that grows with the time spent on entries and scripts.
     #[inline]
     pub(in crate::core) fn steps(&self) -> u64 {
-        self.log.applied().0 * ENTRY_STEPS + self.state.script_steps()
+        let keys = self.log.applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
+        keys + self.state.script_steps()
     }
 
     /// From now on some writes are timed with this clock while they are applied, and
@@ -79,8 +98,10 @@ impl Node {
             return false;
         }
         let steps_end = self.steps() + self.config.slice_steps;
+        let keys_max = usize::try_from(self.config.slice_steps / KEY_STEPS);
+        self.state.slice.set_keys_max(keys_max.unwrap_or(usize::MAX));
         let has_more = self.apply_until(steps_end, out);
-        self.applying.is_paused = self.steps() >= steps_end;
+        self.applying.is_paused = self.steps() >= steps_end || self.is_midway();
         has_more && !self.applying.is_paused
     }
 
@@ -102,6 +123,9 @@ impl Node {
                 |this, entry| {
                     let began = this.stopwatch.begin(entry.index.0);
                     let outcome = apply(&mut this.state, time, entry);
+                    if this.is_midway() {
+                        return ControlFlow::Break(());
+                    }
                     if let Some(began) = began {
                         let took = this.stopwatch.end(entry.index.0, began);
                         out.timed.push((command_of(&Request::Write(entry.command)), took));

@@ -67,6 +67,7 @@ impl Node {
     #[must_use]
     pub fn has_told_ends(&self) -> bool {
         let time = self.state.store.time();
-        !self.is_loading() && self.state.store.first_deadline().is_none_or(|first| first > time)
+        let is_whole = !self.is_loading() && !self.is_midway();
+        is_whole && self.state.store.first_deadline().is_none_or(|first| first > time)
     }
 }

@@ -48,9 +48,10 @@ impl Room {
         (one_bytes + other_bytes) as u64 + 2 * RECORD_OVERHEAD_BYTES <= self.bytes
     }
 
-    /// The same for a batch of another node, which can not be made smaller. One that is too large
-    /// even for an empty log with its next segment would never find more room: it gets a segment
-    /// of its own.
+    /// The same for a batch that can not be made smaller: another node's, or one of a single entry.
+    /// One that is too large even for an empty log with its next segment would never find more
+    /// room: it gets a segment of its own.
+    #[inline]
     pub fn takes(&self, batch_bytes: usize, log: &Log) -> bool {
         let is_all_there_is = self.next == NextSegment::Ready && log.staged_bytes() == 0;
         self.holds(batch_bytes) || is_all_there_is

@@ -42,6 +42,8 @@ pub enum Bug {
     ReadsBeforeNoop,
     /// A leader answers reads while decided entries wait for their slice.
     ReadsBetweenSlices,
+    /// A read sees an entry that is applied in part.
+    ReadsWithinEntry,
     /// A leader answers reads without asking whether it still is one.
     ReadsWithoutRound,
     /// Reads of an earlier leadership are confirmed by rounds of a later one.
@@ -144,7 +146,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every one.
-    pub const ALL: [Bug; 66] = [
+    pub const ALL: [Bug; 67] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -162,6 +164,7 @@ impl Bug {
         Bug::SkipsLogCheck,
         Bug::ReadsBeforeNoop,
         Bug::ReadsBetweenSlices,
+        Bug::ReadsWithinEntry,
         Bug::ReadsWithoutRound,
         Bug::ReadsSurviveLeadership,
         Bug::FollowerReadsAtOnce,

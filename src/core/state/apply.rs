@@ -5,9 +5,9 @@ mod ahead;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
 
-use kvorum_protocol::command::{Reason, Removed};
+use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::keyspace::{KeyspaceMut, LEASES};
-use kvorum_protocol::resp::{Args, delete_one, run, run_transaction};
+use kvorum_protocol::resp::{Args, Slice, delete_one, run, run_slice, run_transaction};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, SessionSequence, What};
 
 use crate::core::seeded::seeded;
@@ -25,7 +25,7 @@ pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
 
 /// Changes the state as `entry` says, whose log time is `time`. What a command answers is in
-/// [`State::reply`] then.
+/// [`State::reply`] then. The outcome means nothing while its [`State::slice`] is midway.
 #[inline]
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     let version = entry.index;
@@ -64,10 +64,13 @@ fn apply_once(
         return outcome;
     }
     let applied = change(&mut parts, entry);
+    let outcome = Outcome { version, applied };
+    if parts.slice.is_midway() {
+        return outcome;
+    }
     if applied == Applied::Replied {
         replies.keep(version, parts.reply);
     }
-    let outcome = Outcome { version, applied };
     known.note(outcome);
     outcome
 }
@@ -88,14 +91,33 @@ struct Parts<'a> {
     reply: &'a mut Vec<u8>,
     ended: &'a mut u64,
     evicted: &'a mut u64,
+    slice: &'a mut Slice,
+    further_keys: &'a mut u64,
 }
 
 impl<'a> Parts<'a> {
     fn of(state: &'a mut State) -> (Memory<'a>, Parts<'a>) {
         let State { store, charter, sessions, replies, history, scripts, args, reply, .. } = state;
-        let State { ended, evicted, .. } = state;
-        let parts = Parts { store, charter, history, scripts, args, reply, ended, evicted };
+        let State { ended, evicted, slice, further_keys, .. } = state;
+        let parts = Parts {
+            store,
+            charter,
+            history,
+            scripts,
+            args,
+            reply,
+            ended,
+            evicted,
+            slice,
+            further_keys,
+        };
         (Memory { sessions, replies }, parts)
+    }
+
+    /// An entry works on so many keys.
+    #[inline]
+    fn count_keys(&mut self, keys: usize) {
+        *self.further_keys += keys.saturating_sub(1) as u64;
     }
 
     /// Lets commands change the state, and answers what has come of them.
@@ -125,7 +147,7 @@ impl<'a> Parts<'a> {
 #[inline]
 fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let applied = change_alone(parts, entry);
-    if parts.store.has_vacated() {
+    if parts.store.has_vacated() && !parts.slice.is_midway() {
         parts.door(entry.index).hand_over();
     }
     applied
@@ -147,6 +169,7 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             Applied::Written
         }
         Op::SetMany(pairs) => {
+            parts.count_keys(pairs.len());
             let mut door = parts.door(index);
             if door.names(Class::New) {
                 // In the order of Redis, key by key: so the history is told all of it.
@@ -166,17 +189,23 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         }
         Op::Delete { key } => Applied::Deleted(u32::from(delete_one(&mut parts.door(index), key))),
         Op::DeleteMany(keys) => {
+            parts.count_keys(keys.len());
             let mut door = parts.door(index);
             let deleted = keys.iter().filter(|key| delete_one(&mut door, key)).count();
             Applied::Deleted(u32::try_from(deleted).expect("bounded by KEYS_PER_REQUEST_MAX"))
         }
-        Op::Call(call) => parts.run(entry, |door, args, reply| {
-            door.select(call.database());
-            run(door, call, args, reply);
-        }),
-        Op::Transaction(transaction) => parts.run(entry, |door, args, reply| {
-            run_transaction(door, transaction, args, reply);
-        }),
+        Op::Call(call) if call.len() > parts.slice.keys_max() => change_slice(parts, entry, call),
+        Op::Call(call) => {
+            parts.count_keys(call.len() / 2);
+            parts.run(entry, |door, args, reply| {
+                door.select(call.database());
+                run(door, call, args, reply);
+            })
+        }
+        Op::Transaction(transaction) => {
+            parts.count_keys(transaction.calls(true).len());
+            parts.run(entry, |door, args, reply| run_transaction(door, transaction, args, reply))
+        }
         Op::Remove(removal) => {
             let mut prefetcher = Prefetcher::default();
             let mut ahead = removal.iter().skip(LOOKAHEAD);
@@ -200,6 +229,19 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         }
         Op::OpenSession { .. } | Op::Membership(_) => Applied::Nothing,
     }
+}
+
+/// The next slice of a command that may have too many keys for one.
+#[cold]
+fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> Applied {
+    let mut slice = *parts.slice;
+    parts.count_keys(slice.keys_max());
+    let applied = parts.run(entry, |door, args, reply| {
+        door.select(call.database());
+        run_slice(door, call, &mut slice, args, reply);
+    });
+    *parts.slice = slice;
+    applied
 }
 
 /// Removes a key that the leader has named, unless it is another one by now.

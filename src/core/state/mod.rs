@@ -22,7 +22,7 @@ pub mod store;
 
 use std::cell::Cell;
 
-use kvorum_protocol::resp::Args;
+use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, cluster_version};
 
 use crate::core::seeded::seeded;
@@ -54,6 +54,11 @@ pub struct State {
     pub ended: u64,
     /// How many made room for others.
     pub evicted: u64,
+    /// How much of a command is applied at once. While one [is midway](Slice::is_midway) the keys
+    /// are those of no index, and its entry is to be applied again.
+    pub slice: Slice,
+    /// About how many keys entries have worked on since the start, beside one each.
+    pub further_keys: u64,
     /// Room for the arguments of a command.
     args: Args,
     /// What runs scripts.
@@ -94,6 +99,8 @@ impl State {
             read_time: LogTimeMs(0),
             ended: 0,
             evicted: 0,
+            slice: Slice::WHOLE,
+            further_keys: 0,
             args: Args::new(),
             scripts: Scripts::default(),
             #[cfg(feature = "seeded-bugs")]

@@ -73,7 +73,8 @@ impl Node {
             }
             Quorum::All | Quorum::Count(_) => false,
         };
-        let is_applied = asker.after <= self.log.applied() && !self.applying.is_paused;
+        let is_applied = asker.after.max(self.first_readable()) <= self.log.applied()
+            && !self.applying.is_paused;
         matches!(read, Read::Get(_)) && needs_nobody && is_applied && !self.is_loading()
     }
 
@@ -95,7 +96,7 @@ impl Node {
         let is_local = quorum == Quorum::Count(1);
         // Whoever is the only voter, and leads, asks nobody.
         let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
-        let mut after = asker.after;
+        let mut after = asker.after.max(self.first_readable());
         // Another member may have applied more, and shown it.
         if !is_local && self.is_between_slices() {
             after = after.max(self.log.committed());
@@ -388,7 +389,7 @@ impl Node {
             let index = if kind == Kind::Leader { index } else { applied };
             seeded!(self, FollowerReadsAtOnce, index = applied);
             for read in reads {
-                let at = read.after.max(index);
+                let at = read.after.max(index).max(self.first_readable());
                 let (to, deadline) = (read.to, read.deadline);
                 let read = PendingRead { to, read: read.read, condition: None, deadline };
                 self.reads.push(at, read);

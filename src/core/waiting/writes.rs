@@ -64,7 +64,11 @@ impl Node {
         if self.log.open_bytes() >= BATCH_BYTES_SOFT {
             self.seal_open(self.raft.term(), now);
         }
-        if !self.room.holds(self.log.open_bytes() + command.encoded_len()) {
+        let has_room = match self.log.open_bytes() {
+            0 => self.room.takes(command.encoded_len(), &self.log),
+            open_bytes => self.room.holds(open_bytes + command.encoded_len()),
+        };
+        if !has_room {
             return match self.room.is_last() {
                 true => WriteOutcome::Refused(Refusal::DiskFull),
                 false => WriteOutcome::Later,

@@ -1,7 +1,7 @@
 //! One state: whoever executes the same entries has the same keys and the same hash after each of
 //! them, whatever else differs. A log of all kinds of commands is drawn by a seed ([`draw`]), and
-//! replayed from its start and from snapshots, with other secrets, with indexes or without, and
-//! with the work that a node does besides at other moments.
+//! replayed from its start and from snapshots, with other secrets, with indexes or without, in
+//! other slices, and with the work that a node does besides at other moments.
 
 mod draw;
 mod mirror;
@@ -83,7 +83,11 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
         state,
         |state| &state.store,
         |state, entry| {
-            let outcome = apply(state, time, entry);
+            let mut outcome = apply(state, time, entry);
+            while state.slice.is_midway() {
+                state.store.do_chores();
+                outcome = apply(state, time, entry);
+            }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
             each(Seen { index, outcome, hash, keys }, &state.reply);
             ControlFlow::Continue(())
@@ -104,6 +108,7 @@ fn work(state: &mut State, rng: &mut SmallRng) {
         0..3 => state.store.do_chores(),
         3 => state.store.rekey(HashSecret(rng.random())),
         4 => _ = state.store.order(rng.random_range(0..PLACES)),
+        5 => state.slice.set_keys_max(rng.random_range(1..4)),
         _ => {}
     }
 }

@@ -93,6 +93,23 @@ impl Keys {
 
     /// The entry at `index` runs a command, whose name comes first. Answers the reply.
     pub fn run(&mut self, index: LogIndex, words: &[&str]) -> String {
+        let exists = |key| self.find(key, index, self.time_at(index)).is_some();
+        match *words {
+            ["MSETNX", key, _, other, _] if exists(key) || exists(other) => ":0\r\n".to_owned(),
+            [name @ ("MSET" | "MSETNX"), key, value, other, other_value] => {
+                self.set(index, key, value);
+                self.set(index, other, other_value);
+                (if name == "MSET" { "+OK\r\n" } else { ":1\r\n" }).to_owned()
+            }
+            ["DEL", key, other] => {
+                let deleted = [key, other].into_iter().filter(|key| self.delete(index, key));
+                format!(":{}\r\n", deleted.count())
+            }
+            _ => self.run_on_one_key(index, words),
+        }
+    }
+
+    fn run_on_one_key(&mut self, index: LogIndex, words: &[&str]) -> String {
         let (key, time) = (words[1], self.time_at(index));
         let (reply, change) = run(words, self.find(key, index, time), index, time);
         let item = match change {
@@ -129,7 +146,7 @@ impl Keys {
         time: LogTimeMs,
     ) -> bool {
         let from = (first, time);
-        (first.0..=last.0).map(LogIndex).any(|index| match told {
+        (first.0..=last.0).rev().map(LogIndex).any(|index| match told {
             Told::Value(version, value) => {
                 let item = self.find_for_read(read.key(), index, from);
                 item.is_some_and(|item| (item.version, &item.value) == (*version, value))

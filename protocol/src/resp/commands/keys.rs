@@ -159,7 +159,9 @@ fn delete<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    reply.unsigned(args.from(1).filter(|key| delete_one(keys, key)).count() as u64);
+    let deleted = reply.slice.take(args.len() - 1).filter(|at| delete_one(keys, args.get(at + 1)));
+    let deleted = reply.slice.sum(deleted.count());
+    reply.unsigned(deleted);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use crate::command::{Command, KeyList, Op, PairList, check_key};
 use crate::error::DecodeError;
-use crate::limits::{KEYS_PER_REQUEST_MAX, Limits};
+use crate::limits::Limits;
 use crate::request::{Read, Request};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
@@ -42,7 +42,6 @@ pub(super) fn logged_keys<'a>(
     limits: &Limits,
     scratch: &'a mut Vec<u8>,
 ) -> Result<KeyList<'a>, CommandError<'a>> {
-    check_count(args.len() - 1)?;
     let list = KeyList::encode(args.from(1), limits, scratch).map_err(CommandError::OverLimit)?;
     check_request(list.as_bytes(), limits)?;
     Ok(list)
@@ -54,15 +53,10 @@ pub(super) fn logged_pairs<'a>(
     limits: &Limits,
     scratch: &'a mut Vec<u8>,
 ) -> Result<PairList<'a>, CommandError<'a>> {
-    check_count(args.len() / 2)?;
     let list =
         PairList::encode(args.pairs_from(1), limits, scratch).map_err(CommandError::OverLimit)?;
     check_request(list.as_bytes(), limits)?;
     Ok(list)
-}
-
-fn check_count(keys: usize) -> Result<(), CommandError<'static>> {
-    if keys <= KEYS_PER_REQUEST_MAX { Ok(()) } else { Err(CommandError::TooManyKeys(keys)) }
 }
 
 /// The log's own framing makes a list of many small pairs longer than RESP's limit on the bytes

@@ -427,9 +427,13 @@ fn mset<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     check_pairs("mset", args)?;
-    args.pairs_from(1).for_each(|(key, value)| store(keys, key, value, None));
+    reply.slice.take(args.len() / 2).for_each(|pair| store_pair(keys, args, pair));
     reply.simple("OK");
     Ok(())
+}
+
+fn store_pair(keys: &mut dyn KeyspaceMut, args: Arguments<'_>, pair: usize) {
+    store(keys, args.get(2 * pair + 1), args.get(2 * pair + 2), None);
 }
 
 fn msetnx<'a>(
@@ -438,9 +442,15 @@ fn msetnx<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     check_pairs("msetnx", args)?;
-    let are_absent = args.pairs_from(1).all(|(key, _)| keys.find(key).is_none());
+    // Each key is looked for, and then each is stored.
+    let pairs = args.len() / 2;
+    let steps = reply.slice.take(2 * pairs);
+    let mut looked_for = steps.start..steps.end.min(pairs);
+    let are_absent = looked_for.all(|pair| keys.find(args.get(2 * pair + 1)).is_none());
     if are_absent {
-        args.pairs_from(1).for_each(|(key, value)| store(keys, key, value, None));
+        (steps.start.max(pairs)..steps.end).for_each(|step| store_pair(keys, args, step - pairs));
+    } else {
+        reply.slice.finish();
     }
     reply.unsigned(u64::from(are_absent));
     Ok(())

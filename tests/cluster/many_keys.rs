@@ -1,0 +1,47 @@
+//! Commands on a million keys, as Redis takes them: each is one entry, applied in slices.
+
+use std::thread;
+
+use crate::support::client::Text;
+use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
+use crate::support::until;
+
+const KEYS: usize = 1_000_000;
+
+/// Counts the keys with R = 1, once the node has shown between two slices that it has some of them.
+fn read_between_slices(address: &str) -> Vec<String> {
+    let (mut operator, mut reader) = (Text::connect(address), Resp::connect(address));
+    assert_eq!(reader.ask(&["READONLY"]), ["+OK "]);
+    let status = until("the first slice is applied", || {
+        Some(operator.ask("STATUS")).filter(|status| !status.contains(" keys=0 "))
+    });
+    assert!(!status.contains(&format!(" keys={KEYS} ")), "no answer between two slices");
+    reader.ask(&["DBSIZE"])
+}
+
+/// The entries are longer than the first segments of a log, at the leader and at the learner.
+#[test]
+fn a_million_keys_change_at_once_and_others_are_served_meanwhile() {
+    let cluster = Cluster::start_with(1, 1, &["--quorum-timeout-ms", "60000"]);
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("user:{number:025}")).collect();
+    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    let pairs = |value| keys.iter().flat_map(|key| [*key, value]).collect::<Vec<_>>();
+    let mut client = Resp::connect(cluster.address(cluster.leader()));
+    let mut ask = |name, words: &[&str]| {
+        client.send(&[&[name], words].concat());
+        client.next()
+    };
+    let addresses = [1, 2].map(|id| cluster.address(id));
+    thread::scope(|scope| {
+        let readers = addresses.map(|address| scope.spawn(move || read_between_slices(address)));
+        assert_eq!(ask("MSETNX", &pairs("1")), ":1 ");
+        readers.into_iter().for_each(|it| assert_eq!(it.join().unwrap(), [format!(":{KEYS} ")]));
+    });
+    assert_eq!(ask("MSET", &pairs("2")), "+OK ");
+    assert!(ask("MGET", &keys) == format!("*{KEYS} {}", "$1 2 ".repeat(KEYS)));
+    assert_eq!(ask("DEL", &keys[..KEYS - 1]), format!(":{} ", KEYS - 1));
+    assert_eq!(ask("MSETNX", &pairs("3")), ":0 ", "the last key exists");
+    cluster.wait_until_applied(&[1, 2]);
+    assert_eq!([1, 2].map(|id| cluster.node(id).status_number("keys")), [1, 1]);
+}
