@@ -7,6 +7,7 @@ pub mod client;
 pub mod config;
 pub mod core;
 pub mod disk;
+pub mod loan;
 pub mod net;
 pub mod snapshot;
 pub mod storage;

@@ -4,11 +4,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which modules of the root package each module may name. The pure core names no other; a module
-/// that is not listed here is in no layer yet.
-const LAYERS: [(&str, &[&str]); 13] = [
+/// Which modules of the root package each module may name. The pure core names only `loan`, which
+/// is a part of freeing memory; a module that is not listed here is in no layer yet.
+const LAYERS: [(&str, &[&str]); 14] = [
     ("allocator", &[]),
-    ("core", &[]),
+    ("loan", &[]),
+    ("core", &["loan"]),
     ("config", &[]),
     ("disk", &[]),
     ("snapshot", &["core", "disk"]),
@@ -17,7 +18,21 @@ const LAYERS: [(&str, &[&str]); 13] = [
     ("watch", &["core"]),
     ("tls", &[]),
     ("client", &["tls"]),
-    ("net", &["allocator", "config", "core", "disk", "snapshot", "storage", "tls", "wal", "watch"]),
+    (
+        "net",
+        &[
+            "allocator",
+            "config",
+            "core",
+            "disk",
+            "loan",
+            "snapshot",
+            "storage",
+            "tls",
+            "wal",
+            "watch",
+        ],
+    ),
     ("bench", &["client", "tls"]),
     ("cli", &["bench", "client", "config", "core", "disk", "net", "snapshot", "tls", "wal"]),
 ];
@@ -75,7 +90,7 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 9] = [
+const UNSAFE: [&str; 10] = [
     "src/allocator.rs",
     "src/core/state/scripts/lua/api.rs",
     "src/core/state/scripts/lua/arena.rs",
@@ -84,6 +99,7 @@ const UNSAFE: [&str; 9] = [
     "src/core/state/scripts/lua/places.rs",
     "src/core/state/store/item.rs",
     "src/disk/map.rs",
+    "src/loan.rs",
     "tests/support/counting.rs",
 ];
 

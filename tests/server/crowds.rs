@@ -7,18 +7,9 @@ use std::time::Duration;
 
 use crate::support::client::{Raw, Text};
 use crate::support::cluster::free_address;
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, bulk, spell};
 use crate::support::server::Server;
 use crate::support::until;
-
-fn spell(words: &[&str]) -> String {
-    let strings = words.iter().map(|word| bulk(word));
-    format!("*{}\r\n{}", words.len(), strings.collect::<String>())
-}
-
-fn bulk(word: &str) -> String {
-    format!("${}\r\n{word}\r\n", word.len())
-}
 
 fn expect(client: &mut Raw, reply: &str) {
     assert!(client.bytes(reply.len()) == reply.as_bytes(), "not {reply:.40}");

@@ -10,6 +10,7 @@ mod faults;
 mod field;
 mod hostile;
 mod http;
+mod large_values;
 mod messages;
 mod operators;
 mod python_client;

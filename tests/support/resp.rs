@@ -5,6 +5,17 @@ use std::net::TcpStream;
 
 use super::PATIENCE;
 
+/// A command as it is sent.
+pub fn spell(words: &[&str]) -> String {
+    let strings = words.iter().map(|word| bulk(word));
+    format!("*{}\r\n{}", words.len(), strings.collect::<String>())
+}
+
+/// A string as it is sent.
+pub fn bulk(word: &str) -> String {
+    format!("${}\r\n{word}\r\n", word.len())
+}
+
 pub struct Resp {
     stream: BufReader<TcpStream>,
     marks: u32,
@@ -20,11 +31,7 @@ impl Resp {
     }
 
     pub fn send(&mut self, words: &[&str]) {
-        let mut command = format!("*{}\r\n", words.len());
-        for word in words {
-            command += &format!("${}\r\n{word}\r\n", word.len());
-        }
-        self.stream.get_mut().write_all(command.as_bytes()).expect("it reads");
+        self.stream.get_mut().write_all(spell(words).as_bytes()).expect("it reads");
     }
 
     /// The next thing that comes, whole, with a space for each line end; `None`: the connection has

@@ -23,6 +23,7 @@ mod latencies;
 mod observers;
 mod opening;
 mod outbox;
+mod pipe;
 mod rate;
 mod replies;
 mod report;

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Write};
 
 use mio::net::TcpStream;
 
+use super::pipe::Pipe;
 use super::replies::Replies;
 
 /// An outbox larger than this is given back to the allocator when it is empty.
@@ -25,6 +26,8 @@ const FULL_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub struct OutboxPool {
     spare: Vec<Vec<u8>>,
+    /// Made when the first value is lent.
+    pipe: Option<Pipe>,
 }
 
 /// Bytes to send.
@@ -68,12 +71,12 @@ impl Outbox {
     #[inline]
     pub fn replies<'a>(
         &'a mut self,
-        pool: &mut OutboxPool,
+        pool: &'a mut OutboxPool,
         socket: Option<&'a TcpStream>,
     ) -> Replies<'a> {
         self.buffer(pool);
         let socket = socket.filter(|_| self.full.is_empty());
-        Replies::new(&mut self.bytes, &mut self.sent, socket)
+        Replies::new(&mut self.bytes, &mut self.sent, socket, &mut pool.pipe)
     }
 
     #[cold]

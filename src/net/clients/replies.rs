@@ -1,12 +1,17 @@
 //! The replies that a connection is given while it is served. Most are printed into its outbox, and
 //! leave together. A large value goes from the store straight to the socket: to copy it among the
-//! other replies first costs nearly as much as sending it.
+//! other replies first costs nearly as much as sending it. One that is [lent](crate::loan) is not
+//! copied by the kernel either.
 
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
 
 use mio::net::TcpStream;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
+
+use super::pipe::Pipe;
+use crate::core::state::store::Item;
+use crate::loan::Lent;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const SENT_ALONE_BYTES_MIN: usize = 64 << 10;
@@ -24,6 +29,7 @@ pub struct Replies<'a> {
     sent: &'a mut usize,
     /// `None` when the socket takes no more in this turn, or nothing as it is.
     socket: Option<&'a TcpStream>,
+    pipe: &'a mut Option<Pipe>,
     /// What the socket has taken in this turn.
     sent_bytes: usize,
     /// Whether no request is there behind the one that is answered.
@@ -37,8 +43,9 @@ impl<'a> Replies<'a> {
         outbox: &'a mut Vec<u8>,
         sent: &'a mut usize,
         socket: Option<&'a TcpStream>,
+        pipe: &'a mut Option<Pipe>,
     ) -> Replies<'a> {
-        Replies { outbox, sent, socket, sent_bytes: 0, is_last: false }
+        Replies { outbox, sent, socket, pipe, sent_bytes: 0, is_last: false }
     }
 
     /// How many bytes the socket has taken from here.
@@ -57,7 +64,28 @@ impl<'a> Replies<'a> {
     /// Sends the outbox with `value` and `end` behind it. What the socket does not take is
     /// appended.
     pub fn send(&mut self, value: &[u8], end: &[u8]) {
-        let mut taken = self.offer(value, end);
+        self.send_copy(value, end, SendFlags::empty());
+    }
+
+    /// The same for the value of an item, which may be lent.
+    pub fn send_item(&mut self, item: &Item, end: &[u8]) {
+        let Some(lent) = item.lend() else { return self.send(item.value(), end) };
+        self.send_copy(lent.head, &[], SendFlags::MORE);
+        let taken = self.offer_pages(&lent);
+        self.sent_bytes += taken;
+        self.send(&item.value()[lent.head.len() + taken..], end);
+    }
+
+    /// Answers how many bytes of the pages the socket has taken.
+    fn offer_pages(&mut self, lent: &Lent<'_>) -> usize {
+        if self.pipe.is_none() {
+            *self.pipe = Pipe::new().ok();
+        }
+        self.socket.zip(self.pipe.as_mut()).map_or(0, |(socket, pipe)| pipe.send(lent, socket))
+    }
+
+    fn send_copy(&mut self, value: &[u8], end: &[u8], flags: SendFlags) {
+        let mut taken = self.offer(value, end, flags);
         for part in [value, end] {
             let (_, left) = part.split_at(taken.min(part.len()));
             taken -= part.len() - left.len();
@@ -66,16 +94,16 @@ impl<'a> Replies<'a> {
     }
 
     /// Answers how many bytes behind the outbox the socket has taken.
-    fn offer(&mut self, value: &[u8], end: &[u8]) -> usize {
+    fn offer(&mut self, value: &[u8], end: &[u8], flags: SendFlags) -> usize {
         let Some(socket) = self.socket else { return 0 };
         let unsent = &self.outbox[*self.sent..];
         let unsent_bytes = unsent.len();
         let parts = [unsent, value, end].map(IoSlice::new);
         // Not writev, whose way leads through the file system. What is wrong with the socket is
         // found again when the outbox is sent.
+        let flags = flags | SendFlags::NOSIGNAL;
         let taken =
-            sendmsg(socket, &parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)
-                .unwrap_or(0);
+            sendmsg(socket, &parts, &mut SendAncillaryBuffer::default(), flags).unwrap_or(0);
         self.sent_bytes += taken;
         if taken < unsent_bytes + value.len() + end.len() || self.sent_bytes >= SENT_BYTES_MAX {
             self.socket = None;
@@ -115,9 +143,9 @@ mod tests {
         let server = listener.accept().unwrap().0;
         server.set_nonblocking(true).unwrap();
         let server = TcpStream::from_std(server);
-        let (mut outbox, mut sent) = (b"sent, unsent".to_vec(), 6);
+        let (mut outbox, mut sent, mut pipe) = (b"sent, unsent".to_vec(), 6, None);
         let mut expected = outbox[sent..].to_vec();
-        let mut replies = Replies::new(&mut outbox, &mut sent, Some(&server));
+        let mut replies = Replies::new(&mut outbox, &mut sent, Some(&server), &mut pipe);
         let mut values = 0;
         while replies.sends(SENT_ALONE_BYTES_MIN) {
             values += 1;
@@ -143,14 +171,14 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let socket = TcpStream::from_std(client);
-        let (mut outbox, mut sent) = (Vec::new(), 0);
-        let mut replies = Replies::new(&mut outbox, &mut sent, Some(&socket));
+        let (mut outbox, mut sent, mut pipe) = (Vec::new(), 0, None);
+        let mut replies = Replies::new(&mut outbox, &mut sent, Some(&socket), &mut pipe);
         assert!(!replies.sends(SENT_LAST_BYTES_MIN) && replies.sends(SENT_ALONE_BYTES_MIN));
         replies.is_last = true;
         assert!(replies.sends(SENT_LAST_BYTES_MIN) && !replies.sends(SENT_LAST_BYTES_MIN - 1));
         replies.send(&[b'x'; SENT_BYTES_MAX], b"");
         assert!(!replies.sends(SENT_ALONE_BYTES_MIN), "others have their turn");
-        let replies = Replies::new(&mut outbox, &mut sent, None);
+        let replies = Replies::new(&mut outbox, &mut sent, None, &mut pipe);
         assert!(!replies.sends(SENT_ALONE_BYTES_MIN));
     }
 }

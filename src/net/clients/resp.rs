@@ -22,6 +22,7 @@ use super::turn::{Pause, Served, Turn};
 use super::users::Login;
 use crate::config::Fsync;
 use crate::core::state::store::KeyHash;
+use crate::loan;
 
 /// What the room for the keys of commands keeps.
 pub(super) const KEPT_LIST_BYTES: usize = 1 << 20;
@@ -310,6 +311,7 @@ impl RespSide {
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
         let level = is_local.then_some(Quorum::Count(1));
         let terms = Terms { level, hash, is_judged: true, ..Terms::default() };
+        let mut lent_key = None;
         let print = |response: &Response<'_>| {
             let Some(version) = version else { return };
             match *response {
@@ -317,12 +319,23 @@ impl RespSide {
                     if out.sends(value.len()) && self.slots.is_empty() =>
                 {
                     encode_bulk_head(out, value.len());
-                    out.send(value, BULK_END);
+                    match request {
+                        // Its item is looked up when the node is not borrowed any more.
+                        Request::Read(Read::Get(key)) if value.len() >= loan::VALUE_BYTES_MIN => {
+                            lent_key = Some(*key);
+                        }
+                        _ => out.send(value, BULK_END),
+                    }
                 }
                 _ => self.slots.reply(out, |out| encode(out, version, shape, response)),
             }
         };
         let outcome = client.carry_out(turn, tag, request, &terms, print);
+        if let Some(key) = lent_key {
+            let state = turn.node.state();
+            let item = state.item_hashed(state.store.hash(key), key).expect("it was just read");
+            out.send_item(item, BULK_END);
+        }
         self.slots.settle(outcome, (version, shape))
     }
 

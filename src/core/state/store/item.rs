@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Each of the fields from `deadline` to `database` is there only where its flag is set, so a key
-//! that was written once, and has no deadline, pays for none of them.
+//! that was written once, and has no deadline, pays for none of them. Behind a large value stands
+//! one more byte, its [`Loan`].
 //!
 //! A `Box<[u8]>` would do the same without `unsafe`, but as a fat pointer it takes twice the room
 //! in the table: at ten million keys that is 80 to 160 MB.
@@ -19,6 +20,8 @@ use std::ptr::NonNull;
 
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
+
+use crate::loan::{self, Lent, Loan};
 
 const HEADER_BYTES: usize = 12;
 const ALIGN: usize = 4;
@@ -170,7 +173,7 @@ pub struct Item {
 // SAFETY: an `Item` owns its allocation alone, as a `Box<[u8]>` does, and holds nothing that is
 // bound to a thread.
 unsafe impl Send for Item {}
-// SAFETY: `&Item` only reads the allocation.
+// SAFETY: `&Item` only reads the allocation, but for its `Loan`, which is atomic.
 unsafe impl Sync for Item {}
 
 impl Item {
@@ -190,13 +193,16 @@ impl Item {
         let Some(header) = NonNull::new(unsafe { alloc(layout) }) else {
             handle_alloc_error(layout)
         };
-        // SAFETY: the allocation holds the header, the fields, the key and the value, and is new,
-        // so it overlaps no source.
+        // SAFETY: the allocation holds the header, the fields, the key, the value and its loan, and
+        // is new, so it overlaps no source.
         unsafe {
             let mut end = header.as_ptr().add(HEADER_BYTES + flags.bytes());
             for part in [key, value[0], value[1]] {
                 std::ptr::copy_nonoverlapping(part.as_ptr(), end, part.len());
                 end = end.add(part.len());
+            }
+            if has_loan(value_len) {
+                end.cast::<Loan>().write(Loan::default());
             }
         }
         let mut item = Item { header };
@@ -274,6 +280,22 @@ impl Item {
         }
     }
 
+    /// The value is about to be sent: answers it if that takes no copy.
+    pub fn lend(&self) -> Option<Lent<'_>> {
+        self.loan()?.lend(self.value())
+    }
+
+    #[inline]
+    fn loan(&self) -> Option<&Loan> {
+        // SAFETY: `of_parts` has written it behind a value of this length.
+        has_loan(self.value_len()).then(|| unsafe { self.header.add(self.bytes()).cast().as_ref() })
+    }
+
+    #[inline]
+    fn is_lent(&self) -> bool {
+        self.loan().is_some_and(Loan::is_out)
+    }
+
     /// Whether it has no deadline and no lease, and is in database 0.
     #[inline]
     pub fn is_plain(&self) -> bool {
@@ -287,10 +309,10 @@ impl Item {
     }
 
     /// Replaces the value by one of the same length, and leaves the fields as they are. Answers
-    /// false, and changes nothing, when the lengths differ.
+    /// false, and changes nothing, when the lengths differ or the value is lent.
     #[inline]
     pub fn rewrite(&mut self, version: LogIndex, value: &[u8]) -> bool {
-        if value.len() != self.value_len() {
+        if value.len() != self.value_len() || self.is_lent() {
             return false;
         }
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
@@ -308,11 +330,11 @@ impl Item {
     }
 
     /// Replaces the bytes of the value from `at` on, in place. Answers false, and changes nothing,
-    /// when they do not fit, or other fields are there than before.
+    /// when they do not fit, other fields are there than before, or the value is lent.
     pub fn patch(&mut self, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> bool {
         let (value_len, flags) = (self.value_len(), fields.flags(version));
         let fits = at.checked_add(bytes.len()).is_some_and(|end| end <= value_len);
-        if !fits || flags != self.flags() {
+        if !fits || flags != self.flags() || self.is_lent() {
             return false;
         }
         let key_len = self.key_len();
@@ -326,7 +348,7 @@ impl Item {
         true
     }
 
-    /// How many bytes the item asks of the allocator.
+    /// How many bytes the item asks of the allocator, without its loan.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.key_at() + self.key_len() + self.value_len()
@@ -426,7 +448,18 @@ impl Item {
 }
 
 impl Drop for Item {
+    #[inline]
     fn drop(&mut self) {
+        if self.is_lent() {
+            // SAFETY: as in `value`, and `&mut self` leaves no other reference to it.
+            let value = unsafe {
+                let start = self.header.as_ptr().add(self.key_at() + self.key_len());
+                std::slice::from_raw_parts_mut(start, self.value_len())
+            };
+            if !Loan::recall(value) {
+                return;
+            }
+        }
         let layout = layout(self.flags(), self.key_len(), self.value_len());
         // SAFETY: allocated in `of_parts` with this layout: neither the flags nor a length ever
         // change.
@@ -448,8 +481,14 @@ pub(super) fn prefetch(at: *const u8) {
     let _ = at;
 }
 
+#[inline]
+fn has_loan(value_len: usize) -> bool {
+    value_len >= loan::VALUE_BYTES_MIN
+}
+
 fn layout(flags: Flags, key_len: usize, value_len: usize) -> Layout {
-    Layout::from_size_align(HEADER_BYTES + flags.bytes() + key_len + value_len, ALIGN)
+    let loan_bytes = if has_loan(value_len) { size_of::<Loan>() } else { 0 };
+    Layout::from_size_align(HEADER_BYTES + flags.bytes() + key_len + value_len + loan_bytes, ALIGN)
         .expect("bounded by KEY_BYTES_MAX and VALUE_BYTES_MAX")
 }
 
