@@ -151,6 +151,11 @@ pub struct ServeFlags {
     #[arg(long, value_name = "always|MS|never")]
     pub fsync: Option<String>,
 
+    /// While small writes follow each other closely, two threads look for work up to this long
+    /// before they sleep: quicker writes for more CPU time [default: 500, on one core 0]
+    #[arg(long, value_name = "US")]
+    pub busy_poll_us: Option<String>,
+
     /// How often an idle leader is heard [default: 50]
     #[arg(long, value_name = "MS")]
     pub heartbeat_ms: Option<String>,
@@ -288,6 +293,7 @@ impl ServeFlags {
             ("read_quorum", self.read_quorum.as_slice()),
             ("quorum_timeout_ms", self.quorum_timeout_ms.as_slice()),
             ("fsync", self.fsync.as_slice()),
+            ("busy_poll_us", self.busy_poll_us.as_slice()),
             ("heartbeat_ms", self.heartbeat_ms.as_slice()),
             ("election_timeout_ms", self.election_timeout_ms.as_slice()),
             ("key_bytes_max", self.key_bytes_max.as_slice()),

@@ -113,6 +113,8 @@ pub struct Config {
     pub quorum_timeout_ms: u64,
     /// When a write counts as durable.
     pub fsync: Fsync,
+    /// How long threads look for work at most before they sleep; `None`: what suits the machine.
+    pub busy_poll_us: Option<u64>,
     /// How often a leader that has nothing to say says so.
     pub heartbeat_ms: u64,
     /// T: a follower that hears nothing stands for election after a random time in [T, 2T).
@@ -262,6 +264,7 @@ impl Config {
             read_quorum: given(low, "read_quorum", value::read_quorum)?.unwrap_or(Quorum::Majority),
             quorum_timeout_ms: number(low, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
             fsync: given(low, "fsync", value::fsync)?.unwrap_or(Fsync::Always),
+            busy_poll_us: given(low, "busy_poll_us", value::busy_poll_us)?,
             heartbeat_ms: number(low, "heartbeat_ms", 50, TIMEOUT_MS_MAX)?,
             election_timeout_ms: number(low, "election_timeout_ms", 300, TIMEOUT_MS_MAX)?,
             limits: Limits {

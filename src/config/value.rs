@@ -43,6 +43,13 @@ pub(super) fn fsync(word: &str) -> Result<Fsync, String> {
     }
 }
 
+pub(super) fn busy_poll_us(word: &str) -> Result<u64, String> {
+    // Beside a longer wait a wake-up costs nothing.
+    const MAX: u64 = 1000;
+    let us = word.parse().ok().filter(|us| *us <= MAX);
+    us.ok_or_else(|| format!("a number of microseconds from 0 to {MAX}"))
+}
+
 pub(super) fn evict(word: &str) -> Result<Evict, String> {
     match word.to_ascii_lowercase().as_str() {
         "none" => Ok(Evict::None),

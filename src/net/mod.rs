@@ -14,6 +14,7 @@
 //! admitted in a turn goes to `log_io` and to `peer` as one batch; what they report makes the core
 //! answer, and the connection prints that.
 
+mod busy_poll;
 mod clients;
 mod clock;
 mod histogram;

@@ -14,6 +14,7 @@
 mod connections;
 mod finish;
 mod read_ahead;
+mod sleep;
 mod snapshots;
 mod users;
 mod voice;
@@ -25,18 +26,16 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_protocol::limits::RETIREMENT;
 use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{LogIndex, Member};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use slab::Slab;
 
-use super::clock;
 use super::listener::Listener;
 use super::peer::{self, Peers, PeersConfig};
 use super::signals::{Order, Orders};
+use super::{busy_poll, clock};
 use crate::config::Fsync;
 use crate::core::{Disagreement, Instant, Node, Now, Output, SessionBounds};
 use crate::disk::Disk;
@@ -54,6 +53,7 @@ pub use windows::Ending;
 
 use connections::{BACKLOG_RETRY, connection_mut, enqueue, soil};
 use read_ahead::ReadAhead;
+use sleep::Wakefulness;
 
 const LISTENER: Token = Token(usize::MAX);
 const LOG: Token = Token(usize::MAX - 1);
@@ -70,9 +70,6 @@ const RETRIED_BYTES_MIN: usize = 4 << 20;
 /// Clients that come before the node is ready wait at the port, where a lone node would tell them
 /// that it has no leader. But only so long: a node whose disk is stuck has to answer, too.
 const OPENING_DELAY_MAX: Duration = Duration::from_secs(5);
-
-/// How long the poll may sleep after the signal.
-const FINISH_POLL: Duration = Duration::from_millis(10);
 
 /// The one thread that owns everything.
 pub struct Reactor {
@@ -111,6 +108,7 @@ pub struct Reactor {
     /// Records on their way to the thread that writes them.
     log: LogQueue,
     pacing: Pacing,
+    wakefulness: Wakefulness,
     log_thread: LogThread,
     /// The other members, and who reads the log back for them; `None` for a lone node.
     peers: Option<Peers>,
@@ -171,7 +169,8 @@ impl Reactor {
         let waker = Arc::new(Waker::new(poll.registry(), LOG)?);
         let mut source = SourceFd(&orders.descriptor());
         poll.registry().register(&mut source, SIGNALS, Interest::READABLE)?;
-        let log_thread = LogThread::start(writer, fsync, Arc::clone(&waker))?;
+        let window_max = busy_poll::window_max(server.config.busy_poll_us);
+        let log_thread = LogThread::start(writer, fsync, window_max, Arc::clone(&waker))?;
         let snapshots = Snapshots::new(snapshots, &clock::now());
         let (cluster, sessions) = (server.cluster_id, SessionBounds::default());
         let work = SnapshotWork::new(Arc::clone(&disk), cluster, sessions);
@@ -209,6 +208,7 @@ impl Reactor {
             node,
             out: Output::default(),
             pacing: Pacing::default(),
+            wakefulness: Wakefulness::default(),
             log_thread,
             peers,
             reader,
@@ -316,6 +316,10 @@ impl Reactor {
         if let Some(jump) = self.node.take_clock_jump() {
             log::warn!("{jump}");
         }
+        if !self.node.leads() && !self.log.is_busy() {
+            // The disk writes what the leader has sent, while what it has decided is applied.
+            self.submit(&now);
+        }
         self.speak(&now);
         self.retry_backlog(&now);
         self.resume_slowed(&now);
@@ -340,50 +344,6 @@ impl Reactor {
         self.take_snapshot(&now, is_idle);
         self.sweep(&now);
         Ok(())
-    }
-
-    /// Waits for events, as long as nothing else is to be done.
-    fn await_events(&mut self, events: &mut Events) -> io::Result<()> {
-        let timeout = self.sleep_for();
-        let Some(until) = self.pacing.deadline() else { return self.poll.poll(events, timeout) };
-        // mio rounds up to milliseconds, which is several syncs.
-        let left = until.since(clock::monotonic()).min(timeout.unwrap_or(Duration::MAX));
-        if !left.is_zero() {
-            let left = Timespec::try_from(left).expect("a batch gathers for a moment");
-            poll(&mut [PollFd::new(self.poll.registry(), PollFlags::IN)], Some(&left))?;
-        }
-        self.poll.poll(events, Some(Duration::ZERO))
-    }
-
-    /// How long the poll may sleep.
-    fn sleep_for(&mut self) -> Option<Duration> {
-        let has_peer_work = self.peers.as_ref().is_some_and(Peers::has_work);
-        if !self.queue.is_empty() || has_peer_work || self.snapshots.has_work() {
-            return Some(Duration::ZERO);
-        }
-        if self.stopping {
-            return Some(FINISH_POLL);
-        }
-        let never = Instant::NEVER;
-        let deadline = self
-            .node
-            .deadline()
-            .min(self.pacing.deadline().unwrap_or(self.log.growth_ends(&self.node)))
-            .min(self.snapshots.deadline())
-            .min(self.peers.as_ref().map_or(never, Peers::deadline))
-            .min(self.accept_at.unwrap_or(never))
-            .min(self.retired_at.map_or(never, |at| at.after(RETIREMENT)))
-            .min(self.sweep_at.unwrap_or(never))
-            .min(self.audience.deadline())
-            .min(self.server.users.logins.deadline())
-            .min(self.backlog_at.unwrap_or(never))
-            .min(self.slowed_until.unwrap_or(never));
-        if deadline == never && self.informant.is_none() {
-            return None;
-        }
-        let now = clock::monotonic();
-        self.server.end_turn(now);
-        (deadline < never).then(|| deadline.since(now))
     }
 
     fn note_events(&mut self, events: &Events, now: &Now) {

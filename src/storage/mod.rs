@@ -9,6 +9,7 @@
 //!   what is done on the disk for that.
 //! - [`hash_secret`]: what orders the keys, on the disk.
 
+mod backoff;
 mod group_writer;
 pub mod hash_secret;
 mod log_queue;
@@ -16,6 +17,7 @@ mod pacing;
 mod snapshot_jobs;
 mod snapshots;
 
+pub use backoff::Backoff;
 pub use group_writer::{GroupWriter, LogNews};
 pub use log_queue::{GROUP_BYTES_MAX, Group, LogQueue, LogTail};
 pub use pacing::Pacing;

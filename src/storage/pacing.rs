@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use super::Backoff;
 use crate::core::{Instant, Writers};
 
 /// No batch waits longer behind the last answer, however slow the disk is.
@@ -34,9 +35,6 @@ const HALVED_HEAVY_WRITES_MIN: usize = 32;
 /// rest is the kernel's, for sending.
 const HEAVY_ONE_IN: u32 = 6;
 
-/// Where waiting is always in vain, one batch in 2 to the power of this tries it.
-const MISSES_MAX: u32 = 7;
-
 /// What a leader has learned of its writers and its disk.
 #[derive(Debug, Default)]
 pub struct Pacing {
@@ -50,10 +48,8 @@ pub struct Pacing {
     apply_time: Average,
     /// Until when the batch gathers. `Some` exactly while it does.
     until: Option<Instant>,
-    /// Rises when a batch has waited in vain, and falls when it has not.
-    misses: u32,
-    /// So many more batches wait for nobody.
-    skips: u32,
+    /// Whether batches have waited in vain.
+    backoff: Backoff,
 }
 
 /// A moving average that one stall hardly moves.
@@ -106,18 +102,18 @@ impl Pacing {
             return false;
         }
         if writers.open >= self.cohort - self.cohort / STRAGGLER_IN {
-            self.misses = self.misses.saturating_sub(u32::from(until.is_some()));
+            if until.is_some() {
+                self.backoff.hit();
+            }
             return false;
         }
-        if self.skips > 0 {
-            self.skips -= 1;
+        if self.backoff.skips() {
             return false;
         }
         let now = clock();
         self.until = Some(until.unwrap_or(now.after(self.patience()))).filter(|at| now < *at);
         if self.until.is_none() {
-            self.skips = (1 << self.misses) - 1;
-            self.misses = (self.misses + 2).min(MISSES_MAX);
+            self.backoff.miss();
         }
         self.until.is_some()
     }

@@ -14,8 +14,18 @@ use mio::Waker;
 
 use super::times::SyncTimes;
 use crate::config::Fsync;
+use crate::net::busy_poll::{self, BusyPoll};
 use crate::storage::{Group, GroupWriter, LogNews};
 use crate::wal::{WalError, Writer};
+
+/// How quick the disk was with the last group.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tempo {
+    /// What it took to write and sync.
+    pub sync_time: Duration,
+    /// How long threads [look for work](busy_poll) behind it.
+    pub window: Duration,
+}
 
 /// The two sides' meeting point.
 #[derive(Debug, Default)]
@@ -24,8 +34,7 @@ struct Mailbox {
     /// Everything up to here may be given up.
     release: Option<LogIndex>,
     news: Option<Result<LogNews, WalError>>,
-    /// What the last group took to write and sync.
-    sync_time: Duration,
+    tempo: Tempo,
     /// The thread sleeps on `group_signal`.
     thread_waits: bool,
     stop: bool,
@@ -62,17 +71,30 @@ pub struct LogThread {
 }
 
 impl LogThread {
-    /// Starts the thread. `waker` interrupts the reactor's poll when there are news.
+    /// Starts the thread. `waker` interrupts the reactor's poll when there are news. No
+    /// [window](Tempo::window) is longer than `window_max`.
     ///
     /// # Errors
     /// When the operating system gives no thread.
-    pub fn start(writer: Writer, fsync: Fsync, waker: Arc<Waker>) -> std::io::Result<LogThread> {
+    pub fn start(
+        writer: Writer,
+        fsync: Fsync,
+        window_max: Duration,
+        waker: Arc<Waker>,
+    ) -> std::io::Result<LogThread> {
         let shared = Arc::new(Shared::default());
         let theirs = Arc::clone(&shared);
         let log = GroupWriter::new(writer, fsync);
         let times = Arc::new(SyncTimes::default());
-        let log_loop =
-            LogLoop { log, shared: theirs, waker, told: None, times: Arc::clone(&times) };
+        let log_loop = LogLoop {
+            log,
+            shared: theirs,
+            waker,
+            told: None,
+            times: Arc::clone(&times),
+            window_max,
+            busy_poll: BusyPoll::default(),
+        };
         let run = move || log_loop.run();
         let thread = thread::Builder::new().name("kvorum-log".into()).spawn(run)?;
         Ok(LogThread { shared, thread: Some(thread), times })
@@ -112,9 +134,9 @@ impl LogThread {
         self.shared.lock().news.take().transpose()
     }
 
-    /// What the last group took to write and sync.
-    pub fn sync_time(&self) -> Duration {
-        self.shared.lock().sync_time
+    /// That of the last group.
+    pub fn tempo(&self) -> Tempo {
+        self.shared.lock().tempo
     }
 
     /// Ends the log: writes what is left, syncs it, marks the end, and waits for that.
@@ -152,6 +174,8 @@ struct LogLoop {
     waker: Arc<Waker>,
     told: Option<LogNews>,
     times: Arc<SyncTimes>,
+    window_max: Duration,
+    busy_poll: BusyPoll,
 }
 
 /// What the thread wakes up for.
@@ -190,14 +214,23 @@ impl LogLoop {
                     true
                 }
             };
-            if is_due {
-                let ((), took) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
-                self.shared.lock().sync_time = took;
-                self.tell();
-            }
+            let tempo = if is_due { self.write()? } else { Tempo::default() };
             (wake_at, _) = self.measure(|log| log.tend(Instant::now()))?;
             self.tell();
+            self.busy_poll.wait(tempo.window, || self.shared.lock().group.is_some().then_some(()));
         }
+    }
+
+    /// Writes and syncs what is staged, and says so.
+    fn write(&mut self) -> Result<Tempo, WalError> {
+        let bytes_before = self.log.news().appended_bytes;
+        let ((), sync_time) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
+        let bytes = self.log.news().appended_bytes - bytes_before;
+        let tempo =
+            Tempo { sync_time, window: busy_poll::window(self.window_max, sync_time, bytes) };
+        self.shared.lock().tempo = tempo;
+        self.tell();
+        Ok(tempo)
     }
 
     /// Has the disk do something, and answers how long it took. A sync is noted in `times`.
@@ -275,7 +308,7 @@ mod tests {
             let (writer, _) = wal::open(disk, config, &mut Recovery::new(1)).unwrap();
             let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(1));
             let waker = Waker::new(poll.registry(), Token(0)).unwrap();
-            let mut log = LogThread::start(writer, fsync, Arc::new(waker)).unwrap();
+            let mut log = LogThread::start(writer, fsync, Duration::ZERO, Arc::new(waker)).unwrap();
             let vote = Record::TermVote { term: Term(1), voted_for: Some(NodeId(1)) };
             log.submit(Group { records: vec![(Lsn(1), vote)], committed: LogIndex(0) });
             let deadline = Instant::now() + PATIENCE;

@@ -17,7 +17,9 @@ impl Reactor {
         }
         self.snapshots.note_log(news.appended_bytes, news.log_bytes);
         if let Some(tail) = self.log.take_news(&news, &mut self.node) {
-            self.pacing.note_sync(self.log_thread.sync_time());
+            let tempo = self.log_thread.tempo();
+            self.pacing.note_sync(tempo.sync_time);
+            self.wakefulness.window = tempo.window;
             let last = tail.last.max(self.node.lost_until());
             self.peers.iter_mut().for_each(|peers| peers.set_durable(LogTail { last, ..tail }));
         }
@@ -46,7 +48,7 @@ impl Reactor {
         }
         if let Some(group) = self.log.next_group(self.node.status().committed) {
             // With nobody left to serve, the loop would only wait for the disk.
-            let is_idle = self.node.is_alone()
+            let is_idle = self.node.leads()
                 && self.queue.is_empty()
                 && writers.open == writers.waiting
                 && writers.open <= PREFETCHED_WRITES_MAX;

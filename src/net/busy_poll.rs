@@ -1,0 +1,118 @@
+//! Looking for work for a moment before going to sleep.
+//!
+//! A write is handed on four times: from its client to the loop, to the log thread, and back. To
+//! wake a thread on an idle core takes tens of microseconds in a virtual machine, which together is
+//! as long as a sync of a quick disk. So while small groups go to such a disk one behind the other,
+//! both threads stay awake between them, and give way to any thread that wants their core.
+
+use std::time::Duration;
+
+use super::clock;
+use crate::core::Instant;
+use crate::storage::Backoff;
+
+/// The default of `--busy-poll-us`.
+const DEFAULT_US: u64 = 500;
+
+/// A thread looks for as long as so many syncs take.
+const SYNCS: u32 = 3;
+
+/// The writes of a larger group share the wake-ups, and feel nothing of them.
+const GROUP_BYTES_MAX: u64 = 32 << 10;
+
+/// The longest window, by `--busy-poll-us`. One core is never idle while a write is handed on.
+pub fn window_max(setting_us: Option<u64>) -> Duration {
+    let has_cores = || std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+    Duration::from_micros(setting_us.unwrap_or_else(|| if has_cores() { DEFAULT_US } else { 0 }))
+}
+
+/// How long threads look for work behind a group of `group_bytes` that took `sync_time`.
+pub fn window(window_max: Duration, sync_time: Duration, group_bytes: u64) -> Duration {
+    let is_worth_it = sync_time <= window_max && group_bytes <= GROUP_BYTES_MAX;
+    if is_worth_it { window_max.min(SYNCS * sync_time) } else { Duration::ZERO }
+}
+
+/// What one thread has learned of how soon its work comes.
+#[derive(Debug, Default)]
+pub struct BusyPoll {
+    backoff: Backoff,
+}
+
+impl BusyPoll {
+    /// Calls `look` until it finds something, but no longer than `window`, and perhaps never.
+    pub fn wait<T>(&mut self, window: Duration, look: impl FnMut() -> Option<T>) -> Option<T> {
+        self.wait_by(clock::monotonic, window, look)
+    }
+
+    fn wait_by<T>(
+        &mut self,
+        clock: impl Fn() -> Instant,
+        window: Duration,
+        mut look: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
+        if window.is_zero() || self.backoff.skips() {
+            return None;
+        }
+        if let Some(found) = look() {
+            return Some(found);
+        }
+        let end = clock().after(window);
+        loop {
+            std::thread::yield_now();
+            let found = look();
+            // Also with a find: another thread has kept the core, which a wake-up takes at once.
+            if clock() > end {
+                self.backoff.miss();
+                return found;
+            }
+            if found.is_some() {
+                self.backoff.hit();
+                return found;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    const US: Duration = Duration::from_micros(1);
+
+    /// Of 1000 waits of 100 us for work that comes after `gap_us`, with a look each `look_us`: how
+    /// many have looked, and how many have found it.
+    fn waits(busy_poll: &mut BusyPoll, gap_us: u64, look_us: u64) -> (usize, usize) {
+        let (mut looked, mut found) = (0, 0);
+        for _ in 0..1000 {
+            let now_us = Cell::new(0);
+            let look = || (now_us.replace(now_us.get() + look_us) >= gap_us).then_some(());
+            let outcome = busy_poll.wait_by(|| Instant(1000 * now_us.get()), 100 * US, look);
+            assert!(now_us.get() <= 100 + 2 * look_us, "it looks beyond its window");
+            looked += usize::from(now_us.get() > 0);
+            found += usize::from(outcome.is_some());
+        }
+        (looked, found)
+    }
+
+    #[test]
+    fn work_that_comes_late_is_rarely_looked_for_until_it_comes_soon() {
+        let mut busy_poll = BusyPoll::default();
+        assert_eq!(waits(&mut busy_poll, 50, 10), (1000, 1000));
+        assert_eq!(waits(&mut busy_poll, 5000, 10), (12, 0));
+        assert!(waits(&mut busy_poll, 50, 10).1 > 870);
+    }
+
+    #[test]
+    fn a_core_that_others_keep_is_left_to_them() {
+        assert_eq!(waits(&mut BusyPoll::default(), 50, 3000), (12, 12));
+    }
+
+    #[test]
+    fn only_small_groups_on_a_quick_disk_have_a_window() {
+        let window_us = |max, sync, bytes| window(max * US, sync * US, bytes).as_micros();
+        assert_eq!([30, 200, 501].map(|sync| window_us(500, sync, 4096)), [90, 500, 0]);
+        assert_eq!([window_us(500, 30, 1 << 20), window_us(0, 30, 4096)], [0, 0]);
+    }
+}
