@@ -1,15 +1,20 @@
-//! The allocator of the binary: mimalloc, with fresh memory touched ahead by another thread.
+//! The allocator of the binary: mimalloc, with another thread that touches fresh memory ahead and
+//! gives free memory back.
 //!
 //! mimalloc takes a tenth less memory a key than the system's allocator, and its huge pages make
 //! lookups quicker. But the first touch of a huge page takes 0.2 ms, and 4 ms on a virtual machine
 //! whose host has to find the memory: a store that grows would stop its loop for each 2 MiB. The
 //! heap grows upwards, so when a page is first used the ones behind it are touched, in a thread
 //! that nobody waits for. A wrong guess costs that page, and nothing else.
+//!
+//! To give back what a million keys have left takes 3 ms, which mimalloc would spend in whichever
+//! thread frees something a second later. The same other thread comes before that.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
 
 use mimalloc::MiMalloc;
 use rustix::io::Errno;
@@ -22,12 +27,18 @@ const PAGE_BYTES: usize = 2 << 20;
 /// How many pages are touched ahead of one in use.
 const PAGES_AHEAD: usize = 2;
 
-/// mimalloc gives runs of so many pages to blocks of similar size. When one run is full it goes on
-/// behind all others.
+/// mimalloc gives runs of so many pages to blocks of similar size. When one run is full, or blocks
+/// of another size come, it goes on behind all others: so the first page there is kept touched.
 const RUN_PAGES: usize = 16;
+
+/// A heap with fewer pages would feel the memory of that one.
+const SMALL_HEAP_PAGES: usize = 8;
 
 /// So often the touching thread gives way on a busy core; the pages ahead do not last longer.
 const YIELDS_MAX: usize = 6;
+
+/// How often free memory is given back: a little sooner than mimalloc would do it.
+const PURGE_INTERVAL: Duration = Duration::from_millis(900);
 
 /// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
@@ -42,7 +53,7 @@ static TOP: AtomicUsize = AtomicUsize::new(0);
 /// The core on which the last page came into use.
 static CORE: AtomicUsize = AtomicUsize::new(0);
 
-static PREFAULTER: OnceLock<Thread> = OnceLock::new();
+static TENDER: OnceLock<Thread> = OnceLock::new();
 
 /// For `#[global_allocator]`.
 pub struct Allocator;
@@ -100,41 +111,52 @@ fn note_fresh(page: usize, block_bytes: usize) {
     let last = page + block_bytes / PAGE_BYTES;
     TOP.fetch_max(last, Relaxed);
     // A larger block may be room that is never filled.
-    if let Some(prefaulter) = PREFAULTER.get().filter(|_| last < page + PAGES_AHEAD) {
+    if let Some(tender) = TENDER.get().filter(|_| last < page + PAGES_AHEAD) {
         (page..=last).for_each(|page| FRESH[page % FRESH.len()].store(page, Relaxed));
         CORE.store(sched_getcpu(), Relaxed);
-        prefaulter.unpark();
+        tender.unpark();
     }
 }
 
-/// From now on memory is touched ahead. Without a thread for that, all goes on as before.
-pub fn start_prefaulting() {
+/// Starts the thread. Without it, all goes on as before.
+pub fn start() {
     touch(TOP.load(Relaxed) + 1);
     // The first call may allocate.
     CORE.store(sched_getcpu(), Relaxed);
-    let run = || loop {
-        thread::park();
-        leave_core(CORE.load(Relaxed));
-        for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
-            for page in pages_behind(page, TOP.load(Relaxed)) {
-                if !is_used(page) && !touch(page) {
-                    open_arena();
-                }
-            }
-        }
-    };
-    match thread::Builder::new().name("kvorum-prefault".into()).spawn(run) {
-        Ok(handle) => drop(PREFAULTER.set(handle.thread().clone())),
+    match thread::Builder::new().name("kvorum-memory".into()).spawn(tend) {
+        Ok(handle) => drop(TENDER.set(handle.thread().clone())),
         Err(error) => log::warn!("memory is not touched ahead of its use: no thread: {error}"),
     }
 }
 
-/// The pages that are likely to be used after `page`, when none is above `top`.
-fn pages_behind(page: usize, top: usize) -> impl Iterator<Item = usize> {
-    let end_of_run = |page: usize| (page + 1).next_multiple_of(RUN_PAGES);
-    let beyond_run = (page + 1 + PAGES_AHEAD).saturating_sub(end_of_run(page));
-    // Both, because runs are not aligned everywhere.
-    (page + 1..).take(PAGES_AHEAD).chain((end_of_run(top)..).take(beyond_run))
+fn tend() {
+    let (mut fresh_pages, mut runs, mut purged_at) = (0, None, Instant::now());
+    loop {
+        thread::park_timeout(PURGE_INTERVAL.saturating_sub(purged_at.elapsed()));
+        if purged_at.elapsed() >= PURGE_INTERVAL {
+            release_free_memory();
+            purged_at = Instant::now();
+        }
+        leave_core(CORE.load(Relaxed));
+        for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
+            fresh_pages += 1;
+            if fresh_pages == SMALL_HEAP_PAGES {
+                runs = Some(free_run());
+            }
+            for page in pages_behind(page, TOP.load(Relaxed), runs) {
+                if !is_used(page) && !touch(page) {
+                    runs = Some(open_arena());
+                }
+            }
+        }
+    }
+}
+
+/// The pages that are likely to be used after `page`, when none is above `top`. Runs begin at the
+/// page `runs`, and at multiples of their length from there.
+fn pages_behind(page: usize, top: usize, runs: Option<usize>) -> impl Iterator<Item = usize> {
+    let next_run = runs.map(|runs| top + RUN_PAGES - top.wrapping_sub(runs) % RUN_PAGES);
+    (page + 1..).take(PAGES_AHEAD).chain(next_run)
 }
 
 /// Answers false where nothing is mapped.
@@ -145,17 +167,25 @@ fn touch(page: usize) -> bool {
     unsafe { madvise(start, 1, Advice::LinuxPopulateWrite) != Err(Errno::NOMEM) }
 }
 
-/// The heap is near the end of an arena, the GiB of addresses that mimalloc takes at once. Asked
-/// for a whole run, mimalloc opens the next one now, in this thread. An arena begins with a
-/// page of mimalloc's own: small blocks will come behind that page, and this one a run later.
-fn open_arena() {
+/// The first page of a run that is free, which only mimalloc knows.
+fn free_run() -> usize {
     // SAFETY: the block is freed as it came; null may be freed, too.
     let block = unsafe {
         let block = libmimalloc_sys::mi_malloc(RUN_PAGES * PAGE_BYTES);
         libmimalloc_sys::mi_free(block);
         block.addr()
     };
-    touch((block / PAGE_BYTES + 1).saturating_sub(RUN_PAGES));
+    block / PAGE_BYTES
+}
+
+/// The heap is near the end of an arena, the GiB of addresses that mimalloc takes at once. Asked
+/// for a whole run, mimalloc opens the next one now, in this thread. An arena begins with a
+/// page of mimalloc's own: small blocks will come behind that page, and the run that is answered
+/// behind them.
+fn open_arena() -> usize {
+    let run = free_run();
+    touch((run + 1).saturating_sub(RUN_PAGES));
+    run
 }
 
 /// The kernel likes to wake a thread on the core of its waker, which would then wait for the touch
@@ -178,11 +208,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_run_goes_on_behind_all_others() {
-        let behind = |page, top| pages_behind(page, top).collect::<Vec<_>>();
-        assert_eq!(behind(16, 50), [17, 18]);
-        assert_eq!(behind(30, 50), [31, 32, 64]);
-        assert_eq!(behind(31, 50), [32, 33, 64, 65]);
+    fn the_next_run_begins_behind_all_others() {
+        let behind = |top, runs| pages_behind(20, top, runs).collect::<Vec<_>>();
+        assert_eq!(behind(50, None), [21, 22]);
+        assert_eq!([49, 50, 65].map(|top| behind(top, Some(34))[2]), [50, 66, 66]);
+        assert_eq!(behind(50, Some(514)), [21, 22, 66]);
     }
 
     #[test]

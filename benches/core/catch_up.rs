@@ -94,7 +94,7 @@ fn replay(disk: Arc<dyn Disk>, identity: Identity) -> usize {
     let mut out = Output::default();
     node.tick(&NOW);
     while !node.is_ready() {
-        commit(&mut node, &mut out);
+        commit(&mut node, &NOW, &mut out);
     }
     node.status().keys
 }

@@ -2,13 +2,16 @@
 //!
 //! `cargo bench --bench core` takes a minute. `cargo bench --bench core -- --grow` is another
 //! program: it inserts ten million keys, or as many as a number behind it says, and prints how long
-//! the inserts took and what a key costs in memory. `-- --catch-up` writes logs of two million
-//! entries, or as many as are named, reads them back as for a follower that lags, and replays them
-//! as at a start. `-- --snapshot` takes a snapshot of ten million keys, or as many as are named,
-//! and loads it. Compare figures of one run on one machine only.
+//! the inserts took and what a key costs in memory. `-- --endings` lets a million keys end, or as
+//! many as are named, and prints how long the turns took. `-- --catch-up` writes logs of two
+//! million entries, reads them back as for a follower that lags, and replays them as at a start.
+//! `-- --snapshot` takes a snapshot of ten million keys, and loads it. Both take a number, too.
+//! Compare figures of one run on one machine only.
 
 mod catch_up;
+mod endings;
 mod grow;
+mod pauses;
 mod snapshot;
 
 use std::hint::black_box;
@@ -46,7 +49,10 @@ fn main() {
         Some(number.unwrap_or(otherwise))
     };
     if let Some(keys) = number_behind("--grow", 10_000_000) {
-        return grow::run(keys);
+        return pauses::compare("insert", 10_000, |steps| grow::run(keys, steps));
+    }
+    if let Some(keys) = number_behind("--endings", 1_000_000) {
+        return pauses::compare("turn", 100, |steps| endings::run(keys, steps));
     }
     if let Some(entries) = number_behind("--catch-up", 2_000_000) {
         return catch_up::run(entries);
@@ -129,26 +135,26 @@ fn leader() -> (Node, Output) {
     let mut out = Output::default();
     node.tick(&NOW);
     while !node.is_ready() {
-        commit(&mut node, &mut out);
+        commit(&mut node, &NOW, &mut out);
     }
     for number in 0..KEYS {
-        set(&mut node, &numbered(number));
+        set(&mut node, &NOW, &numbered(number));
         if number % 1000 == 999 {
-            commit(&mut node, &mut out);
+            commit(&mut node, &NOW, &mut out);
         }
     }
     (node, out)
 }
 
-fn set(node: &mut Node, key: &[u8]) {
+fn set(node: &mut Node, now: &Now, key: &[u8]) {
     let set = Command::new(Op::Set { key, value: &VALUE });
-    let outcome = node.write(&NOW, TO, &set, &Options::default());
+    let outcome = node.write(now, TO, &set, &Options::default());
     assert!(matches!(outcome, WriteOutcome::Waiting(_)), "{outcome:?}");
 }
 
 /// The end of a turn, with a log that is durable at once.
-fn commit(node: &mut Node, out: &mut Output) {
-    node.seal(&NOW, out);
+fn commit(node: &mut Node, now: &Now, out: &mut Output) {
+    node.seal(now, out);
     if let Some((lsn, _)) = out.records.last() {
         node.durable(*lsn);
     }
@@ -168,9 +174,9 @@ fn node(criterion: &mut Criterion) {
             bencher.iter(|| {
                 for _ in 0..requests {
                     counter += 1;
-                    set(&mut node, &key(counter));
+                    set(&mut node, &NOW, &key(counter));
                 }
-                commit(&mut node, &mut out);
+                commit(&mut node, &NOW, &mut out);
             });
         });
     }

@@ -108,7 +108,7 @@ impl Service {
                 log::warn!("relaxed: {}", relaxed.words());
             }
             reactor.warn_of_strangers();
-            crate::allocator::start_prefaulting();
+            crate::allocator::start();
             if is_ready {
                 self.moved_to.iter().try_for_each(|place| reactor.move_lone(place))?;
                 announce(self.id, self.listen);
