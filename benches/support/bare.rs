@@ -13,11 +13,11 @@
 use std::error::Error;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, DiskFile, FileDisk};
+use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk};
 use memmap2::{Advice, MmapMut};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
@@ -153,17 +153,19 @@ impl Bare {
 }
 
 /// Makes blocks durable, and gives them back.
-type Writer = Box<dyn FnMut(AlignedBuffer) -> io::Result<AlignedBuffer> + Send>;
+pub type Writer = Box<dyn FnMut(AlignedBuffer) -> io::Result<AlignedBuffer> + Send>;
 
-/// Overwrites a file again and again.
-fn overwriting(file: Box<dyn DiskFile>) -> Writer {
+/// Makes a log in `directory`, which is overwritten again and again.
+pub fn overwriting(directory: &Path) -> Result<Writer, Box<dyn Error>> {
+    let file = FileDisk::open(directory, true)?.create_zeroed("log", LOG_BYTES as u64)?;
+    file.sync()?;
     let mut end = 0;
-    Box::new(move |blocks| {
+    Ok(Box::new(move |blocks| {
         let offset = if end + blocks.len() > LOG_BYTES { 0 } else { end };
         end = offset + blocks.len();
         file.write_at(offset as u64, blocks.as_slice())?;
         file.sync().map(|()| blocks)
-    })
+    }))
 }
 
 fn in_thread(mut write: Writer) -> Writer {
@@ -186,9 +188,7 @@ struct Log {
 impl Log {
     fn open(flags: &Flags) -> Result<Option<Log>, Box<dyn Error>> {
         let Some(directory) = &flags.bare_log else { return Ok(None) };
-        let file = FileDisk::open(directory, true)?.create_zeroed("log", LOG_BYTES as u64)?;
-        file.sync()?;
-        let write = overwriting(file);
+        let write = overwriting(directory)?;
         let write = if flags.bare_log_thread { in_thread(write) } else { write };
         let mut log = Log { write, blocks: AlignedBuffer::new(), followers: Vec::new() };
         for address in &flags.bare_follower {

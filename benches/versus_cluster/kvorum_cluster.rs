@@ -96,12 +96,18 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Stores all keys.
-    fn preload(&self) -> Result<(), Box<dyn Error>> {
-        preload(&self.target(&[self.addresses[self.leader()?]]), self.options)
+    /// The same with the leader alone.
+    pub fn at_leader(&self) -> Result<Target, Box<dyn Error>> {
+        Ok(self.target(&[self.addresses[self.leader()?]]))
     }
 
-    fn run(&self, load: Load, target: &Target) -> Result<Sample, Box<dyn Error>> {
+    /// Stores all keys.
+    fn preload(&self) -> Result<(), Box<dyn Error>> {
+        preload(&self.at_leader()?, self.options)
+    }
+
+    /// One run of a load.
+    pub fn run(&self, load: Load, target: &Target) -> Result<Sample, Box<dyn Error>> {
         let program = Command::new(&self.options.kvorum);
         measure(kvorum_bench(program, load, target, self.options), target)
     }
@@ -128,8 +134,7 @@ impl Contender for AtLeader<'_> {
     }
 
     fn measure(&self) -> Result<Sample, Box<dyn Error>> {
-        let leader = self.cluster.addresses[self.cluster.leader()?];
-        self.cluster.run(self.load, &self.cluster.target(&[leader]))
+        self.cluster.run(self.load, &self.cluster.at_leader()?)
     }
 }
 

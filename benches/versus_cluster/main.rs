@@ -10,6 +10,7 @@
 mod etcd;
 mod failover;
 mod kvorum_cluster;
+mod large;
 mod redis;
 mod rows;
 #[path = "../support/mod.rs"]
@@ -143,6 +144,10 @@ impl Stand<'_> {
                     }
                 }
                 table::print_throughput(row, &self.in_turns(&contenders)?);
+            }
+            Work::Large { value_bytes, in_flight_bytes } => {
+                println!("{}", row.title);
+                large::compare(value_bytes, in_flight_bytes, common, self.interrupt)?;
             }
             Work::Spread { load, .. } => {
                 // Lone nodes share the cores and caches as a cluster does, and replicate nothing.

@@ -25,6 +25,13 @@ pub enum Work {
         /// The median latency of kvorum is to be below this.
         p50_us: Option<f64>,
     },
+    /// SETs of large values, beside what the disk takes.
+    Large {
+        /// Of each value.
+        value_bytes: u32,
+        /// Of all values that are sent and not answered.
+        in_flight_bytes: u32,
+    },
     /// r=1 reads from three nodes, against the same from one.
     Spread {
         /// Over all nodes.
@@ -93,7 +100,7 @@ const fn row(
 }
 
 /// In the order in which they are measured.
-pub const ROWS: [Row; 8] = [
+pub const ROWS: [Row; 10] = [
     row(
         "set-50x16",
         "quorum SET, 50 connections, pipeline 16",
@@ -129,6 +136,16 @@ pub const ROWS: [Row; 8] = [
         &[(PUT_ONE, 2.5)],
         Some(350.0),
     ),
+    Row {
+        name: "set-100kb",
+        title: "quorum SET of 100 KB, 800 MB in flight",
+        work: Work::Large { value_bytes: 100_000, in_flight_bytes: 800_000_000 },
+    },
+    Row {
+        name: "set-1mb",
+        title: "quorum SET of 1 MB, 800 MB in flight",
+        work: Work::Large { value_bytes: 1_000_000, in_flight_bytes: 800_000_000 },
+    },
     row(
         "get-50x16",
         "linearizable GET at the leader, 50 connections, pipeline 16",

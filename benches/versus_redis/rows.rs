@@ -146,7 +146,7 @@ const fn set(name: &'static str, title: &'static str, work: Work, target: f64) -
 
 /// The table of `docs/benchmarks.md`, in its order: keys of 16 B over 1 M, values of 100 B,
 /// 50 connections unless said.
-pub const ROWS: [Row; 29] = [
+pub const ROWS: [Row; 30] = [
     get("get-p1", "GET, pipeline 1", load("get", 50, 1), 1.15),
     get("get-p16", "GET, pipeline 16", load("get", 50, 16), 2.7),
     get("get-p64", "GET, pipeline 64", load("get", 50, 64), 5.0),
@@ -173,6 +173,8 @@ pub const ROWS: [Row; 29] = [
     set("release-p16", "the lock of redis-py, 16", Work::Commands(REDIS_PY_LOCK), 2.0),
     set("lock-p16", "a lock in a script, 16", durable(&[LOCK], 16), 2.0),
     set("limiter-p16", "a rate limiter in a script, 16", limiter(16), 2.0),
+    // Redis writes no message to its disk.
+    set("publish-p16", "PUBLISH, pipeline 16", durable(&[&["PUBLISH", "channel", VALUE]], 16), 0.5),
     Row {
         redis: Durability::None,
         ..set("set-p16-volatile", "the same, 16, Redis volatile", load("set", 50, 16), 1.0)
