@@ -236,6 +236,10 @@ impl Connection {
                 Ok(count) => count,
                 Err(error) => return error.kind() == ErrorKind::WouldBlock,
             };
+            // The generator asks for the leader on a connection of its own, and would wait.
+            if self.received_bytes == 0 && buffer[..count].starts_with(b"INFO") {
+                return false;
+            }
             self.received_bytes += count;
             log.iter_mut().for_each(|log| log.blocks.extend_from_slice(&buffer[..count]));
             if count < buffer.len() {
