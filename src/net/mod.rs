@@ -6,6 +6,7 @@
 //! - `peer`: the other members of the cluster;
 //! - `http`: metrics, health and a page, on a thread and a port of their own;
 //! - `log_io`: the threads that write the log and read it back;
+//! - `busy_poll`: how the loop and the log thread stay awake between two writes;
 //! - `snapshots`: those that write snapshots and read them;
 //! - `logs`: what the process says of itself;
 //! - `start`: from a configuration to a running node, or to the line that says why not.

@@ -4,7 +4,7 @@
 //!
 //! - [`LogQueue`]: when the core is asked for its records, and how they are grouped;
 //!   [`GroupWriter`]: what becomes of a group on the disk; [`Pacing`]: how many writers a leader
-//!   puts into one.
+//!   puts into one; [`Backoff`]: how often it waits for them in vain.
 //! - [`Snapshots`]: when the state is written as a whole, and what may go then; [`SnapshotWork`]:
 //!   what is done on the disk for that.
 //! - [`hash_secret`]: what orders the keys, on the disk.

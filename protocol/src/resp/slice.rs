@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-/// How much of a command is run at once, and how far it has come. A command that takes no
-/// [steps](Slice::take) is whole in its first slice.
+/// How much of a command is run at once, and how far it has come. Most commands do not ask, and
+/// are whole in their first slice.
 #[derive(Clone, Copy, Debug)]
 pub struct Slice {
     /// Invariant: above 0.
