@@ -173,7 +173,7 @@ pub const ROWS: [Row; 30] = [
     set("release-p16", "the lock of redis-py, 16", Work::Commands(REDIS_PY_LOCK), 2.0),
     set("lock-p16", "a lock in a script, 16", durable(&[LOCK], 16), 2.0),
     set("limiter-p16", "a rate limiter in a script, 16", limiter(16), 2.0),
-    // Redis writes no message to its disk.
+    // Redis writes no message to its disk: half of its rate is not to be lost.
     set("publish-p16", "PUBLISH, pipeline 16", durable(&[&["PUBLISH", "channel", VALUE]], 16), 0.5),
     Row {
         redis: Durability::None,
