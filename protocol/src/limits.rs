@@ -124,8 +124,12 @@ pub const RESP_ARGS_MAX: usize = 2 * KEYS_PER_READ_MAX + 1;
 pub const RESP_ARG_FRAMING_BYTES_MAX: usize = 14;
 
 /// What each argument of a RESP command beyond the first [`KEYS_PER_REQUEST_MAX`] adds to its
-/// limit: so a million keys of 30 bytes pass, or a million pairs of 50.
+/// limit: so a million keys of 30 bytes pass.
 pub const RESP_FURTHER_ARG_BYTES: usize = 16;
+
+/// The most that arguments add to it, framing included: a million pairs of 28 bytes pass. A leader
+/// takes a command in within one turn, and would lose its office over one of 60 MB.
+pub const RESP_ARGS_BYTES_MAX: usize = 32 << 20;
 
 /// A RESP argument of so many bytes is read even when keys and values must be shorter, so that
 /// the words of every command pass.
@@ -220,7 +224,8 @@ impl Limits {
     #[must_use]
     pub fn resp_command_bytes_max(&self, args: usize) -> usize {
         let further = args.saturating_sub(KEYS_PER_REQUEST_MAX) * RESP_FURTHER_ARG_BYTES;
-        self.request_bytes_max() + RESP_ARG_FRAMING_BYTES_MAX * (args + 1) + further
+        let framing = RESP_ARG_FRAMING_BYTES_MAX * (args + 1);
+        self.request_bytes_max() + (framing + further).min(RESP_ARGS_BYTES_MAX)
     }
 }
 
@@ -246,7 +251,5 @@ const _: () = assert!(HANDSHAKE_FRAME_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 const _: () = assert!(SESSION_WINDOW_MAX as usize <= SESSION_SLOTS_MAX);
 const _: () = assert!(REPLY_BYTES_MAX > VALUE_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX < 1_000_000_000, "a RESP length has at most nine digits");
-const _: () = assert!(
-    COMMAND_BYTES_MAX + RESP_ARGS_MAX * (RESP_ARG_FRAMING_BYTES_MAX + RESP_FURTHER_ARG_BYTES)
-        < u32::MAX as usize / 4
-);
+const _: () = assert!((RESP_ARGS_MAX + 1) * RESP_ARG_FRAMING_BYTES_MAX <= RESP_ARGS_BYTES_MAX);
+const _: () = assert!(COMMAND_BYTES_MAX + RESP_ARGS_BYTES_MAX < u32::MAX as usize / 4);

@@ -24,7 +24,7 @@ fn read_between_slices(address: &str) -> Vec<String> {
 #[test]
 fn a_million_keys_change_at_once_and_others_are_served_meanwhile() {
     let cluster = Cluster::start_with(1, 1, &["--quorum-timeout-ms", "60000"]);
-    let keys: Vec<String> = (0..KEYS).map(|number| format!("user:{number:025}")).collect();
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("user:{number:022}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     let pairs = |value| keys.iter().flat_map(|key| [*key, value]).collect::<Vec<_>>();
     let mut client = Resp::connect(cluster.address(cluster.leader()));
@@ -39,6 +39,7 @@ fn a_million_keys_change_at_once_and_others_are_served_meanwhile() {
         readers.into_iter().for_each(|it| assert_eq!(it.join().unwrap(), [format!(":{KEYS} ")]));
     });
     assert_eq!(ask("MSET", &pairs("2")), "+OK ");
+    assert!(ask("MSET", &pairs("too long")).starts_with("-ERR the request is over the limit"));
     assert!(ask("MGET", &keys) == format!("*{KEYS} {}", "$1 2 ".repeat(KEYS)));
     assert_eq!(ask("DEL", &keys[..KEYS - 1]), format!(":{} ", KEYS - 1));
     assert_eq!(ask("MSETNX", &pairs("3")), ":0 ", "the last key exists");
