@@ -30,7 +30,7 @@ fn the_variable_of_the_client_commands_names_the_servers() {
 #[test]
 fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     let mut cluster = Cluster::start(3);
-    let leader = cluster.leader();
+    let (leader, followers) = (cluster.leader(), cluster.followers());
     let directory = tempfile::tempdir().unwrap();
     let picture = directory.path().join("failover.svg");
     let picture = picture.to_str().unwrap();
@@ -48,6 +48,10 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     for _ in 0..2 {
         progress.next().expect("it runs for longer").unwrap();
     }
+    // A leader that is killed may be replaced within one interval. One that falls silent first is
+    // waited for as long as the election timeout says.
+    cluster.pause(leader);
+    cluster.leader_of(&followers);
     cluster.kill(leader);
     let rest: Vec<String> = progress.map(Result::unwrap).collect();
     let output = child.wait_with_output().unwrap();
@@ -55,22 +59,19 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
 
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let timeline = &report["timeline"];
-    let writes = counts(timeline, "writes");
+    let (writes, reads) = (counts(timeline, "writes"), counts(timeline, "reads"));
     let first = writes.iter().position(|count| *count > 0).expect("writes before");
-    let gap = first + writes[first..].iter().position(|count| *count == 0).expect("a gap");
-    let recovered = writes[gap..].iter().any(|count| *count > 0);
-    assert!(recovered, "writes never came back: {writes:?}");
-    // The six connections lost what they had in flight, and the cluster has another leader.
+    let last = writes.iter().rposition(|count| *count > 0).expect("the same");
+    // Reads of local state went on at the other two.
+    let has_gap = (first..last).any(|interval| writes[interval] == 0 && reads[interval] > 0);
+    assert!(has_gap, "no gap with reads in it and writes behind it: {writes:?}, {reads:?}");
+    // The leader's connections lost what they had in flight, and the cluster has another leader.
     assert!(report["errors"].as_u64() > Some(0), "{report}");
     assert!(report["open"].as_u64() <= report["errors"].as_u64(), "{report}");
     let marks = timeline["marks"].as_array().expect("marks");
     let words = marks.last().expect("a new leader")["words"].as_str().unwrap();
     assert!(words.contains(" leads in term ") && !words.contains(cluster.address(leader)));
 
-    // Reads of local state went on at the other two.
-    let reads = counts(timeline, "reads");
-    let beside = reads[gap..gap + 2].iter().sum::<u64>();
-    assert!(beside > 0, "nobody read in the gap: {reads:?}, {writes:?}");
     let well_formed = "import sys, xml.dom.minidom; xml.dom.minidom.parse(sys.argv[1])";
     tool("python3", &["-c", well_formed, picture]);
 }
