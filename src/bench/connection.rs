@@ -1,5 +1,6 @@
 //! One non-blocking connection to a server: bytes out, bytes in.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
@@ -11,7 +12,8 @@ use mio::net::TcpStream;
 use super::cluster::Place;
 use super::in_flight::{InFlight, Sent};
 use super::replies::Failure;
-use super::workload::Part;
+use super::requests::Requests;
+use super::workload::{Kind, Part};
 use super::{BenchError, Protocol};
 use crate::client;
 use crate::client::greeting::Home;
@@ -19,6 +21,9 @@ use crate::tls::Stream;
 
 /// The most bytes of one reply. The limit of the servers is far below.
 const REPLY_BYTES_MAX: usize = 256 << 20;
+
+/// Requests are encoded until there are so many bytes, and then sent while they are in the cache.
+const PORTION_BYTES: usize = 128 << 10;
 
 /// A socket that waits.
 type Waiting = Stream<std::net::TcpStream>;
@@ -42,6 +47,15 @@ pub(crate) enum State {
     Opening,
 }
 
+/// A request that counts as sent, and is not encoded yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Queued {
+    /// One of the workload.
+    Request { kind: Kind, key: u32, id: u32 },
+    /// The WAIT behind a window.
+    Wait { replicas: u8 },
+}
+
 /// One connection. All of them share the buffers that they read into and write from; a connection
 /// owns only what is left over, which is rare.
 #[derive(Debug)]
@@ -62,8 +76,11 @@ pub(crate) struct Connection {
     pub(crate) is_waiting: bool,
     /// Writes that were answered and are done when the WAIT behind them is answered too.
     pub(crate) unconfirmed: Vec<Sent>,
-    /// What the kernel has not taken yet.
+    /// What comes behind `unsent`.
+    queued: VecDeque<Queued>,
+    /// The kernel has taken `unsent[..taken]`, and not the rest.
     unsent: Vec<u8>,
+    taken: usize,
     /// The beginning of a reply whose end has not come yet.
     partial: Vec<u8>,
 }
@@ -104,7 +121,9 @@ impl Connection {
             sent: 0,
             is_waiting: false,
             unconfirmed: Vec::new(),
+            queued: VecDeque::new(),
             unsent: Vec::new(),
+            taken: 0,
             partial: Vec::new(),
         })
     }
@@ -145,29 +164,39 @@ impl Connection {
         }
     }
 
-    /// Whether the last bytes to [`send`](Connection::send) are still waiting.
+    /// Whether requests wait for the kernel to take them.
     pub(crate) fn is_blocked(&self) -> bool {
-        !self.unsent.is_empty() || self.stream.wants_write()
+        !self.queued.is_empty() || self.taken < self.unsent.len() || self.stream.wants_write()
     }
 
-    /// Sends bytes; what the kernel does not take at once follows with
-    /// [`flush`](Connection::flush).
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        debug_assert!(!self.is_blocked());
-        let taken = write_some(&mut self.stream, bytes)?;
-        self.unsent.extend_from_slice(&bytes[taken..]);
-        Ok(())
+    /// Adds a request to those that [`flush`](Connection::flush) sends.
+    #[inline]
+    pub(crate) fn queue(&mut self, request: Queued) {
+        self.queued.push_back(request);
     }
 
-    /// Sends what is left over, when the kernel has room again.
-    pub(crate) fn flush(&mut self) -> io::Result<()> {
+    /// Sends as much as the kernel takes. `output` is the buffer of all connections.
+    pub(crate) fn flush(&mut self, requests: &Requests, output: &mut Vec<u8>) -> io::Result<()> {
         match self.stream.flush() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             flushed => flushed?,
         }
-        if !self.unsent.is_empty() {
-            let taken = write_some(&mut self.stream, &self.unsent)?;
-            self.unsent.drain(..taken);
+        self.taken += write_some(&mut self.stream, &self.unsent[self.taken..])?;
+        while self.taken == self.unsent.len() && !self.queued.is_empty() {
+            output.clear();
+            while output.len() < PORTION_BYTES
+                && let Some(queued) = self.queued.pop_front()
+            {
+                match queued {
+                    Queued::Request { kind, key, id } => requests.append(output, kind, key, id),
+                    Queued::Wait { replicas } => Requests::append_wait(output, replicas),
+                }
+            }
+            let taken = write_some(&mut self.stream, output)?;
+            if taken < output.len() {
+                std::mem::swap(&mut self.unsent, output);
+                self.taken = taken;
+            }
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use mio::{Events, Interest, Poll, Token};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::cluster::{Cluster, Leader};
-use super::connection::{Connection, State};
+use super::connection::{Connection, Queued, State};
 use super::cpu::{CpuTimes, CpuUse};
 use super::in_flight::Sent;
 use super::pacer::{Amount, Closed, Pacer, Schedule, Span};
@@ -253,12 +253,13 @@ impl<'a> Run<'a> {
 
     /// Does what a connection is ready for.
     fn serve<D: ReplyDecoder>(&mut self, index: usize, event: &Event) -> Result<(), BenchError> {
-        let connection = &mut self.engine.connections[index];
+        let Engine { connections, requests, output, .. } = &mut *self.engine;
+        let connection = &mut connections[index];
         if matches!(connection.state, State::Down { .. } | State::Opening) {
             return Ok(());
         }
         if event.is_writable() {
-            connection.flush().map_err(|error| broken(connection, error))?;
+            connection.flush(requests, output).map_err(|error| broken(connection, error))?;
         }
         if event.is_readable() {
             self.receive::<D>(index, event.is_read_closed())?;
@@ -348,7 +349,6 @@ impl<'a> Run<'a> {
         if count == 0 {
             return Ok(());
         }
-        output.clear();
         let mut writes = false;
         for number in connection.sent..connection.sent + count {
             let at_ns = match &self.pacer {
@@ -357,11 +357,11 @@ impl<'a> Run<'a> {
             };
             let (kind, key) = self.workload.draw(part);
             let id = connection.in_flight.push(Sent { kind, key, at_ns });
-            requests.append(output, kind, key, id);
+            connection.queue(Queued::Request { kind, key, id });
             writes |= kind != Kind::Get;
         }
         if let (true, Some(replicas)) = (writes, self.plan.wait) {
-            Requests::append_wait(output, replicas);
+            connection.queue(Queued::Wait { replicas });
             connection.is_waiting = true;
         }
         connection.sent += count;
@@ -369,7 +369,7 @@ impl<'a> Run<'a> {
         if let Pacer::Closed(closed) = &mut self.pacer {
             closed.sent(now_ns, count);
         }
-        connection.send(output).map_err(|error| broken(connection, error))
+        connection.flush(requests, output).map_err(|error| broken(connection, error))
     }
 
     /// Open loop: lets the connections send whose requests have become due.
