@@ -1,8 +1,14 @@
 //! A socket that speaks TLS, or does not.
 
 use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::AsFd;
+
+use rustix::buffer::spare_capacity;
 
 use super::Session;
+
+/// TLS needs its room filled with zeros first, also when little comes.
+const SECURED_READ_BYTES: usize = 128 << 10;
 
 /// A socket, and the TLS on it if there is any. Used like the socket itself; flushed, too, when the
 /// system takes more again.
@@ -67,6 +73,31 @@ impl<S> Stream<S> {
     /// Whether something that was written waits for the socket to take it.
     pub fn wants_write(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.wants_write())
+    }
+}
+
+impl<S: Read + Write + AsFd> Stream<S> {
+    /// How many bytes [`read_onto`](Stream::read_onto) would take at most.
+    pub fn space_in(&self, bytes: &Vec<u8>) -> usize {
+        let spare = bytes.capacity() - bytes.len();
+        if self.session.is_some() { spare.min(SECURED_READ_BYTES) } else { spare }
+    }
+
+    /// Reads once, into the spare capacity of `bytes`. `read_to_end` would fill that with zeros
+    /// first, and begin with many short reads.
+    ///
+    /// # Errors
+    /// As [`Read::read`].
+    pub fn read_onto(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
+        let (start, space) = (bytes.len(), self.space_in(bytes));
+        assert!(space > 0, "a read of nothing would look like the end");
+        let Some(session) = &mut self.session else {
+            return Ok(rustix::io::read(&self.socket, spare_capacity(bytes))?);
+        };
+        bytes.resize(start + space, 0);
+        let read = session.read(&mut self.socket, &mut bytes[start..]);
+        bytes.truncate(start + read.as_ref().unwrap_or(&0));
+        read
     }
 }
 

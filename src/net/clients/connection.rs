@@ -265,7 +265,7 @@ impl Connection {
         if self.has_to_read(turn.server) {
             return self.hold(turn, shared);
         }
-        let inbox_bytes_max = turn.server.inbox_bytes_max(&self.client, self.inbox.len());
+        let inbox_bytes_max = turn.server.inbox_bytes_max(&self.client, self.inbox.capacity());
         let filled = match ahead {
             [] => self.fill(shared, inbox_bytes_max),
             input => Ok(Filled::Shared(input)),
@@ -278,6 +278,7 @@ impl Connection {
                 self.note_progress(served.consumed);
                 self.inbox.clear();
                 self.inbox.extend_from_slice(&input[served.consumed..]);
+                self.shrink_inbox();
                 self.pause = served.pause;
             }
             Ok(Filled::Inbox) => {
@@ -286,17 +287,21 @@ impl Connection {
                 self.note_progress(served.consumed);
                 input.drain(..served.consumed);
                 self.inbox = input;
+                self.shrink_inbox();
                 self.pause = served.pause;
             }
-        }
-        if self.inbox.capacity() > 2 * self.inbox.len() + INBOX_SLACK_BYTES || self.inbox.is_empty()
-        {
-            self.inbox.shrink_to_fit();
         }
         if self.client.access.needs_login() {
             self.bound_stranger(pool);
         }
         self.after_serving(turn, pool)
+    }
+
+    fn shrink_inbox(&mut self) {
+        let held = self.inbox.len();
+        if held == 0 || self.inbox.capacity() > 2 * held + INBOX_SLACK_BYTES {
+            self.inbox.shrink_to_fit();
+        }
     }
 
     /// Hands input to the protocol that its first bytes have chosen.

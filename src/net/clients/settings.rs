@@ -180,8 +180,7 @@ impl Server {
         self.config.client_output_bytes_max
     }
 
-    /// How much of an unfinished request the connection of this client may take in that holds
-    /// `inbox_bytes`.
+    /// How large the inbox of this client may grow, which takes `inbox_bytes` now.
     pub fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
         let others = self.buffer_bytes.saturating_sub(self.unread_bytes);
         let left = INBOX_BYTES_MAX.saturating_sub(others);

@@ -1,16 +1,16 @@
 //! What has come from a peer and is not done with.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 
 use bytes::Bytes;
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 
+use crate::tls::Stream;
+
 /// Room for what comes at once. Frames that do not fit get room of their own.
 const BUFFER_BYTES: usize = 64 << 10;
-
-/// What one read of a large frame takes, so that the others have their turn.
-const LARGE_READ_BYTES: usize = 1 << 20;
 
 /// Bytes of one connection, cut into frames.
 ///
@@ -22,14 +22,10 @@ pub struct Inbox {
     /// `buffer[start..end]` is not cut yet.
     start: usize,
     end: usize,
-    large: Option<Large>,
-}
-
-/// A frame that does not fit into the buffer; then the buffer is empty.
-#[derive(Debug)]
-struct Large {
-    bytes: Vec<u8>,
-    frame_bytes: usize,
+    /// The start of a frame that does not fit into the buffer, which is empty then.
+    ///
+    /// Invariant: its capacity is the length of the frame, so that no read goes beyond it.
+    large: Option<Vec<u8>>,
 }
 
 /// What one read came to.
@@ -56,31 +52,19 @@ impl Inbox {
     ///
     /// # Errors
     /// What the kernel says of the socket.
-    pub fn fill(&mut self, socket: &mut impl Read) -> io::Result<Filled> {
-        if let Some(large) = &mut self.large {
-            let space = (large.frame_bytes - large.bytes.len()).min(LARGE_READ_BYTES);
-            let had = large.bytes.len();
-            // What was read before an error is kept by `read_to_end`, and counts.
-            let read = socket.take(space as u64).read_to_end(&mut large.bytes);
-            let count = large.bytes.len() - had;
-            return match read {
-                Err(error) if count == 0 => Err(error),
-                Ok(0) => Ok(Filled::End),
-                // `read_to_end` stops at the end of input and at an error: either shows again.
-                _ => Ok(Filled::Bytes { count, was_full: true }),
-            };
-        }
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        let space = self.buffer.len() - self.end;
-        match socket.read(&mut self.buffer[self.end..])? {
-            0 => Ok(Filled::End),
-            count => {
-                self.end += count;
-                Ok(Filled::Bytes { count, was_full: count == space })
-            }
-        }
+    pub fn fill(&mut self, stream: &mut Stream<impl Read + Write + AsFd>) -> io::Result<Filled> {
+        let (space, count) = if let Some(large) = &mut self.large {
+            (stream.space_in(large), stream.read_onto(large)?)
+        } else {
+            self.buffer.copy_within(self.start..self.end, 0);
+            self.end -= self.start;
+            self.start = 0;
+            let space = self.buffer.len() - self.end;
+            let count = stream.read(&mut self.buffer[self.end..])?;
+            self.end += count;
+            (space, count)
+        };
+        Ok(if count == 0 { Filled::End } else { Filled::Bytes { count, was_full: count == space } })
     }
 
     /// Takes the next whole frame; `None` when it has not come yet.
@@ -88,8 +72,8 @@ impl Inbox {
     /// # Errors
     /// The stream cannot be read on.
     pub fn next(&mut self, phase: Phase) -> Result<Option<Bytes>, DecodeError> {
-        if let Some(large) = self.large.take_if(|large| large.bytes.len() == large.frame_bytes) {
-            return Ok(Some(large.bytes.into()));
+        if let Some(large) = self.large.take_if(|large| large.len() == large.capacity()) {
+            return Ok(Some(large.into()));
         }
         let input = &self.buffer[self.start..self.end];
         let Some(length) = frame_bytes(input, phase)? else { return Ok(None) };
@@ -98,10 +82,11 @@ impl Inbox {
             return Ok(Some(Bytes::copy_from_slice(frame)));
         }
         if length > self.buffer.len() {
-            let mut bytes = Vec::with_capacity(length);
-            bytes.extend_from_slice(input);
+            let mut large = Vec::with_capacity(length);
+            assert_eq!(large.capacity(), length);
+            large.extend_from_slice(input);
             self.start = self.end;
-            self.large = Some(Large { bytes, frame_bytes: length });
+            self.large = Some(large);
         }
         Ok(None)
     }
@@ -114,6 +99,8 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixStream;
+
     use kvorum_protocol::peer::{Append, Message, wire};
     use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Term};
 
@@ -143,24 +130,18 @@ mod tests {
         stream
     }
 
-    /// Gives at most `piece` bytes a read.
-    struct Pieces<'a> {
-        rest: &'a [u8],
-        piece: usize,
-    }
-
-    impl Read for Pieces<'_> {
-        fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-            let count = self.piece.min(out.len());
-            self.rest.read(&mut out[..count])
-        }
+    /// Gives `bytes` in pieces of at most `piece`, and then their end.
+    fn in_pieces(bytes: &[u8], piece: usize) -> Stream<UnixStream> {
+        let ((mut sender, receiver), bytes) = (UnixStream::pair().unwrap(), bytes.to_vec());
+        std::thread::spawn(move || bytes.chunks(piece).try_for_each(|it| sender.write_all(it)));
+        Stream::new(receiver, None)
     }
 
     #[test]
     fn frames_of_every_size_come_out_whole_however_they_come_in() {
         let stream = stream();
         for piece in [7, 1000, 64 << 10, 1 << 20] {
-            let mut socket = Pieces { rest: &stream, piece };
+            let mut socket = in_pieces(&stream, piece);
             let (mut inbox, mut read) = (Inbox::new(), Vec::new());
             while let Filled::Bytes { .. } = inbox.fill(&mut socket).unwrap() {
                 while let Some(frame) = inbox.next(Phase::Open).unwrap() {
@@ -177,7 +158,7 @@ mod tests {
     fn half_a_frame_is_unfinished() {
         let stream = stream();
         let mut inbox = Inbox::new();
-        inbox.fill(&mut &stream[..10]).unwrap();
+        inbox.fill(&mut in_pieces(&stream[..10], 10)).unwrap();
         assert_eq!(inbox.next(Phase::Open), Ok(None));
         assert!(inbox.is_unfinished());
     }

@@ -12,8 +12,12 @@ use crate::net::clients::settings::Server;
 use crate::net::clients::turn::Pause;
 use crate::tls::Stream;
 
-/// What one connection may read in a turn while it receives one large request.
+/// A connection that has read so much of one large request in a turn lets the others come first.
 const LARGE_READ_BYTES: usize = 1 << 20;
+
+/// What is read behind a large request: enough to tell the length of the next one, and little to
+/// move to the front.
+const BEHIND_BYTES: usize = 1 << 10;
 
 /// A longer request is not decoded twice.
 const GLANCE_BYTES: usize = 256;
@@ -75,7 +79,8 @@ impl Connection {
         }
     }
 
-    /// Brings input near: from the socket, or what a pause has left over.
+    /// Brings input near: from the socket, or what a pause has left over. The inbox does not grow
+    /// beyond `inbox_bytes_max`.
     pub(super) fn fill<'a>(
         &mut self,
         shared: &'a mut [u8],
@@ -102,39 +107,40 @@ impl Connection {
                 Filled::Shared(&shared[..had + count])
             });
         }
-        // One large request: straight to where it stays. Memory follows what has arrived, not
-        // what the client claims.
-        while self.readable && self.inbox.len() < had + LARGE_READ_BYTES {
-            if self.inbox.len() >= inbox_bytes_max {
-                log::warn!(
-                    "{}: closed: requests that are not finished hold too much",
-                    self.client.peer
-                );
-                return Err(ErrorKind::OutOfMemory.into());
+        // One large request: straight to where it stays.
+        while self.readable && self.inbox.len() < at_least.min(had + LARGE_READ_BYTES) {
+            if self.inbox.len() == self.inbox.capacity() {
+                self.grow_inbox(at_least, inbox_bytes_max)?;
             }
-            if self.stream.session().is_some() {
-                let space = shared.len();
-                let count = self.read_into(space, |stream| stream.read(shared))?;
-                self.inbox.extend_from_slice(&shared[..count]);
-                continue;
-            }
-            let space = (LARGE_READ_BYTES / 4).max(self.inbox.len() / 4);
             let mut inbox = std::mem::take(&mut self.inbox);
-            inbox.reserve(space);
-            let start = inbox.len();
-            let read = self.read_into(space, |stream| {
-                // What was read before an error is kept by `read_to_end`, and counts.
-                match stream.take(space as u64).read_to_end(&mut inbox) {
-                    Err(error) if inbox.len() == start => Err(error),
-                    _ => Ok(inbox.len() - start),
-                }
-            });
+            let space = self.stream.space_in(&inbox);
+            let read = self.read_into(space, |stream| stream.read_onto(&mut inbox));
             self.inbox = inbox;
             if read? == 0 {
                 break;
             }
         }
         if self.inbox.len() < at_least { Ok(Filled::Nothing) } else { Ok(Filled::Inbox) }
+    }
+
+    /// Makes room for a request of `at_least` bytes, at best in one step. But memory follows what
+    /// has arrived, not what the client claims.
+    fn grow_inbox(&mut self, at_least: usize, inbox_bytes_max: usize) -> io::Result<()> {
+        let held = self.inbox.len();
+        if held >= inbox_bytes_max {
+            log::warn!(
+                "{}: closed: requests that are not finished hold too much",
+                self.client.peer
+            );
+            return Err(ErrorKind::OutOfMemory.into());
+        }
+        let in_socket = rustix::io::ioctl_fionread(self.stream.socket())?;
+        let arrived = held + usize::try_from(in_socket).expect("an int of the kernel");
+        // A line, or a command of many words, does not tell its length.
+        let wanted = (at_least + BEHIND_BYTES).max(held + held / 2);
+        self.inbox
+            .reserve_exact(wanted.min(2 * arrived + BEHIND_BYTES).min(inbox_bytes_max) - held);
+        Ok(())
     }
 
     /// Reads with `read`, which offers `space` bytes of room, and keeps the socket's flags. Zero
