@@ -280,6 +280,16 @@ impl Item {
         }
     }
 
+    /// For who has made sure that it is not lent, or recalls it.
+    #[inline]
+    fn value_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as in `value`, and `&mut self` leaves no other reference to it.
+        unsafe {
+            let start = self.header.as_ptr().add(self.key_at() + self.key_len());
+            std::slice::from_raw_parts_mut(start, self.value_len())
+        }
+    }
+
     /// The value is about to be sent: answers it if that takes no copy.
     pub fn lend(&self) -> Option<Lent<'_>> {
         self.loan()?.lend(self.value())
@@ -317,15 +327,9 @@ impl Item {
         }
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
         let word = version.0 << 16 | self.key_len() as u64;
-        let value_at = self.key_at() + self.key_len();
-        // SAFETY: the allocation begins with this word and holds `value_len` bytes from `value_at`
-        // on (invariant of `header`), `value.len()` equals that, and `&mut self` rules out that
-        // `value` points into it.
-        unsafe {
-            self.header.as_ptr().cast::<u64>().write_unaligned(word);
-            let start = self.header.as_ptr().add(value_at);
-            std::ptr::copy_nonoverlapping(value.as_ptr(), start, value.len());
-        }
+        // SAFETY: the allocation begins with this word.
+        unsafe { self.header.as_ptr().cast::<u64>().write_unaligned(word) };
+        self.value_mut().copy_from_slice(value);
         true
     }
 
@@ -337,14 +341,8 @@ impl Item {
         if !fits || flags != self.flags() || self.is_lent() {
             return false;
         }
-        let key_len = self.key_len();
-        // SAFETY: the allocation holds `value_len` bytes behind the key (invariant of `header`),
-        // `bytes` fit among them from `at` on, and `&mut self` rules out that they point into it.
-        unsafe {
-            let start = self.header.as_ptr().add(self.key_at() + key_len + at);
-            std::ptr::copy_nonoverlapping(bytes.as_ptr(), start, bytes.len());
-        }
-        self.write_head(version, fields, flags, key_len, value_len);
+        self.value_mut()[at..][..bytes.len()].copy_from_slice(bytes);
+        self.write_head(version, fields, flags, self.key_len(), value_len);
         true
     }
 
@@ -450,15 +448,8 @@ impl Item {
 impl Drop for Item {
     #[inline]
     fn drop(&mut self) {
-        if self.is_lent() {
-            // SAFETY: as in `value`, and `&mut self` leaves no other reference to it.
-            let value = unsafe {
-                let start = self.header.as_ptr().add(self.key_at() + self.key_len());
-                std::slice::from_raw_parts_mut(start, self.value_len())
-            };
-            if !Loan::recall(value) {
-                return;
-            }
+        if self.is_lent() && !Loan::recall(self.value_mut()) {
+            return;
         }
         let layout = layout(self.flags(), self.key_len(), self.value_len());
         // SAFETY: allocated in `of_parts` with this layout: neither the flags nor a length ever
