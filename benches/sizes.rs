@@ -12,16 +12,13 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use support::bare::{Bare, Exchange};
-use support::generators::{Data, KEY_SPACE, Load, Sample, Target, kvorum_bench, measure, preload};
+use support::generators::{Data, Load, Sample, Target, kvorum_bench, measure, preload};
 use support::options::{Common, Interrupt};
 use support::process::{cores, on_core};
 use support::servers::Server;
 use support::stats::{Ratio, median};
 
 const SIZES: [u32; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
-
-/// Keys and values together, about.
-const DATA_BYTES: u32 = 100_000_000;
 
 /// Measures values of each size.
 #[derive(Debug, Parser)]
@@ -87,8 +84,7 @@ fn measure_size(
         Server::kvorum(kvorum, &directory.path().join("kvorum"))?,
         Server::redis(redis, &redis_data)?,
     ];
-    let keys = (DATA_BYTES / value_bytes).min(KEY_SPACE);
-    let data = Data { keys, value_bytes };
+    let data = Data::of_size(value_bytes);
     let side = |name, target| Side { name, target: Target { data, ..target }, samples: Vec::new() };
     let [kvorum, redis] = servers.each_ref().map(|it| Target::one(it.address(), it.pid(), "resp"));
     let mut sides = vec![side("kvorum", kvorum), side("Redis", redis)];

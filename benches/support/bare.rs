@@ -5,10 +5,10 @@
 //! The reply to a GET is one of as many copies as there are keys: a value has to come from memory,
 //! though nothing is looked up.
 //!
-//! With a log it reads all that has come, overwrites as many blocks and syncs them before it
-//! replies. With followers, which are such servers too, it also waits until one of them has done
-//! so. It does nothing while it waits, so a server that works meanwhile can be quicker where
-//! requests are many or large.
+//! With a log it reads all that has come, up to a group of kvorum's log, overwrites as many blocks
+//! and syncs them before it replies. With followers, which are such servers too, it also waits until
+//! one of them has done so. It does nothing while it waits, so a server that works meanwhile can be
+//! quicker where requests are many or large: there only its CPU time is a limit.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -18,6 +18,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk};
+use kvorum::storage::GROUP_BYTES_MAX;
 use memmap2::{Advice, MmapMut};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
@@ -114,7 +115,7 @@ impl Bare {
     }
 
     /// Starts one with so many followers, and waits until it listens.
-    fn start(
+    pub fn start(
         exchange: &Exchange,
         has_log_thread: bool,
         followers: usize,
@@ -199,6 +200,14 @@ impl Log {
         Ok(Some(log))
     }
 
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.blocks.len() + bytes.len() > GROUP_BYTES_MAX {
+            self.commit()?;
+        }
+        self.blocks.extend_from_slice(bytes);
+        Ok(())
+    }
+
     /// Makes `blocks` durable, here and at one follower.
     fn commit(&mut self) -> io::Result<()> {
         self.blocks.pad_to(BLOCK_BYTES);
@@ -230,20 +239,20 @@ struct Connection {
 
 impl Connection {
     /// Reads all that has come; false at its end.
-    fn receive(&mut self, buffer: &mut [u8], log: &mut Option<Log>) -> bool {
+    fn receive(&mut self, buffer: &mut [u8], log: &mut Option<Log>) -> io::Result<bool> {
         loop {
             let count = match self.stream.read(buffer) {
                 Ok(count) => count,
-                Err(error) => return error.kind() == ErrorKind::WouldBlock,
+                Err(error) => return Ok(error.kind() == ErrorKind::WouldBlock),
             };
             // The generator asks for the leader on a connection of its own, and would wait.
             if self.received_bytes == 0 && buffer[..count].starts_with(b"INFO") {
-                return false;
+                return Ok(false);
             }
             self.received_bytes += count;
-            log.iter_mut().for_each(|log| log.blocks.extend_from_slice(&buffer[..count]));
+            log.iter_mut().try_for_each(|log| log.append(&buffer[..count]))?;
             if count < buffer.len() {
-                return count > 0;
+                return Ok(count > 0);
             }
         }
     }
@@ -293,7 +302,7 @@ pub fn serve(address: SocketAddr, flags: &Flags) -> Result<(), Box<dyn Error>> {
                 connections.insert(Connection { stream, received_bytes: 0, sent_bytes: 0 });
             }
             let Some(connection) = connections.get_mut(token.0) else { continue };
-            if !connection.receive(&mut buffer, &mut log) {
+            if !connection.receive(&mut buffer, &mut log)? {
                 connections.remove(token.0);
             } else {
                 waiting.push(token.0);

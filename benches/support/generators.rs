@@ -47,6 +47,13 @@ pub struct Data {
     pub value_bytes: u32,
 }
 
+impl Data {
+    /// About 100 MB of values of this length, or fewer small ones.
+    pub fn of_size(value_bytes: u32) -> Data {
+        Data { keys: (100_000_000 / value_bytes).min(KEY_SPACE), value_bytes }
+    }
+}
+
 impl Default for Data {
     fn default() -> Data {
         Data { keys: KEY_SPACE, value_bytes: 100 }
@@ -87,6 +94,8 @@ pub struct Sample {
     pub p99_us: f64,
     /// CPU time of the servers per request, in microseconds.
     pub server_us: f64,
+    /// The same of the generator.
+    pub generator_us: f64,
     /// Share of the time that the servers' busiest thread was on a CPU.
     pub server_busy: f64,
     /// The same of the generator.
@@ -144,6 +153,7 @@ pub fn measure(command: Command, target: &Target) -> Result<Sample, Box<dyn Erro
         p50_us: self::number(latency, "/p50")?,
         p99_us: self::number(latency, "/p99")?,
         server_us: number("/server_cpu/us_per_request")?,
+        generator_us: number("/generator_cpu/us_per_request")?,
         server_busy: number("/server_cpu/busiest_thread")?,
         generator_busy: number("/generator_cpu/busiest_thread")?,
         others: finished.others,
@@ -185,6 +195,7 @@ impl Finished {
             p50_us,
             p99_us,
             server_us: self.server.total_ns as f64 / 1e3 / requests,
+            generator_us: self.generator.total_ns as f64 / 1e3 / requests,
             server_busy: self.server.busiest_thread_ns as f64 / 1e9 / self.elapsed_s,
             generator_busy: self.generator.busiest_thread_ns as f64 / 1e9 / self.elapsed_s,
             others: self.others,

@@ -67,16 +67,26 @@ impl<'a> Cluster<'a> {
     /// Waits until all nodes agree on a leader that has applied what it has committed.
     pub fn leader(&self) -> Result<usize, Box<dyn Error>> {
         until("the nodes agree on a leader", || {
-            let named = self.addresses.iter().map(|&address| {
-                let status = Text::connect(address).ok()?.ask("STATUS").ok()?;
-                status.split(' ').find_map(|word| word.strip_prefix("leader=")?.parse().ok())
-            });
-            let named: Option<Vec<usize>> = named.collect();
-            let leader = named.filter(|named| named.iter().all(|id| *id == named[0]))?[0];
+            let leader = self.agreed("leader=")?;
             let index = leader.checked_sub(1).filter(|index| *index < self.nodes.len())?;
             let answer = Text::connect(self.addresses[index]).ok()?.ask("GET nothing").ok()?;
             (answer == "NOT_FOUND").then_some(index)
         })
+    }
+
+    /// Waits until no node has anything left to catch up with, which would disturb the next run.
+    pub fn await_followers(&self) -> Result<(), Box<dyn Error>> {
+        until("all nodes have applied the same", || self.agreed("applied=").map(drop))
+    }
+
+    /// The number behind `name` in the STATUS of all nodes, if it is the same.
+    fn agreed(&self, name: &str) -> Option<usize> {
+        let numbers = self.addresses.iter().map(|&address| {
+            let status = Text::connect(address).ok()?.ask("STATUS").ok()?;
+            status.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok())
+        });
+        let numbers: Vec<usize> = numbers.collect::<Option<_>>()?;
+        numbers.iter().all(|number| *number == numbers[0]).then_some(numbers[0])
     }
 
     /// Where the other nodes serve clients.

@@ -1,7 +1,9 @@
-//! Large values, of which far more are sent than the disk takes at once. Beside the cluster, as
-//! many threads as it has nodes do nothing but overwrite a file each.
+//! Large values, of which far more are sent than the disk takes at once. Two controls take turns
+//! with the cluster: as many threads as it has nodes, which do nothing but overwrite a file each,
+//! and as many [bare servers](crate::support::bare).
 
 use std::error::Error;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,56 +12,59 @@ use kvorum::storage::GROUP_BYTES_MAX;
 
 use crate::NODES;
 use crate::kvorum_cluster::Cluster;
-use crate::support::bare::{Writer, overwriting};
-use crate::support::generators::{Data, Load, Target};
+use crate::support::bare::{Bare, Exchange, Writer, overwriting};
+use crate::support::generators::{Data, Load, Sample, Target, kvorum_bench, measure};
 use crate::support::options::{Common, Interrupt};
+use crate::support::resources::resident_bytes_max;
 use crate::support::stats::{Ratio, median};
 
 const CONNECTIONS: u32 = 50;
 
-/// Keys and values together, about.
-const DATA_BYTES: u32 = 100_000_000;
-
 /// A shorter run is mostly the time in which the first requests queue up.
 const SECONDS_MIN: u32 = 5;
 
-/// Measures both in turns, and prints what came of it.
+/// Measures all three in turns, and prints what came of it.
 pub fn compare(
     value_bytes: u32,
     in_flight_bytes: u32,
     common: &Common,
     interrupt: &Interrupt,
 ) -> Result<(), Box<dyn Error>> {
-    let cluster = Cluster::start(NODES, &[], common)?;
-    let data = Data { keys: DATA_BYTES / value_bytes, value_bytes };
+    let (cluster, data) = (Cluster::start(NODES, &[], common)?, Data::of_size(value_bytes));
     let target = Target { data, ..cluster.at_leader()? };
+    let bare = Bare::start(&Exchange::of_bench("set", data), false, NODES - 1, None, common)?;
+    let bare_target = Target { data, ..bare.target.clone() };
     let load = Load::closed("set", CONNECTIONS, in_flight_bytes / value_bytes / CONNECTIONS);
     let load = Load { seconds: Some(common.seconds().max(SECONDS_MIN).into()), ..load };
     let directory = common.data_directory()?;
     let logs = (0..NODES).map(|node| overwriting(&directory.path().join(node.to_string())));
     let mut logs = logs.collect::<Result<Vec<_>, _>>()?;
-    let (mut samples, mut disk_mb_s) = (Vec::new(), Vec::new());
+    let (mut samples, mut bare_samples, mut disk_mb_s) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..common.runs() {
         interrupt.check()?;
         samples.push(cluster.run(load, &target)?);
+        cluster.await_followers()?;
+        let generator = kvorum_bench(Command::new(&common.kvorum), load, &bare_target, common);
+        bare_samples.push(measure(generator, &bare_target)?);
         disk_mb_s.push(write_all(&mut logs, Duration::from_secs(common.seconds().into()))?);
     }
-    let mb_s: Vec<_> =
-        samples.iter().map(|it| it.per_second * f64::from(value_bytes) / 1e6).collect();
-    let ratio = Ratio::of(&mb_s, &disk_mb_s, |mb_s| *mb_s);
-    let (mb_s, disk_mb_s) = (median(mb_s), median(disk_mb_s));
-    println!("  {mb_s:.0} MB/s; the disk alone {disk_mb_s:.0} MB/s for each node: {ratio}");
-    println!(
-        "  p99 {:.2} s, goal below 1; the disk alone takes {:.2} s for all that is in flight",
-        median(samples.iter().map(|it| it.p99_us / 1e6)),
-        f64::from(in_flight_bytes) / 1e6 / disk_mb_s
-    );
-    let peaks_mb = target.pids.iter().map(|pid| peak_mb(*pid));
-    println!(
-        "  CPU of all nodes {:.0} us a request; peaks of their memory {:?} MB",
-        median(samples.iter().map(|it| it.server_us)),
-        peaks_mb.collect::<Result<Vec<_>, _>>()?
-    );
+    let cores = thread::available_parallelism()?.get() as f64;
+    for (name, samples) in [("kvorum", &samples), (bare.name, &bare_samples)] {
+        let middle = |of: &dyn Fn(&Sample) -> f64| median(samples.iter().map(of));
+        println!(
+            "  {name}: {:.0} MB/s, p99 {:.2} s (goal: below 1); CPU of a request {:.0} us, and {:.0} \
+             in the generator: {cores} cores allow {:.0} MB/s",
+            middle(&|it| it.per_second * f64::from(value_bytes) / 1e6),
+            middle(&|it| it.p99_us / 1e6),
+            middle(&|it| it.server_us),
+            middle(&|it| it.generator_us),
+            middle(&|it| cores * f64::from(value_bytes) / (it.server_us + it.generator_us)),
+        );
+    }
+    println!("  kvorum to bare: {}", Ratio::of(&samples, &bare_samples, |it| it.per_second));
+    println!("  the disk alone: {:.0} MB/s for each node", median(disk_mb_s));
+    let peaks_mb = target.pids.iter().map(|pid| resident_bytes_max(*pid) / 1_000_000);
+    println!("  peaks of the nodes' memory: {:?} MB", peaks_mb.collect::<Vec<_>>());
     Ok(())
 }
 
@@ -80,11 +85,4 @@ fn write_all(logs: &mut [Writer], length: Duration) -> std::io::Result<f64> {
         let rates = threads.into_iter().map(|thread| thread.join().expect("it only writes"));
         rates.collect::<std::io::Result<Vec<_>>>().map(median)
     })
-}
-
-/// The most memory that a process has had resident.
-fn peak_mb(pid: u32) -> Result<u64, Box<dyn Error>> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no VmHWM")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024 / 1_000_000)
 }
