@@ -57,7 +57,7 @@ pub use output::{
 pub use raft::audit::Disagreement;
 pub use raft::clock::ClockJump;
 pub use raft::member_changes::ChangeRefusal;
-pub use raft::room::NextSegment;
+pub use raft::room::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use recovery::{Recovery, ReplayError};
 pub use state::sessions::SessionBounds;
 pub use state::snapshot::SnapshotHead;

@@ -134,6 +134,11 @@ impl GroupWriter {
         self.writer.release(index);
     }
 
+    /// A batch of this length waits for room, which the log makes if it can.
+    pub fn make_room(&mut self, now: Instant, batch_bytes: usize) {
+        self.writer.make_room(now, batch_bytes);
+    }
+
     /// How often it has synced records.
     #[must_use]
     pub fn syncs(&self) -> u64 {

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use super::layout::segment_name;
 use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
-use making::TooLittleSpace;
 pub(super) use making::{Released, SPARE_TMP_NAME, Spare, prepare};
+use making::{TooLittleSpace, check_space};
 use worker::{Job, Outcome, Worker, execute};
 
 /// How long to wait after a failure before the next attempt. Twice as long each time, because it
@@ -84,6 +84,12 @@ impl Spares {
     /// the configured limits were raised, and is replaced.
     pub fn ready(&self, bytes: u64) -> Option<&Spare> {
         self.ready.as_ref().filter(|spare| spare.bytes >= bytes)
+    }
+
+    /// Whether there is space for a spare of `bytes`, with that of the segments that it replaces.
+    pub fn has_space_for(&self, bytes: u64) -> bool {
+        let own_bytes = self.released_bytes() + self.ready.as_ref().map_or(0, |spare| spare.bytes);
+        check_space(&*self.disk, bytes, own_bytes).is_ok()
     }
 
     /// Whether the last attempt failed.

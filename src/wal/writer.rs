@@ -1,5 +1,6 @@
 //! Writing: records are staged, written as one group of whole blocks, and synced.
 
+mod room;
 mod tend;
 
 use std::collections::VecDeque;
@@ -20,7 +21,7 @@ use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_st
 use super::scan::Position;
 use super::spare::{Released, Spare, Spares};
 use super::state::LogState;
-use crate::core::{NextSegment, Record};
+use crate::core::Record;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 use tend::{Idle, Refused, is_want_of_space};
 
@@ -33,6 +34,10 @@ pub struct Writer {
     identity: Identity,
     active: Active,
     spares: Spares,
+    /// The length that the next segment needs for a batch that waits; 0 when the usual one will do.
+    wanted_bytes: u64,
+    /// The disk has had no space for such a segment.
+    denied_until: Option<Instant>,
     /// Segments before the active one, oldest first.
     sealed: VecDeque<Sealed>,
     /// Staged records, each with room for its header, from the start of an aligned block.
@@ -119,6 +124,8 @@ impl Writer {
             filled: active.bytes,
             active,
             spares,
+            wanted_bytes: 0,
+            denied_until: None,
             sealed,
             buffer: AlignedBuffer::new(),
             staged: Vec::new(),
@@ -299,53 +306,6 @@ impl Writer {
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
-    }
-
-    /// How many more bytes of records, each counted as its [`footprint`](super::footprint), will
-    /// certainly find their place; less the reserve for terms and votes. While the next segment is
-    /// being made it does not count: what was promised of it could then stand in the way of votes,
-    /// which the reserve is for, if it can not be made after all.
-    #[must_use]
-    pub fn room(&self) -> u64 {
-        if self.refused.is_some() {
-            return 0;
-        }
-        let staged = self.buffer.len().next_multiple_of(BLOCK_BYTES) as u64;
-        let active = (self.active.bytes - self.active.offset).checked_sub(staged);
-        let spare = self.spare().map_or(0, |spare| spare.bytes - SEGMENT_HEADER_BYTES as u64);
-        // A record that does not fit into the rest of the active segment leaves that rest empty.
-        let room = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
-        room.saturating_sub(self.config.reserve_bytes)
-    }
-
-    /// The next segment, if it is made.
-    fn spare(&self) -> Option<&Spare> {
-        self.spares.ready(self.config.segment_bytes(self.active.sequence + 1))
-    }
-
-    /// Whether the next segment could not be made, or what stands in this one not be overwritten.
-    /// [`tend`](Writer::tend) tells when that may have changed; until then, a
-    /// [`write`](Writer::write) that had [no room](WalError::NoRoom) need not be repeated.
-    #[must_use]
-    pub fn lacks_next_segment(&self) -> bool {
-        match &self.refused {
-            Some(refused) => !refused.is_due(),
-            None => self.spare().is_none() && self.spares.has_failed(),
-        }
-    }
-
-    /// How it stands with the next segment. It only counts as lacking for a reason of the disk,
-    /// most likely want of space, and not when this process has too many files open.
-    #[must_use]
-    pub fn next_segment(&self) -> NextSegment {
-        match self.spare() {
-            _ if self.refused.is_some() => NextSegment::Lacking,
-            Some(_) => NextSegment::Ready,
-            None if self.spares.has_failed() && !self.spares.is_out_of_descriptors() => {
-                NextSegment::Lacking
-            }
-            None => NextSegment::Coming,
-        }
     }
 
     /// Writes a mark behind the last record, and syncs it: it proves that everything before it

@@ -12,10 +12,11 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, Op, Read, Request};
 
 use crate::support::client::Text;
-use crate::support::deadline;
 use crate::support::disk::{self, SmallDisk};
+use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, DISK_WRITES, Strace};
+use crate::support::{deadline, until};
 
 /// Requests in flight on each connection of a load.
 const DEPTH: usize = 32;
@@ -323,6 +324,33 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     }
     assert_eq!(client.ask(&format!("GET k{stored}")), "NOT_FOUND");
     server.terminate();
+}
+
+/// No segment of a young log is long enough for it. In the log it would wait for space, and every
+/// later write and vote behind it.
+#[test]
+fn a_command_that_needs_a_longer_segment_than_the_disk_has_room_for_is_refused() {
+    if !disk::is_allowed() {
+        return;
+    }
+    let disk = SmallDisk::new(128);
+    let data = disk.path().join("data");
+    let mut server = Server::start_in(&data, &["--value-bytes-max", "1000"]);
+    let mut client = Resp::connect(server.address());
+    until("the next segment is made", || data.join("segment-0000000000000002.log").metadata().ok());
+    let ballast = disk.fill();
+    let keys: Vec<String> = (0..500_000).map(|number| format!("user:{number:022}")).collect();
+    let pairs = keys.iter().flat_map(|key| [key, "v"]);
+    let mset: Vec<&str> = std::iter::once("MSET").chain(pairs).collect();
+    let refusal = client.ask(&mset).concat();
+    assert!(refusal.starts_with("-MISCONF "), "{refusal}");
+    assert_eq!(client.ask(&["SET", "small", "v"]), ["+OK "]);
+    assert_eq!(client.ask(&["DBSIZE"]), [":1 "]);
+    drop(ballast);
+    until("space is found again", || (client.ask(&mset) == ["+OK "]).then_some(()));
+    server.kill();
+    server.start_again();
+    assert_eq!(Resp::connect(server.address()).ask(&["DBSIZE"]), [":500001 "]);
 }
 
 #[test]

@@ -21,6 +21,8 @@ pub struct LogThread {
     is_syncing: bool,
     /// What may be given up when there is time.
     release: Option<LogIndex>,
+    /// The length of a batch that waits for room.
+    wanted_bytes: Option<usize>,
     /// How the log stands, as the process can know it.
     news: LogNews,
 }
@@ -37,7 +39,8 @@ impl LogThread {
     pub fn new(writer: Writer, epoch: Instant) -> LogThread {
         let writer = GroupWriter::new(writer, Fsync::Always);
         let news = writer.news();
-        LogThread { writer, epoch, records: Vec::new(), is_syncing: false, release: None, news }
+        let (records, release, wanted_bytes) = (Vec::new(), None, None);
+        LogThread { writer, epoch, records, is_syncing: false, release, wanted_bytes, news }
     }
 
     pub fn news(&self) -> LogNews {
@@ -78,6 +81,10 @@ impl LogThread {
         self.release = Some(index);
     }
 
+    pub fn make_room(&mut self, batch_bytes: usize) {
+        self.wanted_bytes = Some(batch_bytes);
+    }
+
     /// What happens beside the groups.
     pub fn tend(&mut self, now: Time) -> Result<Next, WalError> {
         if self.is_syncing {
@@ -86,12 +93,16 @@ impl LogThread {
         if let Some(index) = self.release.take() {
             self.writer.release(index);
         }
+        let now = self.epoch + Duration::from_nanos(now);
+        if let Some(batch_bytes) = self.wanted_bytes.take() {
+            self.writer.make_room(now, batch_bytes);
+        }
         if self.writer.has_room_again() {
             self.writer.write()?;
             self.is_syncing = true;
             return Ok(Next::Sync);
         }
-        let at = self.writer.tend(self.epoch + Duration::from_nanos(now))?;
+        let at = self.writer.tend(now)?;
         self.news = self.writer.news();
         let at = at.map(|at| {
             let nanos = at.saturating_duration_since(self.epoch).as_nanos();

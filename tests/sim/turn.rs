@@ -109,6 +109,10 @@ impl World {
             said.take(&mut process.out, &self.members);
         }
         self.deliver(place, process, said)?;
+        if let Some(batch_bytes) = process.core.take_wanted_room() {
+            process.log_thread.make_room(batch_bytes);
+            self.tend_soon(place);
+        }
         self.tell_watchers(process, &now);
         self.step_snapshots(place, process, &now, is_idle)?;
         if !process.backlog.is_empty() {

@@ -267,6 +267,11 @@ impl Node {
         self.room.set(bytes, unseen_bytes, next);
     }
 
+    /// The length of a batch that has found no room in the log, which is to make some if it can.
+    pub fn take_wanted_room(&mut self) -> Option<usize> {
+        self.room.take_wanted()
+    }
+
     /// Timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
         self.now = now.monotonic;

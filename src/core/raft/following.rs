@@ -138,7 +138,7 @@ impl Node {
             }
             self.replace_from(header.first_index, header.term)?;
         }
-        if self.following.parked.first().is_some() || !self.has_room_for(&batch) {
+        if self.following.parked.first().is_some() || !self.has_room_for(batch.bytes().len()) {
             self.following.parked.push(batch);
             return Ok(());
         }
@@ -147,9 +147,9 @@ impl Node {
 
     /// Nothing is given to the log that could have to wait there, be it that the next segment is
     /// still being made: if it can not be, a vote would have to wait behind it.
-    fn has_room_for(&self, batch: &Batch) -> bool {
+    fn has_room_for(&mut self, batch_bytes: usize) -> bool {
         seeded!(self, TakesBeyondRoom && !self.room.is_last(), return true);
-        self.room.takes(batch.bytes().len(), &self.log) && !self.is_backlogged()
+        self.room.ask(batch_bytes) && !self.is_backlogged()
     }
 
     fn append(&mut self, batch: Batch) -> Result<(), Violation> {
@@ -167,7 +167,9 @@ impl Node {
 
     /// Takes what has waited for room into the log, as far as there is room now.
     pub(in crate::core) fn take_parked(&mut self) {
-        while self.following.parked.first().is_some_and(|batch| self.has_room_for(batch)) {
+        while let Some(bytes) = self.following.parked.first().map(|batch| batch.bytes().len())
+            && self.has_room_for(bytes)
+        {
             let batch = self.following.parked.pop().expect("there is a first one");
             if self.append(batch).is_err() {
                 // It does not fit. The leader sends it again, and then is told so.

@@ -3,8 +3,6 @@
 //! What is given to the log beyond its room may have to wait for a segment that can not be made,
 //! on a full disk, and every later record waits behind it: terms and votes, too.
 
-use crate::core::raft::log::Log;
-
 /// Room that a record takes in the log beyond its body: its header, and the rest of a disk block.
 pub const RECORD_OVERHEAD_BYTES: u64 = 2 * 4096;
 
@@ -15,7 +13,7 @@ pub enum NextSegment {
     Ready,
     /// It is being made, and nobody knows yet whether it can be.
     Coming,
-    /// It could not be made, most likely for want of space. That is tried again.
+    /// It could not be made, or not as long as a batch needs it; most likely for want of space. That is tried again.
     Lacking,
 }
 
@@ -24,17 +22,18 @@ pub enum NextSegment {
 pub struct Room {
     bytes: u64,
     next: NextSegment,
+    wanted_bytes: Option<usize>,
 }
 
 impl Room {
     /// These bytes are certain; what comes next is not known yet.
     pub fn new(bytes: u64) -> Room {
-        Room { bytes, next: NextSegment::Coming }
+        Room { bytes, next: NextSegment::Coming, wanted_bytes: None }
     }
 
     /// The log takes `bytes` behind what it has seen; `unseen_bytes` are still on their way to it.
     pub fn set(&mut self, bytes: u64, unseen_bytes: u64, next: NextSegment) {
-        *self = Room { bytes: bytes.saturating_sub(unseen_bytes), next };
+        (self.bytes, self.next) = (bytes.saturating_sub(unseen_bytes), next);
     }
 
     /// Whether a batch of `batch_bytes` is certain to find its place.
@@ -48,13 +47,20 @@ impl Room {
         (one_bytes + other_bytes) as u64 + 2 * RECORD_OVERHEAD_BYTES <= self.bytes
     }
 
-    /// The same for a batch that can not be made smaller: another node's, or one of a single entry.
-    /// One that is too large even for an empty log with its next segment would never find more
-    /// room: it gets a segment of its own.
+    /// As [`holds`](Room::holds), for a batch that waits otherwise. The log hears of that: the batch
+    /// may be too large for its next segment, and would never find more room.
     #[inline]
-    pub fn takes(&self, batch_bytes: usize, log: &Log) -> bool {
-        let is_all_there_is = self.next == NextSegment::Ready && log.staged_bytes() == 0;
-        self.holds(batch_bytes) || is_all_there_is
+    pub fn ask(&mut self, batch_bytes: usize) -> bool {
+        let holds = self.holds(batch_bytes);
+        if !holds && self.next == NextSegment::Ready {
+            self.wanted_bytes = self.wanted_bytes.max(Some(batch_bytes));
+        }
+        holds
+    }
+
+    /// The largest batch that has asked in vain since the last call.
+    pub fn take_wanted(&mut self) -> Option<usize> {
+        self.wanted_bytes.take()
     }
 
     /// A batch is on its way to the log.

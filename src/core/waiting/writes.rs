@@ -64,17 +64,13 @@ impl Node {
         if self.log.open_bytes() >= BATCH_BYTES_SOFT {
             self.seal_open(self.raft.term(), now);
         }
-        let has_room = match self.log.open_bytes() {
-            0 => self.room.takes(command.encoded_len(), &self.log),
-            open_bytes => self.room.holds(open_bytes + command.encoded_len()),
-        };
-        if !has_room {
+        let open_bytes = self.log.open_bytes();
+        if !self.room.ask(open_bytes + command.encoded_len()) {
             return match self.room.is_last() {
                 true => WriteOutcome::Refused(Refusal::DiskFull),
                 false => WriteOutcome::Later,
             };
         }
-        let open_bytes = self.log.open_bytes();
         if self.log.staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
             || self.log.undecided_bytes() + open_bytes > UNDECIDED_BYTES_MAX
         {

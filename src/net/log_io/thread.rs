@@ -33,6 +33,8 @@ struct Mailbox {
     group: Option<Group>,
     /// Everything up to here may be given up.
     release: Option<LogIndex>,
+    /// A batch of this length waits for room.
+    wanted_bytes: Option<usize>,
     news: Option<Result<LogNews, WalError>>,
     tempo: Tempo,
     /// The thread sleeps on `group_signal`.
@@ -107,19 +109,26 @@ impl LogThread {
 
     /// Hands over a group. The one before is durable, as the news have said.
     pub fn submit(&mut self, group: Group) {
-        let mut mailbox = self.shared.lock();
-        assert!(mailbox.group.is_none(), "one group at a time");
-        mailbox.group = Some(group);
-        if mailbox.thread_waits {
-            drop(mailbox);
-            self.shared.group_signal.notify_one();
-        }
+        self.order(|mailbox| {
+            assert!(mailbox.group.is_none(), "one group at a time");
+            mailbox.group = Some(group);
+        });
     }
 
     /// Snapshots cover everything up to `index`, and nobody else needs it: the log may give it up.
     pub fn release(&mut self, index: LogIndex) {
+        self.order(|mailbox| mailbox.release = Some(index));
+    }
+
+    /// A batch of this length waits for room, which the log makes if it can.
+    pub fn make_room(&mut self, batch_bytes: usize) {
+        self.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
+    }
+
+    /// Leaves a task for the thread.
+    fn order(&self, change: impl FnOnce(&mut Mailbox)) {
         let mut mailbox = self.shared.lock();
-        mailbox.release = Some(index);
+        change(&mut mailbox);
         if mailbox.thread_waits {
             drop(mailbox);
             self.shared.group_signal.notify_one();
@@ -183,6 +192,8 @@ enum Task {
     Group(Group),
     /// Give up what stands up to there.
     Release(LogIndex),
+    /// Make room for a batch of this length.
+    MakeRoom(usize),
     /// The time has come that `tend` named.
     Tend,
     Stop,
@@ -206,6 +217,10 @@ impl LogLoop {
                 Task::Stop => return Ok(()),
                 Task::Release(index) => {
                     self.log.release(index);
+                    false
+                }
+                Task::MakeRoom(batch_bytes) => {
+                    self.log.make_room(Instant::now(), batch_bytes);
                     false
                 }
                 Task::Tend => self.log.has_room_again(),
@@ -255,6 +270,10 @@ impl LogLoop {
     fn next_task(&self, wake_at: Option<Instant>) -> Task {
         let mut mailbox = self.shared.lock();
         loop {
+            // Before the groups, which may follow each other without a pause.
+            if let Some(batch_bytes) = mailbox.wanted_bytes.take() {
+                return Task::MakeRoom(batch_bytes);
+            }
             if let Some(group) = mailbox.group.take() {
                 return Task::Group(group);
             }

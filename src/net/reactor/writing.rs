@@ -35,6 +35,9 @@ impl Reactor {
     /// Seals the turn, unless its batch should still grow, and hands the records to the log thread,
     /// unless it is busy.
     pub(super) fn submit(&mut self, now: &Now) {
+        if let Some(batch_bytes) = self.node.take_wanted_room() {
+            self.log_thread.make_room(batch_bytes);
+        }
         let writers = self.node.writers();
         let may_gather = !self.log.is_busy() && self.node.records().is_empty();
         if may_gather && self.pacing.gathers(writers, clock::monotonic) {

@@ -74,7 +74,7 @@ fn make(
         None => {
             // A spare that was too short gives its space to the one that takes its place.
             remove_if_there(disk, &segment_name(sequence))?;
-            check_space(disk, bytes)?;
+            check_space(disk, bytes, 0)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
             let filled = write_zeros(&*file, SEGMENT_HEADER_BYTES as u64..bytes, pace)?;
             (file, filled)
@@ -86,10 +86,11 @@ fn make(
     Ok(Spare { sequence, bytes, filled, file })
 }
 
-/// To fill a disk to the brim, only to learn that it is full, would hurt everyone on it.
-fn check_space(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+/// To fill a disk to the brim, only to learn that it is full, would hurt everyone on it. Files of
+/// `removed_bytes` go before the new one comes.
+pub fn check_space(disk: &dyn Disk, bytes: u64, removed_bytes: u64) -> io::Result<()> {
     // Something is to be left for metadata, and for others.
-    let needed_bytes = bytes + bytes / 16;
+    let needed_bytes = (bytes + bytes / 16).saturating_sub(removed_bytes);
     match disk.free_bytes() {
         Ok(free_bytes) if free_bytes < needed_bytes => {
             let error = TooLittleSpace { free_bytes, needed_bytes };

@@ -58,9 +58,7 @@ impl Writer {
     pub fn tend(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         self.check_running()?;
         let look = self.look_for_log(now)?;
-        let next = self.active.sequence + 1;
-        let hurries = self.config.needs_next(self.active.bytes, self.active.offset);
-        let spares = self.spares.tend(now, next, self.config.segment_bytes(next), hurries);
+        let spares = self.tend_spares(now);
         let retry = self.refused.as_mut().and_then(|refused| {
             let retry_at = *refused.retry_at.get_or_insert(now + RETRY_PAUSE);
             refused.is_due = retry_at <= now;

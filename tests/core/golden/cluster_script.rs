@@ -148,6 +148,8 @@ pub enum Step {
         #[arg(key)]
         next: Option<Next>,
     },
+    /// For which batch it asks its log to make room.
+    WantedRoom,
     /// Its clock on the wall is set to this; all begin at 1000.
     Wall(u64),
     /// Its program knows this cluster version from now on, and all others hear of it.
@@ -401,6 +403,7 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
             cluster.machine(id).room(*bytes, None, Next::or_ready(*next));
             String::new()
         }
+        Step::WantedRoom => cluster.machine(id).wanted_room(),
         request => ask(cluster, id, request)?,
     };
     said += &cluster.turn(id);

@@ -379,6 +379,11 @@ impl Machine {
         self.node.set_log_room(behind, bytes, next);
     }
 
+    pub fn wanted_room(&mut self) -> String {
+        let wanted = self.node.take_wanted_room();
+        wanted.map_or_else(String::new, |bytes| format!("wants room for {bytes} bytes\n"))
+    }
+
     /// Whether the disk has something to sync.
     pub fn is_behind(&self) -> bool {
         self.disk.is_behind()

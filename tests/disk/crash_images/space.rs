@@ -237,6 +237,35 @@ fn a_spare_from_before_the_limits_were_raised_is_replaced() {
 }
 
 #[test]
+fn a_batch_that_waits_gets_a_longer_segment_and_costs_no_room_when_there_is_no_space_for_one() {
+    let disk = MemoryDisk::new();
+    let mut journal = Journal::default();
+    let mut log = Running::open(&disk, &mut journal).unwrap();
+    log.vote(&mut journal);
+    log.sync(&mut journal).unwrap();
+    let (now, large) = (Instant::now(), 200 << 10);
+    log.writer.tend(now).unwrap();
+    let usual_room = log.writer.room();
+    disk.set_space(Some(large));
+    log.writer.make_room(now, large);
+    let again = log.writer.tend(now).unwrap().expect("it looks again");
+    assert_eq!((log.writer.room(), log.writer.next_segment()), (usual_room, NextSegment::Lacking));
+    disk.set_space(None);
+    log.writer.tend(again).unwrap();
+    assert_eq!((log.writer.room(), log.writer.next_segment()), (usual_room, NextSegment::Ready));
+    log.writer.make_room(again, large);
+    log.writer.tend(again).unwrap();
+    assert!(log.writer.room() >= footprint(large), "{}", log.writer.room());
+    // What was promised takes no further space.
+    disk.set_space(Some(0));
+    log.batch(&mut journal, large - 100);
+    log.sync(&mut journal).unwrap();
+    drop(log);
+    disk.set_space(None);
+    Running::open(&disk, &mut journal).unwrap();
+}
+
+#[test]
 fn an_even_larger_batch_gets_a_segment_of_its_own() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
