@@ -13,7 +13,7 @@ use rustix::mm::{Advice, madvise};
 use rustix::pipe::{IoSliceRaw, SpliceFlags, vmsplice};
 
 /// A shorter value is copied in the time of the three system calls that a loan adds.
-pub const VALUE_BYTES_MIN: usize = 48 << 10;
+const VALUE_BYTES_MIN: usize = 48 << 10;
 
 /// A value is copied so often before it is lent. A recall and fresh pages cost about as much as
 /// these copies, so a value that is replaced soon is better never lent.
@@ -44,7 +44,7 @@ impl Loan {
     /// [is out](Loan::is_out), nor free it before it is recalled.
     pub fn lend<'a>(&self, value: &'a [u8]) -> Option<Lent<'a>> {
         let pages = whole_pages(value);
-        if pages.is_empty() || HAS_FAILED.load(Relaxed) {
+        if value.len() < VALUE_BYTES_MIN || pages.is_empty() || HAS_FAILED.load(Relaxed) {
             return None;
         }
         let sent = (self.0.load(Relaxed) + 1).min(LENT);

@@ -188,7 +188,7 @@ fn node(criterion: &mut Criterion) {
             counter += 1;
             let key = key(counter);
             let outcome = node.read(&NOW, &asker, &Read::Get(&key), &mut scratch);
-            assert!(matches!(outcome, Ok(ReadOutcome::Ready(_))));
+            assert!(matches!(outcome, Ok(ReadOutcome::Ready(..))));
         });
     });
 }

@@ -45,6 +45,7 @@ pub mod sampling;
 pub mod seeded;
 pub mod state;
 pub mod time;
+pub mod values;
 pub mod waiting;
 
 pub use node::{

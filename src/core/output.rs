@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::core::raft::log::LogEnd;
+use crate::core::values::{Values, value_response};
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::resp::CommandNumber;
 use kvorum_protocol::{
@@ -29,7 +30,7 @@ pub struct Output {
     /// Answers for clients.
     pub replies: Vec<Reply>,
     /// The bytes that the answers refer to.
-    pub values: Vec<u8>,
+    pub values: Values,
     /// How long it took to apply some writes; see [`Node::time_writes`](super::Node::time_writes).
     pub timed: Vec<(CommandNumber, Duration)>,
 }
@@ -137,25 +138,6 @@ pub struct Reply {
     pub answer: Answer,
 }
 
-impl Reply {
-    /// The same when the bytes it refers to have moved `offset` further.
-    pub(super) fn shifted(self, offset: usize) -> Reply {
-        let answer = match self.answer {
-            Answer::Value { version, start, end } => {
-                Answer::Value { version, start: start + offset, end: end + offset }
-            }
-            Answer::Values { start, end } => {
-                Answer::Values { start: start + offset, end: end + offset }
-            }
-            Answer::Reply { version, start, end } => {
-                Answer::Reply { version, start: start + offset, end: end + offset }
-            }
-            other => other,
-        };
-        Reply { to: self.to, answer }
-    }
-}
-
 /// What an answer says; bytes are positions in [`Output::values`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -179,6 +161,11 @@ pub enum Answer {
         start: usize,
         /// End in `values`.
         end: usize,
+    },
+    /// The same for a large one.
+    Item {
+        /// Which of the items in `values`.
+        number: usize,
     },
     /// The key is absent.
     NotFound,
@@ -321,9 +308,8 @@ impl Refusal {
 }
 
 impl Output {
-    /// Forgets everything and keeps the room. A one-time giant is given back to the allocator.
+    /// Forgets everything and keeps the room.
     pub fn clear(&mut self) {
-        const VALUES_KEPT_BYTES: usize = 1 << 20;
         self.records.clear();
         self.messages.clear();
         self.fetches.clear();
@@ -332,7 +318,6 @@ impl Output {
         self.replies.clear();
         self.timed.clear();
         self.values.clear();
-        self.values.shrink_to(VALUES_KEPT_BYTES);
     }
 
     /// The answer as every protocol encodes it; `members` are the node's.
@@ -346,15 +331,16 @@ impl Output {
             Answer::Written { version } => Response::Written { version },
             Answer::Deleted { version, count } => Response::Deleted { version, count },
             Answer::Value { version, start, end } => {
-                Response::Value { version, value: &self.values[start..end] }
+                Response::Value { version, value: &self.values.bytes[start..end] }
             }
             Answer::Reply { version, start, end } => {
-                Response::Reply { version, reply: &self.values[start..end] }
+                Response::Reply { version, reply: &self.values.bytes[start..end] }
             }
+            Answer::Item { .. } => value_response(self.values.item(answer)),
             Answer::KeptReply { .. } => unreachable!("the core gives the reply itself"),
             Answer::NotFound => Response::NotFound,
             Answer::Values { start, end } => {
-                let list = ValueList::decode(&self.values[start..end]);
+                let list = ValueList::decode(&self.values.bytes[start..end]);
                 Response::Values(list.expect("written by ValueListBuilder"))
             }
             Answer::Number(number) => Response::Number(number),

@@ -514,7 +514,8 @@ impl Reactor {
             if let Some(reason) = reason_of(&response) {
                 self.server.latencies.refused[reason] += 1;
             }
-            connection.complete(reply.to.tag, &response, applied, &mut self.pool);
+            let item = self.out.values.item(&reply.answer);
+            connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);
             soil(connection, id, &mut self.dirty);
         }
         self.out.clear();

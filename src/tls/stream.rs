@@ -42,6 +42,11 @@ impl<S> Stream<S> {
         &self.socket
     }
 
+    /// The socket, unless TLS is on it: what is written there arrives as it is.
+    pub fn plain_socket(&self) -> Option<&S> {
+        self.session.is_none().then_some(&self.socket)
+    }
+
     /// The socket, for registering it.
     pub fn socket_mut(&mut self) -> &mut S {
         &mut self.socket

@@ -98,7 +98,9 @@ impl Heart {
                 Request::Read(read) => {
                     let asker = asker(to, self.last_write);
                     let outcome = self.node.read(&NOW, &asker, &read, &mut self.scratch);
-                    let Ok(ReadOutcome::Ready(response)) = outcome else { panic!("{outcome:?}") };
+                    let Ok(ReadOutcome::Ready(response, _)) = outcome else {
+                        panic!("{outcome:?}")
+                    };
                     encode_response(&mut self.replies, frame.head.id, &response);
                 }
                 other => panic!("nobody asks for {other:?}"),
@@ -135,7 +137,9 @@ impl Heart {
                 Request::Read(read) => {
                     let asker = asker(to, self.last_write);
                     let outcome = self.node.read(&NOW, &asker, &read, &mut self.scratch);
-                    let Ok(ReadOutcome::Ready(response)) = outcome else { panic!("{outcome:?}") };
+                    let Ok(ReadOutcome::Ready(response, _)) = outcome else {
+                        panic!("{outcome:?}")
+                    };
                     encode(&mut self.replies, Version::Resp2, shape, &response);
                 }
                 other => panic!("nobody asks for {other:?}"),

@@ -6,6 +6,7 @@ mod support;
 mod clients;
 mod examples;
 mod kills;
+mod large_values;
 mod libraries;
 mod many_keys;
 mod membership;

@@ -30,7 +30,7 @@ impl World {
         self.node.tick(&self.now);
         loop {
             while self.node.poll(&mut out) {}
-            said.extend(out.replies.iter().map(|_| out.values.escape_ascii().to_string()));
+            said.extend(out.replies.iter().map(|_| out.values.bytes.escape_ascii().to_string()));
             self.node.seal(&self.now, &mut out);
             let Some((last, _)) = out.records.last() else { return said };
             self.node.durable(*last);

@@ -352,7 +352,7 @@ impl World {
         let (is_ready, applied) = (self.node.is_ready(), self.node.applied());
         let durable = self.durable_index();
         match self.node.read(&self.now, &asker, &read, &mut scratch) {
-            Ok(ReadOutcome::Ready(response)) => {
+            Ok(ReadOutcome::Ready(response, _)) => {
                 assert!(applied >= after, "a connection reads its own writes");
                 assert!(applied >= self.acknowledged, "a read sees every answered write");
                 assert!(applied <= durable, "a read sees nothing that may be lost");

@@ -1,20 +1,18 @@
 //! Large values that are read often leave without a copy: the kernel holds their pages.
 
+use kvorum::client::{Connection, Reply};
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::{Read, Request};
+
 use crate::support::client::Raw;
-use crate::support::resp::{Resp, bulk, spell};
+use crate::support::resp::{Resp, bulk, numbered, spell};
 use crate::support::server::Server;
 use crate::support::strace::{self, Strace};
-use crate::support::until;
+use crate::support::{deadline, until};
 
 /// So often a value is read before it is lent.
 const COPIES: usize = 16;
 const OFTEN: usize = COPIES + 3;
-
-/// No two pages of it are alike.
-fn value(mark: char, bytes: usize) -> String {
-    let numbers = (0..).flat_map(|number| format!("{mark}{number}").into_bytes());
-    String::from_utf8(numbers.take(bytes).collect()).unwrap()
-}
 
 fn expect(client: &mut Raw, value: &str) {
     let reply = bulk(value);
@@ -34,7 +32,7 @@ fn store_and_read_often(server: &Server, value: &str) -> Raw {
 #[test]
 fn a_reply_that_is_not_read_yet_keeps_its_bytes_whatever_becomes_of_the_key() {
     let server = Server::start(&[]);
-    let [old, new] = ['a', 'b'].map(|mark| value(mark, 60_000));
+    let [old, new] = ['a', 'b'].map(|mark| numbered(mark, 60_000));
     let mut writer = Resp::connect(server.address());
     let changes: [&[&str]; 5] = [
         &["SET", "k", &new],
@@ -63,7 +61,7 @@ fn a_reply_that_is_not_read_yet_keeps_its_bytes_whatever_becomes_of_the_key() {
 fn what_a_full_socket_does_not_take_comes_later_and_to_nobody_else() {
     let server = Server::start(&[]);
     for bytes in [70_000, 3_000_000] {
-        let value = value('a', bytes);
+        let value = numbered('a', bytes);
         let [mut slow, mut other] = [(); 2].map(|()| store_and_read_often(&server, &value));
         let count = 30_000_000 / bytes;
         slow.send(spell(&["GET", "k"]).repeat(count).as_bytes());
@@ -84,7 +82,7 @@ fn only_what_is_read_often_is_lent_and_a_sandbox_may_forbid_it() {
     if !strace::is_allowed() {
         return;
     }
-    let (server, value) = (Server::start(&[]), value('a', 60_000));
+    let (server, value) = (Server::start(&[]), numbered('a', 60_000));
     let file = tempfile::NamedTempFile::new().unwrap();
     let strace = Strace::record(server.pid(), "vmsplice", file.path());
     store_and_read_often(&server, &value);
@@ -99,4 +97,23 @@ fn only_what_is_read_often_is_lent_and_a_sandbox_may_forbid_it() {
         store_and_read_often(&server, &value.replace('a', "c"));
         expect(&mut reader, &value);
     }
+}
+
+#[test]
+fn the_binary_protocol_lends_them_too() {
+    if !strace::is_allowed() {
+        return;
+    }
+    let (server, value) = (Server::start(&[]), numbered('a', 60_000));
+    assert_eq!(Resp::connect(server.address()).ask(&["SET", "k", &value]), ["+OK "]);
+    let mut reader = Connection::open(server.address(), deadline()).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let strace = Strace::record(server.pid(), "vmsplice", file.path());
+    for _ in 0..OFTEN {
+        let get = Request::Read(Read::Get(b"k"));
+        let reply = reader.call(RequestHead::default(), &get, deadline()).unwrap();
+        assert!(matches!(reply, Reply::Value { value: got, .. } if got == value.as_bytes()));
+    }
+    strace.detach();
+    assert_eq!(strace::count(file.path()), OFTEN - COPIES);
 }

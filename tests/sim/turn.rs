@@ -390,7 +390,7 @@ fn read(process: &mut Process, now: &Now, op: &Asked, to: ReplyTo, read: &Read<'
     let options = Options { quorum: op.quorum, timeout: None };
     let asker = Asker { to, after, hash: None, options };
     match process.core.read(now, &asker, read, &mut process.scratch) {
-        Ok(ReadOutcome::Ready(response)) => Served::Now(Told::from(&response)),
+        Ok(ReadOutcome::Ready(response, _)) => Served::Now(Told::from(&response)),
         Ok(ReadOutcome::Waiting { .. }) => Served::Waits,
         Ok(ReadOutcome::Later) => Served::Later,
         Err(refusal) => Served::Now(Told::Refused(refusal)),

@@ -16,6 +16,12 @@ pub fn bulk(word: &str) -> String {
     format!("${}\r\n{word}\r\n", word.len())
 }
 
+/// A value of which no two pages are alike.
+pub fn numbered(mark: char, bytes: usize) -> String {
+    let numbers = (0..).flat_map(|number| format!("{mark}{number}").into_bytes());
+    String::from_utf8(numbers.take(bytes).collect()).unwrap()
+}
+
 pub struct Resp {
     stream: BufReader<TcpStream>,
     marks: u32,

@@ -135,22 +135,54 @@ pub fn encode_response_at(
         Response::NotLeader { leader } => (status::NOT_LEADER, kind::NONE, none, leader.as_bytes()),
         Response::Error { code, message } => (code as u8, kind::NONE, none, message.as_bytes()),
     };
-    let length = LENGTH_OVERHEAD + body.len() + behind[0].len() + behind[1].len();
-    let length_field = u32::try_from(length).expect("replies are bounded by REPLY_BYTES_MAX");
-    let mut header = [0; HEADER_BYTES];
-    header[0..4].copy_from_slice(&length_field.to_le_bytes());
-    header[4..8].copy_from_slice(&request_id.to_le_bytes());
-    header[8] = status;
-    header[9] = kind;
-    header[12..20].copy_from_slice(&version.0.to_le_bytes());
+    let body_bytes = body.len() + behind[0].len() + behind[1].len();
+    let header = header(request_id, status, kind, version, body_bytes);
     let start = out.len();
-    out.reserve(LENGTH_BYTES + length);
+    out.reserve(HEADER_BYTES + body_bytes + CRC_BYTES);
     out.extend_from_slice(&header);
     out.extend_from_slice(body);
     for part in behind.into_iter().filter(|part| !part.is_empty()) {
         out.extend_from_slice(part);
     }
     put_crc(out, start);
+}
+
+/// The frame of a [`Response::Value`] in parts, for a sender that does not copy the value: appends
+/// what stands before it, and answers what stands behind it.
+///
+/// # Panics
+/// As [`encode_response_at`].
+pub fn encode_value_head(
+    out: &mut Vec<u8>,
+    request_id: u32,
+    version: LogIndex,
+    value: &[u8],
+) -> [u8; CRC_BYTES] {
+    let header = header(request_id, status::OK, kind::VALUE, version, value.len());
+    out.extend_from_slice(&header);
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&header);
+    crc.update(value);
+    crc.finalize().to_le_bytes()
+}
+
+#[inline]
+fn header(
+    request_id: u32,
+    status: u8,
+    kind: u8,
+    version: LogIndex,
+    body_bytes: usize,
+) -> [u8; HEADER_BYTES] {
+    let length = u32::try_from(LENGTH_OVERHEAD + body_bytes);
+    let length = length.expect("replies are bounded by REPLY_BYTES_MAX");
+    let mut header = [0; HEADER_BYTES];
+    header[0..4].copy_from_slice(&length.to_le_bytes());
+    header[4..8].copy_from_slice(&request_id.to_le_bytes());
+    header[8] = status;
+    header[9] = kind;
+    header[12..20].copy_from_slice(&version.0.to_le_bytes());
+    header
 }
 
 /// What stands before the key of a change.

@@ -152,7 +152,8 @@ impl Node {
 
     #[inline]
     pub(super) fn answer_write(&mut self, index: LogIndex, outcome: Outcome, out: &mut Output) {
-        let (reply, values, kept) = (&self.state.reply, &mut out.values, &mut self.kept_replies);
+        let (reply, values, kept) =
+            (&self.state.reply, &mut out.values.bytes, &mut self.kept_replies);
         let answer = |is_due: bool| match outcome.answer(reply, values) {
             Answer::Reply { version, start, .. } if !is_due => {
                 kept.insert(index, (version, values.split_off(start)));

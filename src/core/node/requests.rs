@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Response};
 
 use crate::core::output::{Refusal, ReplyTo};
-use crate::core::state::store::KeyHash;
+use crate::core::state::store::{Item, KeyHash};
 
 /// What a request may say of itself; `None` takes the node's default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,8 +47,8 @@ pub enum WriteOutcome {
 /// What becomes of a read at once.
 #[derive(Debug)]
 pub enum ReadOutcome<'a> {
-    /// This is the answer.
-    Ready(Response<'a>),
+    /// This is the answer; with the item whose value it has, if it is that of a GET.
+    Ready(Response<'a>, Option<&'a Item>),
     /// The answer comes through [`Output::replies`](crate::core::Output::replies).
     Waiting {
         /// How many bytes of values it would hold now; writes that are under way may change that.

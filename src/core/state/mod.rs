@@ -148,9 +148,15 @@ impl State {
     #[inline]
     #[must_use]
     pub fn get_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<(LogIndex, &[u8])> {
+        self.found(hash, key).map(|item| (item.version(), item.value()))
+    }
+
+    /// The item that a GET finds.
+    #[inline]
+    #[must_use]
+    pub fn found(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
         seeded!(self, EndsWithoutEntry && self.is_due(key), return None);
-        let item = self.item_hashed(hash, key)?;
-        Some((item.version(), item.value()))
+        self.item_hashed(hash, key)
     }
 
     /// The item of a key of database 0, with what [`Store::hash`] has answered for the key.

@@ -125,9 +125,9 @@ impl Node {
             let answer = match index {
                 Some(index) if *index <= applied => match terms.term_at(*index) == Some(*term) {
                     true => {
-                        let start = out.values.len();
-                        out.values.extend_from_slice(b":0\r\n");
-                        Answer::Reply { version: *index, start, end: out.values.len() }
+                        let start = out.values.bytes.len();
+                        out.values.bytes.extend_from_slice(b":0\r\n");
+                        Answer::Reply { version: *index, start, end: out.values.bytes.len() }
                     }
                     false => Answer::Refused(Refusal::LeaderChanged),
                 },

@@ -8,6 +8,7 @@ use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBui
 use crate::core::output::{Answer, Refusal};
 use crate::core::state::State;
 use crate::core::state::store::KeyHash;
+use crate::core::values::{Values, value_response};
 
 /// What GETs of these keys find.
 fn get_each<'a>(
@@ -29,13 +30,12 @@ fn get_many(state: &State, keys: &KeyList<'_>, out: &mut Vec<u8>) -> Result<(), 
     })
 }
 
-/// What a GET answers.
-#[inline]
-pub fn value_response(found: Option<(LogIndex, &[u8])>) -> Response<'_> {
-    match found {
-        Some((version, value)) => Response::Value { version, value },
-        None => Response::NotFound,
-    }
+fn count_existing(state: &State, keys: &KeyList<'_>) -> u64 {
+    get_each(state, keys).flatten().count() as u64
+}
+
+fn length(state: &State, key: &[u8]) -> u64 {
+    state.get(key).map_or(0, |(_, value)| value.len() as u64)
 }
 
 /// How many bytes of values a read answers.
@@ -64,16 +64,13 @@ pub fn look_up<'a>(
 ) -> Result<Response<'a>, Refusal> {
     let store = &state.store;
     match read {
-        Read::Get(key) => Ok(value_response(state.get(key))),
+        Read::Get(key) => Ok(value_response(state.found(store.hash(key), key))),
         Read::GetMany(keys) => {
             get_many(state, keys, scratch)?;
             Ok(Response::Values(ValueList::decode(scratch).expect("just written")))
         }
-        Read::Exists(keys) => Ok(Response::Number(get_each(state, keys).flatten().count() as u64)),
-        Read::Length(key) => {
-            let length = state.get(key).map_or(0, |(_, value)| value.len());
-            Ok(Response::Number(length as u64))
-        }
+        Read::Exists(keys) => Ok(Response::Number(count_existing(state, keys))),
+        Read::Length(key) => Ok(Response::Number(length(state, key))),
         Read::Call(_) | Read::Transaction(_) => {
             let start = scratch.len();
             run_into(state, read, scratch)?;
@@ -102,34 +99,33 @@ fn run_into(state: &State, read: &Read<'_>, out: &mut Vec<u8>) -> Result<(), Ref
     Ok(())
 }
 
-/// The same for one key, whose hash is known, with the value copied to the end of `values`.
+/// Answers a read from the state as it is now, for later: `values` keeps what the answer refers to.
+/// `hash` is that of the key of a GET, if it is known.
 #[inline]
-pub fn get_into(state: &State, hash: KeyHash, key: &[u8], values: &mut Vec<u8>) -> Answer {
-    let Some((version, value)) = state.get_hashed(hash, key) else { return Answer::NotFound };
-    let start = values.len();
-    values.extend_from_slice(value);
-    Answer::Value { version, start, end: values.len() }
-}
-
-/// The same, with every byte copied to the end of `values`.
-pub fn look_up_into(state: &State, read: &Read<'_>, values: &mut Vec<u8>) -> Answer {
-    let start = values.len();
-    if matches!(read, Read::Call(_) | Read::Transaction(_)) {
-        return match run_into(state, read, values) {
-            Ok(()) => Answer::Reply { version: state.store.applied(), start, end: values.len() },
-            Err(refusal) => Answer::Refused(refusal),
-        };
-    }
-    if let Read::GetMany(keys) = read {
-        let got = get_many(state, keys, values);
-        return got.map_or_else(Answer::Refused, |()| Answer::Values { start, end: values.len() });
-    }
-    match look_up(state, read, &mut Vec::new()) {
-        Ok(Response::Value { version, value }) => {
-            values.extend_from_slice(value);
-            Answer::Value { version, start, end: values.len() }
+pub fn look_up_into(
+    state: &State,
+    read: &Read<'_>,
+    hash: Option<KeyHash>,
+    values: &mut Values,
+) -> Answer {
+    let start = values.bytes.len();
+    let answer = match read {
+        Read::Get(key) => {
+            let found = state.found(hash.unwrap_or_else(|| state.store.hash(key)), key);
+            Ok(found.map_or(Answer::NotFound, |item| values.keep(item)))
         }
-        Ok(Response::Number(number)) => Answer::Number(number),
-        _ => Answer::NotFound,
-    }
+        Read::GetMany(keys) => get_many(state, keys, &mut values.bytes)
+            .map(|()| Answer::Values { start, end: values.bytes.len() }),
+        Read::Exists(keys) => Ok(Answer::Number(count_existing(state, keys))),
+        Read::Length(key) => Ok(Answer::Number(length(state, key))),
+        Read::Call(_) | Read::Transaction(_) => {
+            let version = state.store.applied();
+            run_into(state, read, &mut values.bytes).map(|()| Answer::Reply {
+                version,
+                start,
+                end: values.bytes.len(),
+            })
+        }
+    };
+    answer.unwrap_or_else(Answer::Refused)
 }

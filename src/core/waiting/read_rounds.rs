@@ -13,6 +13,7 @@ use kvorum_protocol::{LogIndex, NodeId};
 
 use crate::core::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::core::time::Instant;
+use crate::core::values::Values;
 use crate::core::waiting::read_queue::LOOK_INTERVAL;
 
 /// What confirms a read: a number of voters, in this round or a later one.
@@ -51,7 +52,7 @@ struct Held {
     condition: Condition,
     replies: Vec<(Reply, Instant)>,
     /// The bytes that the replies refer to.
-    values: Vec<u8>,
+    values: Values,
     asked: Vec<Asked>,
     /// The earliest deadline of the replies.
     earliest: Instant,
@@ -83,7 +84,7 @@ impl Rounds {
             let mut held = self.spare.take().unwrap_or_else(|| Held {
                 condition,
                 replies: Vec::new(),
-                values: Vec::new(),
+                values: Values::default(),
                 asked: Vec::new(),
                 earliest: Instant::NEVER,
             });
@@ -101,14 +102,14 @@ impl Rounds {
         condition: Condition,
         to: ReplyTo,
         deadline: Instant,
-        write: impl FnOnce(&mut Vec<u8>) -> Answer,
+        write: impl FnOnce(&mut Values) -> Answer,
     ) -> Answer {
         let held = self.held(condition);
-        let before = held.values.len();
+        let before = held.values.total_bytes();
         let answer = write(&mut held.values);
         held.replies.push((Reply { to, answer }, deadline));
         held.earliest = held.earliest.min(deadline);
-        let bytes = held.values.len() - before;
+        let bytes = held.values.total_bytes() - before;
         self.replies += 1;
         self.value_bytes += bytes;
         answer
@@ -149,15 +150,15 @@ impl Rounds {
                 at += 1;
                 continue;
             }
-            if out.values.len() >= value_bytes_max {
+            if out.values.total_bytes() >= value_bytes_max {
                 return true;
             }
             let mut held = self.held.remove(at).expect("within the length");
             self.replies -= held.replies.len();
-            self.value_bytes -= held.values.len();
-            let offset = out.values.len();
-            out.values.append(&mut held.values);
-            out.replies.extend(held.replies.drain(..).map(|(reply, _)| reply.shifted(offset)));
+            self.value_bytes -= held.values.total_bytes();
+            let moved = out.values.append(&mut held.values);
+            let replies = held.replies.drain(..).map(|(reply, _)| reply);
+            out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
             held.asked.drain(..).for_each(&mut answer_asked);
             self.spare = Some(held);
         }

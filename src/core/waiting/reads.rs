@@ -16,7 +16,8 @@ use crate::core::raft::quorum::{majority, reached_by};
 use crate::core::seeded::seeded;
 use crate::core::state::State;
 use crate::core::time::{Instant, Now};
-use crate::core::waiting::lookup::{get_into, look_up, look_up_into, value_bytes, value_response};
+use crate::core::values::value_response;
+use crate::core::waiting::lookup::{look_up, look_up_into, value_bytes};
 use crate::core::waiting::read_index::Kind;
 use crate::core::waiting::read_queue::{OwnedRead, PendingRead};
 use crate::core::waiting::read_rounds::{Asked, Condition, Needed};
@@ -53,13 +54,13 @@ impl Node {
             if let Some(usage) = &mut self.usage {
                 usage.note(hash, || self.state.store.len());
             }
-            let found = self.state.get_hashed(hash, key);
+            let found = self.state.found(hash, key);
             self.reads_found += u64::from(found.is_some());
             self.reads_missed += u64::from(found.is_none());
-            return Ok(ReadOutcome::Ready(value_response(found)));
+            return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
-        look_up(&self.state, read, scratch).map(ReadOutcome::Ready)
+        look_up(&self.state, read, scratch).map(|response| ReadOutcome::Ready(response, None))
     }
 
     /// Whether a read is a GET that surely waits for nothing, as most are: the short form of
@@ -193,11 +194,8 @@ impl Node {
         let leading = self.leading.as_mut().expect("a leader leads");
         let before = leading.rounds.value_bytes();
         let state = &self.state;
-        let answer =
-            leading.rounds.hold(condition, asker.to, deadline, |values| match (read, asker.hash) {
-                (Read::Get(key), Some(hash)) => get_into(state, hash, key, values),
-                _ => look_up_into(state, read, values),
-            });
+        let take = |values: &mut _| look_up_into(state, read, asker.hash, values);
+        let answer = leading.rounds.hold(condition, asker.to, deadline, take);
         if let Read::Get(_) = read {
             let is_missing = answer == Answer::NotFound;
             self.reads_found += u64::from(!is_missing);
@@ -326,13 +324,13 @@ impl Node {
             {
                 let leading = self.leading.as_mut().expect("conditions end with leadership");
                 leading.rounds.hold(condition, waiting.to, waiting.deadline, |values| {
-                    look_up_into(state, &read, values)
+                    look_up_into(state, &read, None, values)
                 });
                 continue;
             }
-            let answer = look_up_into(state, &read, &mut out.values);
+            let answer = look_up_into(state, &read, None, &mut out.values);
             out.replies.push(Reply { to: waiting.to, answer });
-            if out.values.len() >= POLL_VALUES_BYTES_SOFT {
+            if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;
             }
         }

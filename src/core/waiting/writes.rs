@@ -158,9 +158,9 @@ impl Node {
         while let Some((to, mut answer)) = self.writes.take_other(held_by) {
             if let Answer::KeptReply { index } = answer {
                 let (version, mut reply) = self.kept_replies.remove(&index).expect("it was kept");
-                let start = out.values.len();
-                out.values.append(&mut reply);
-                answer = Answer::Reply { version, start, end: out.values.len() };
+                let start = out.values.bytes.len();
+                out.values.bytes.append(&mut reply);
+                answer = Answer::Reply { version, start, end: out.values.bytes.len() };
             }
             out.replies.push(Reply { to, answer });
         }

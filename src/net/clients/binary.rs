@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_response,
-    encode_response_at,
+    encode_response_at, encode_value_head,
 };
 use kvorum_protocol::resp::CommandNumber;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
 use super::observers::{command_of, show_request};
+use super::replies::Replies;
 use super::requests::{ClientState, Outcome, Terms};
 use super::status::ABOUT_NODE;
 use super::turn::{Pause, Served, Turn, WAITING_MAX};
-use crate::core::state::store::KeyHash;
+use crate::core::state::store::{Item, KeyHash};
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
 const LOOKAHEAD: usize = 16;
@@ -48,7 +49,7 @@ impl BinarySide {
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         input: &[u8],
-        out: &mut Vec<u8>,
+        out: &mut Replies<'_>,
     ) -> Served {
         let mut consumed = 0;
         loop {
@@ -59,6 +60,7 @@ impl BinarySide {
                 if let Some(pause) = client.must_pause(turn, out, self.waiting, 0) {
                     return Served { consumed, pause };
                 }
+                out.is_last = next.end == input.len();
                 if let Err(pause) = self.carry_out(client, turn, next, out) {
                     return Served { consumed, pause };
                 }
@@ -87,7 +89,7 @@ impl BinarySide {
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         next: &Ahead<'_>,
-        out: &mut Vec<u8>,
+        out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
         let head = &next.frame.head;
         let request = match &next.frame.request {
@@ -111,7 +113,9 @@ impl BinarySide {
             asks_node: ABOUT_NODE.contains(&command),
         };
         let applied = turn.node.applied();
-        let print = |response: &Response<'_>| encode_response_at(out, head.id, response, applied);
+        let print = |response: &Response<'_>, item: Option<&_>| {
+            reply(out, head.id, response, item, applied)
+        };
         let outcome = client.carry_out(turn, head.id, request, &terms, print);
         match outcome {
             Outcome::Answered => {}
@@ -136,17 +140,20 @@ impl BinarySide {
         Ok(())
     }
 
-    /// The answer to a waiting request has come, from the state at `applied` or an earlier one.
+    /// The answer to a waiting request has come, from the state at `applied` or an earlier one;
+    /// that to a GET may have its value in `item`.
     #[inline]
     pub fn complete(
         &mut self,
         tag: u32,
         response: &Response<'_>,
+        item: Option<&Item>,
         applied: LogIndex,
-        out: &mut Vec<u8>,
+        out: &mut Replies<'_>,
     ) {
         self.waiting -= 1;
-        encode_response_at(out, tag, response, applied);
+        out.is_last = self.waiting == 0;
+        reply(out, tag, response, item, applied);
         if self.farewell.is_some() {
             self.take_leave(out);
         }
@@ -163,6 +170,24 @@ impl BinarySide {
     /// Whether a pause for answers may end.
     pub fn may_resume(&self) -> bool {
         self.waiting <= WAITING_MAX / 2
+    }
+}
+
+/// Prints a response, or sends its value from where that is.
+#[inline]
+fn reply(
+    out: &mut Replies<'_>,
+    id: u32,
+    response: &Response<'_>,
+    item: Option<&Item>,
+    applied: LogIndex,
+) {
+    match item.filter(|item| out.sends(item.value().len())) {
+        Some(item) => {
+            let crc = encode_value_head(out, id, item.version(), item.value());
+            out.send(item, &crc);
+        }
+        None => encode_response_at(out, id, response, applied),
     }
 }
 

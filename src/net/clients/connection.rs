@@ -26,6 +26,7 @@ use super::security::HANDSHAKE_MAX;
 use super::text::TextSide;
 use super::turn::{Pause, Served, Turn};
 use crate::core::Instant;
+use crate::core::state::store::Item;
 use crate::tls::{SESSION_BYTES, Stream};
 use receiving::Filled;
 use securing::Security;
@@ -321,11 +322,10 @@ impl Connection {
         let input = &input[skipped..];
         self.outbox.buffer(pool);
         turn.outbox_end = self.outbox.end(self.outbox_bytes_max());
-        let socket = self.stream.socket();
-        turn.server.serve_at(socket);
+        turn.server.serve_at(self.stream.socket());
         turn.server.observers.begin(turn.now.monotonic);
-        let takes_replies = self.writable && self.stream.session().is_none();
-        let out = &mut self.outbox.replies(pool, takes_replies.then_some(socket));
+        let out =
+            &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
         let client = &mut self.client;
         let mut served = match &mut self.protocol {
             Protocol::Unknown { .. } => unreachable!("chosen above"),
@@ -454,23 +454,27 @@ impl Connection {
         }
     }
 
-    /// The answer to one of its waiting requests, from the state at `applied` or an earlier one.
+    /// The answer to one of its waiting requests, from the state at `applied` or an earlier one;
+    /// that to a GET may have its value in `item`.
     #[inline]
     pub fn complete(
         &mut self,
         tag: u32,
         response: &Response<'_>,
+        item: Option<&Item>,
         applied: LogIndex,
         pool: &mut OutboxPool,
     ) {
-        let out = self.outbox.buffer(pool);
+        let out =
+            &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
         match &mut self.protocol {
             Protocol::Unknown { .. } => unreachable!("it has sent a request"),
             Protocol::GivenUp => return,
-            Protocol::Binary(binary) => binary.complete(tag, response, applied, out),
+            Protocol::Binary(binary) => binary.complete(tag, response, item, applied, out),
             Protocol::Text(text) => text.complete(tag, response, out),
-            Protocol::Resp(resp) => resp.complete(tag, response, out),
+            Protocol::Resp(resp) => resp.complete(tag, response, item, out),
         }
+        self.traffic_bytes.1 += out.sent_bytes();
         if let Response::Error { code: ErrorCode::LeaderChanged, .. } = response {
             // Its last write may be gone, and then its index is not to be waited for.
             self.client.last_write = LogIndex(0);

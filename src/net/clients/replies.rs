@@ -1,4 +1,4 @@
-//! The replies that a connection is given while it is served. Most are printed into its outbox, and
+//! The replies that a connection is given at one time. Most are printed into its outbox, and
 //! leave together. A large value goes from the store straight to the socket: to copy it among the
 //! other replies first costs nearly as much as sending it. One that is [lent](crate::loan) is not
 //! copied by the kernel either.
@@ -61,19 +61,17 @@ impl<'a> Replies<'a> {
             && self.socket.is_some()
     }
 
-    /// Sends the outbox with `value` and `end` behind it. What the socket does not take is
-    /// appended.
-    pub fn send(&mut self, value: &[u8], end: &[u8]) {
-        self.send_copy(value, end, SendFlags::empty());
-    }
-
-    /// The same for the value of an item, which may be lent.
-    pub fn send_item(&mut self, item: &Item, end: &[u8]) {
-        let Some(lent) = item.lend() else { return self.send(item.value(), end) };
-        self.send_copy(lent.head, &[], SendFlags::MORE);
-        let taken = self.offer_pages(&lent);
-        self.sent_bytes += taken;
-        self.send(&item.value()[lent.head.len() + taken..], end);
+    /// Sends the outbox with the value of `item` and `end` behind it. What the socket does not take
+    /// is appended.
+    pub fn send(&mut self, item: &Item, end: &[u8]) {
+        let mut rest = item.value();
+        if let Some(lent) = item.lend() {
+            self.send_copy(lent.head, &[], SendFlags::MORE);
+            let taken = self.offer_pages(&lent);
+            self.sent_bytes += taken;
+            rest = &rest[lent.head.len() + taken..];
+        }
+        self.send_copy(rest, end, SendFlags::empty());
     }
 
     /// Answers how many bytes of the pages the socket has taken.
@@ -134,7 +132,14 @@ mod tests {
     use std::io::Read;
     use std::net::TcpListener;
 
+    use kvorum_protocol::LogIndex;
+
     use super::*;
+    use crate::core::state::store::Fields;
+
+    fn item(value: &[u8]) -> Item {
+        Item::new(LogIndex(1), &Fields::plain(LogIndex(1)), b"k", value)
+    }
 
     #[test]
     fn what_the_socket_does_not_take_stays_in_its_place() {
@@ -152,7 +157,7 @@ mod tests {
             replies.sent_bytes = 0;
             let value = vec![b'a' + values % 26; SENT_ALONE_BYTES_MIN];
             replies.push(b'<');
-            replies.send(&value, b">");
+            replies.send(&item(&value), b">");
             expected.extend([b"<", &value[..], b">"].concat());
         }
         assert!(values > 1, "a socket takes more than one value");
@@ -176,7 +181,7 @@ mod tests {
         assert!(!replies.sends(SENT_LAST_BYTES_MIN) && replies.sends(SENT_ALONE_BYTES_MIN));
         replies.is_last = true;
         assert!(replies.sends(SENT_LAST_BYTES_MIN) && !replies.sends(SENT_LAST_BYTES_MIN - 1));
-        replies.send(&[b'x'; SENT_BYTES_MAX], b"");
+        replies.send(&item(&[b'x'; SENT_BYTES_MAX]), b"");
         assert!(!replies.sends(SENT_ALONE_BYTES_MIN), "others have their turn");
         let replies = Replies::new(&mut outbox, &mut sent, None, &mut pipe);
         assert!(!replies.sends(SENT_ALONE_BYTES_MIN));

@@ -19,7 +19,7 @@ use super::shares::Share;
 use super::status;
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use super::users::{Access, BeingHashed, Login, Lookup, refused};
-use crate::core::state::store::KeyHash;
+use crate::core::state::store::{Item, KeyHash};
 use crate::core::{
     Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
     WriteOutcome,
@@ -146,7 +146,8 @@ impl ClientState {
         is_much.then_some(Pause::Answers)
     }
 
-    /// Carries out a request: calls `print` with the answer, or lets it wait under `tag`.
+    /// Carries out a request: calls `print` with the answer and the item that a GET has found, or
+    /// lets it wait under `tag`.
     #[inline]
     pub fn carry_out(
         &mut self,
@@ -154,7 +155,7 @@ impl ClientState {
         tag: u32,
         request: &Request<'_>,
         terms: &Terms,
-        print: impl FnOnce(&Response<'_>),
+        print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         if self.access.is_judged {
             return self.carry_out_judged(turn, tag, request, terms, print);
@@ -170,7 +171,7 @@ impl ClientState {
         tag: u32,
         request: &Request<'_>,
         terms: &Terms,
-        print: impl FnOnce(&Response<'_>),
+        print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         if !terms.is_judged
             && let Some(refusal) = self.refuses(turn, request)
@@ -178,7 +179,7 @@ impl ClientState {
             let mut words = String::new();
             let response = refused(&refusal, &mut words);
             let reason = self.note_refusal(&response);
-            print(&response);
+            print(&response, None);
             turn.server.latencies.refuse(reason);
             return Outcome::Answered;
         }
@@ -187,8 +188,8 @@ impl ClientState {
         let request = named.as_ref().unwrap_or(request);
         // Of another type, so that what others go through has one caller, and becomes a part of it.
         let mut print = Some(print);
-        let print: &mut dyn FnMut(&Response<'_>) =
-            &mut |response| print.take().expect("one answer")(response);
+        let print: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
+            &mut |response, item| print.take().expect("one answer")(response, item);
         self.carry_out_freely(turn, tag, request, terms, print)
     }
 
@@ -199,14 +200,14 @@ impl ClientState {
         tag: u32,
         request: &Request<'_>,
         terms: &Terms,
-        print: impl FnOnce(&Response<'_>),
+        print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         let response = match request {
             Request::Read(Read::Call(call)) if terms.asks_node => status::answer(self, turn, *call),
             Request::Read(read) => match self.read(turn, tag, read, terms) {
-                Ok(ReadOutcome::Ready(response)) => {
+                Ok(ReadOutcome::Ready(response, item)) => {
                     // Most requests end here: the answer goes straight to the protocol.
-                    print(&response);
+                    print(&response, item);
                     turn.server.latencies.answer(Group::of_read(read));
                     return Outcome::Answered;
                 }
@@ -263,7 +264,7 @@ impl ClientState {
             Request::Ping => Response::Ok,
         };
         let reason = self.note_refusal(&response);
-        print(&response);
+        print(&response, None);
         turn.server.latencies.refuse(reason);
         Outcome::Answered
     }

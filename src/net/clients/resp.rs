@@ -21,8 +21,7 @@ use super::slots::Slots;
 use super::turn::{Pause, Served, Turn};
 use super::users::Login;
 use crate::config::Fsync;
-use crate::core::state::store::KeyHash;
-use crate::loan;
+use crate::core::state::store::{Item, KeyHash};
 
 /// What the room for the keys of commands keeps.
 pub(super) const KEPT_LIST_BYTES: usize = 1 << 20;
@@ -311,31 +310,14 @@ impl RespSide {
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
         let level = is_local.then_some(Quorum::Count(1));
         let terms = Terms { level, hash, is_judged: true, ..Terms::default() };
-        let mut lent_key = None;
-        let print = |response: &Response<'_>| {
+        let print = |response: &Response<'_>, item: Option<&Item>| {
             let Some(version) = version else { return };
-            match *response {
-                Response::Value { value, .. }
-                    if out.sends(value.len()) && self.slots.is_empty() =>
-                {
-                    encode_bulk_head(out, value.len());
-                    match request {
-                        // Its item is looked up when the node is not borrowed any more.
-                        Request::Read(Read::Get(key)) if value.len() >= loan::VALUE_BYTES_MIN => {
-                            lent_key = Some(*key);
-                        }
-                        _ => out.send(value, BULK_END),
-                    }
-                }
-                _ => self.slots.reply(out, |out| encode(out, version, shape, response)),
+            match item.filter(|item| out.sends(item.value().len()) && self.slots.is_empty()) {
+                Some(item) => send_bulk(out, item),
+                None => self.slots.reply(out, |out| encode(out, version, shape, response)),
             }
         };
         let outcome = client.carry_out(turn, tag, request, &terms, print);
-        if let Some(key) = lent_key {
-            let state = turn.node.state();
-            let item = state.item_hashed(state.store.hash(key), key).expect("it was just read");
-            out.send_item(item, BULK_END);
-        }
         self.slots.settle(outcome, (version, shape))
     }
 
@@ -355,7 +337,7 @@ impl RespSide {
             self.state.watch(args);
         }
         let RespSide { slots, state, .. } = self;
-        let print = |response: &Response<'_>| {
+        let print = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
                 state.end_transaction();
             }
@@ -469,14 +451,34 @@ impl RespSide {
         }
     }
 
-    /// The answer to a waiting command has come.
+    /// The answer to a waiting command has come; that to a GET may have its value in `item`.
     #[inline]
-    pub fn complete(&mut self, tag: u32, response: &Response<'_>, out: &mut Vec<u8>) {
+    pub fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        out: &mut Replies<'_>,
+    ) {
         let RespSide { slots, state, .. } = self;
+        out.is_last = slots.len() == 1;
+        if let Some(item) = item.filter(|item| out.sends(item.value().len()))
+            && slots.is_oldest(tag)
+            && matches!(slots.oldest(), Some((Some(_), Shape::Value)))
+        {
+            send_bulk(out, item);
+            return slots.complete(tag, out, |_, _| {});
+        }
         slots.complete(tag, out, |(version, shape), out| {
             print_reply(state, version, shape, response, out);
         });
     }
+}
+
+/// Sends the reply to a GET from where the value is.
+fn send_bulk(out: &mut Replies<'_>, item: &Item) {
+    encode_bulk_head(out, item.value().len());
+    out.send(item, BULK_END);
 }
 
 /// Prints a response; that to `WATCH` is for the connection itself, and that to `EXEC` for both.

@@ -110,6 +110,12 @@ impl<S: Copy> Slots<S> {
         self.first_tag = self.first_tag.wrapping_add(1);
     }
 
+    /// Whether no reply is owed before that under `tag`.
+    #[inline]
+    pub fn is_oldest(&self, tag: u32) -> bool {
+        tag == self.first_tag
+    }
+
     /// How the oldest reply that is owed will be printed.
     #[inline]
     pub fn oldest(&self) -> Option<S> {

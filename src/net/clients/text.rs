@@ -174,7 +174,7 @@ impl TextSide {
             return Ok(());
         }
         let tag = self.slots.next_tag();
-        let print = |response: &Response<'_>| {
+        let print = |response: &Response<'_>, _: Option<&_>| {
             self.watches |= matches!(response, Response::Watching { .. });
             self.slots.reply(out, |out| text::encode(out, shape, response));
         };

@@ -51,7 +51,7 @@ impl Reactor {
     fn complete(&mut self, to: ReplyTo, response: &Response<'_>) {
         let id = to.connection;
         let Some(connection) = connection_mut(&mut self.connections, id) else { return };
-        connection.complete(to.tag, response, self.node.applied(), &mut self.pool);
+        connection.complete(to.tag, response, None, self.node.applied(), &mut self.pool);
         self.server.latencies.complete(to.stamp);
         soil(connection, id, &mut self.dirty);
     }

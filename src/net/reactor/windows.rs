@@ -74,7 +74,7 @@ impl Reactor {
         let to = ReplyTo::new(WINDOWS, 0);
         let asker = Asker { to, after: LogIndex(0), hash: None, options };
         let outcome = match self.node.read(now, &asker, &Read::Length(b""), &mut self.scratch) {
-            Ok(ReadOutcome::Ready(_)) => Ok(()),
+            Ok(ReadOutcome::Ready(..)) => Ok(()),
             Ok(ReadOutcome::Waiting { .. }) => return,
             Ok(ReadOutcome::Later) => Err(Refusal::Busy),
             Err(refusal) => Err(refusal),

@@ -181,7 +181,7 @@ impl Machine {
         let after = min_version.max(self.clients[&client].last_write);
         let asker = Asker { to, after, hash: None, options: *options };
         let said = match self.node.read(&self.now, &asker, read, &mut Vec::new()) {
-            Ok(ReadOutcome::Ready(response)) => words::response(&response),
+            Ok(ReadOutcome::Ready(response, _)) => words::response(&response),
             Ok(ReadOutcome::Waiting { .. }) => {
                 self.waiting.insert((client, to.tag), request.clone());
                 match after > self.node.status().applied {

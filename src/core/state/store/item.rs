@@ -10,21 +10,28 @@
 //!
 //! Each of the fields from `deadline` to `database` is there only where its flag is set, so a key
 //! that was written once, and has no deadline, pays for none of them. Behind a large value stands
-//! one more byte, its [`Loan`].
+//! its [`Tail`], which lets answers have it without a copy.
 //!
 //! A `Box<[u8]>` would do the same without `unsafe`, but as a fat pointer it takes twice the room
 //! in the table: at ten million keys that is 80 to 160 MB.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::fmt;
+use std::ops::Deref;
 use std::ptr::NonNull;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::loan::{self, Lent, Loan};
+use crate::loan::{Lent, Loan};
 
 const HEADER_BYTES: usize = 12;
-const ALIGN: usize = 4;
+const ALIGN: usize = align_of::<Tail>();
+
+/// A shorter value has no [`Tail`]: it is copied as quickly as one is fetched.
+const LARGE_VALUE_BYTES: usize = 2 << 10;
 
 const VALUE_LENGTH_BITS: u32 = 27;
 const VERSION_BITS: u32 = 48;
@@ -163,17 +170,38 @@ impl Fields {
     }
 }
 
+/// Who else may read a large value. Its bytes do not change as long as anybody does.
+#[derive(Default)]
+struct Tail {
+    /// How many pointers to the item there are beyond one.
+    others: AtomicU32,
+    loan: Loan,
+}
+
+/// An item as it was when it was [shared](Item::share), whatever has become of its key since.
+#[derive(Debug)]
+pub struct SharedItem(Item);
+
+impl Deref for SharedItem {
+    type Target = Item;
+
+    #[inline]
+    fn deref(&self) -> &Item {
+        &self.0
+    }
+}
+
 /// An owned key and value with the version of the last change.
 pub struct Item {
-    /// Invariant: points to an allocation made by `build` whose header describes its size; no
-    /// other pointer to it exists.
+    /// Invariant: points to an allocation made by `of_parts` whose header describes its size.
+    /// Other pointers to it are counted in its `Tail`, and it is not written while there are any.
     header: NonNull<u8>,
 }
 
-// SAFETY: an `Item` owns its allocation alone, as a `Box<[u8]>` does, and holds nothing that is
-// bound to a thread.
+// SAFETY: an `Item` owns its allocation as an `Arc<[u8]>` does, and holds nothing that is bound to
+// a thread.
 unsafe impl Send for Item {}
-// SAFETY: `&Item` only reads the allocation, but for its `Loan`, which is atomic.
+// SAFETY: `&Item` only reads the allocation, but for its `Tail`, which is atomic.
 unsafe impl Sync for Item {}
 
 impl Item {
@@ -193,7 +221,7 @@ impl Item {
         let Some(header) = NonNull::new(unsafe { alloc(layout) }) else {
             handle_alloc_error(layout)
         };
-        // SAFETY: the allocation holds the header, the fields, the key, the value and its loan, and
+        // SAFETY: the allocation holds the header, the fields, the key, the value and its tail, and
         // is new, so it overlaps no source.
         unsafe {
             let mut end = header.as_ptr().add(HEADER_BYTES + flags.bytes());
@@ -201,8 +229,8 @@ impl Item {
                 std::ptr::copy_nonoverlapping(part.as_ptr(), end, part.len());
                 end = end.add(part.len());
             }
-            if has_loan(value_len) {
-                end.cast::<Loan>().write(Loan::default());
+            if has_tail(value_len) {
+                header.add(layout.size()).cast::<Tail>().sub(1).write(Tail::default());
             }
         }
         let mut item = Item { header };
@@ -280,10 +308,10 @@ impl Item {
         }
     }
 
-    /// For who has made sure that it is not lent, or recalls it.
+    /// For who has made sure that nobody else reads it.
     #[inline]
     fn value_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `value`, and `&mut self` leaves no other reference to it.
+        // SAFETY: as in `value`, and with `&mut self` and no other pointer there is no other reference.
         unsafe {
             let start = self.header.as_ptr().add(self.key_at() + self.key_len());
             std::slice::from_raw_parts_mut(start, self.value_len())
@@ -292,18 +320,29 @@ impl Item {
 
     /// The value is about to be sent: answers it if that takes no copy.
     pub fn lend(&self) -> Option<Lent<'_>> {
-        self.loan()?.lend(self.value())
+        self.tail()?.loan.lend(self.value())
+    }
+
+    /// Another pointer to it, if its value is large.
+    #[inline]
+    pub fn share(&self) -> Option<SharedItem> {
+        let others = self.tail()?.others.fetch_add(1, Relaxed);
+        assert!(others < u32::MAX / 2, "bounded by the reads that may wait");
+        Some(SharedItem(Item { header: self.header }))
     }
 
     #[inline]
-    fn loan(&self) -> Option<&Loan> {
-        // SAFETY: `of_parts` has written it behind a value of this length.
-        has_loan(self.value_len()).then(|| unsafe { self.header.add(self.bytes()).cast().as_ref() })
+    fn tail(&self) -> Option<&Tail> {
+        // SAFETY: `of_parts` has written it at the first aligned place behind a value of this length.
+        has_tail(self.value_len()).then(|| unsafe {
+            self.header.add(self.bytes().next_multiple_of(ALIGN)).cast().as_ref()
+        })
     }
 
+    /// Whether an answer or the kernel may still read the value.
     #[inline]
-    fn is_lent(&self) -> bool {
-        self.loan().is_some_and(Loan::is_out)
+    fn is_read(&self) -> bool {
+        self.tail().is_some_and(|tail| tail.others.load(Acquire) > 0 || tail.loan.is_out())
     }
 
     /// Whether it has no deadline and no lease, and is in database 0.
@@ -319,10 +358,10 @@ impl Item {
     }
 
     /// Replaces the value by one of the same length, and leaves the fields as they are. Answers
-    /// false, and changes nothing, when the lengths differ or the value is lent.
+    /// false, and changes nothing, when the lengths differ or others may read the value.
     #[inline]
     pub fn rewrite(&mut self, version: LogIndex, value: &[u8]) -> bool {
-        if value.len() != self.value_len() || self.is_lent() {
+        if value.len() != self.value_len() || self.is_read() {
             return false;
         }
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
@@ -334,11 +373,11 @@ impl Item {
     }
 
     /// Replaces the bytes of the value from `at` on, in place. Answers false, and changes nothing,
-    /// when they do not fit, other fields are there than before, or the value is lent.
+    /// when they do not fit, other fields are there than before, or others may read the value.
     pub fn patch(&mut self, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> bool {
         let (value_len, flags) = (self.value_len(), fields.flags(version));
         let fits = at.checked_add(bytes.len()).is_some_and(|end| end <= value_len);
-        if !fits || flags != self.flags() || self.is_lent() {
+        if !fits || flags != self.flags() || self.is_read() {
             return false;
         }
         self.value_mut()[at..][..bytes.len()].copy_from_slice(bytes);
@@ -346,7 +385,7 @@ impl Item {
         true
     }
 
-    /// How many bytes the item asks of the allocator, without its loan.
+    /// How many bytes the item asks of the allocator, without its tail.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.key_at() + self.key_len() + self.value_len()
@@ -445,11 +484,23 @@ impl Item {
     }
 }
 
+impl fmt::Debug for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at version {}", self.key().escape_ascii(), self.version())
+    }
+}
+
 impl Drop for Item {
     #[inline]
     fn drop(&mut self) {
-        if self.is_lent() && !Loan::recall(self.value_mut()) {
-            return;
+        if let Some(tail) = self.tail() {
+            // As in `Arc`: the last one to leave sees all that the others have done.
+            if tail.others.fetch_sub(1, AcqRel) > 0 {
+                return;
+            }
+            if tail.loan.is_out() && !Loan::recall(self.value_mut()) {
+                return;
+            }
         }
         let layout = layout(self.flags(), self.key_len(), self.value_len());
         // SAFETY: allocated in `of_parts` with this layout: neither the flags nor a length ever
@@ -473,14 +524,16 @@ pub(super) fn prefetch(at: *const u8) {
 }
 
 #[inline]
-fn has_loan(value_len: usize) -> bool {
-    value_len >= loan::VALUE_BYTES_MIN
+fn has_tail(value_len: usize) -> bool {
+    value_len >= LARGE_VALUE_BYTES
 }
 
 fn layout(flags: Flags, key_len: usize, value_len: usize) -> Layout {
-    let loan_bytes = if has_loan(value_len) { size_of::<Loan>() } else { 0 };
-    Layout::from_size_align(HEADER_BYTES + flags.bytes() + key_len + value_len + loan_bytes, ALIGN)
-        .expect("bounded by KEY_BYTES_MAX and VALUE_BYTES_MAX")
+    let mut bytes = HEADER_BYTES + flags.bytes() + key_len + value_len;
+    if has_tail(value_len) {
+        bytes = bytes.next_multiple_of(ALIGN) + size_of::<Tail>();
+    }
+    Layout::from_size_align(bytes, ALIGN).expect("bounded by KEY_BYTES_MAX and VALUE_BYTES_MAX")
 }
 
 #[cfg(test)]
@@ -510,6 +563,26 @@ mod tests {
                 assert_eq!(item.fields(), fields);
             }
         }
+    }
+
+    /// Run under Miri, too.
+    #[test]
+    fn a_shared_item_stays_as_it_was_for_as_long_as_anybody_has_it() {
+        let (version, fields) = (LogIndex(5), Fields::plain(LogIndex(5)));
+        let [old, new] = [1, 2].map(|byte| vec![byte; LARGE_VALUE_BYTES]);
+        assert!(Item::new(version, &fields, b"k", &old[1..]).share().is_none());
+        let mut item = Item::new(version, &fields, b"k", &old);
+        let shared = item.share().unwrap();
+        assert!(!item.rewrite(version, &new) && !item.patch(version, &fields, 0, b"x"));
+        assert_eq!(shared.value(), old);
+        drop(shared);
+        assert!(item.rewrite(version, &new));
+        let [first, second] = [(); 2].map(|()| item.share().unwrap());
+        std::thread::spawn(|| drop((item, first))).join().unwrap();
+        assert_eq!(
+            (second.version(), second.key(), second.value()),
+            (version, &b"k"[..], &new[..])
+        );
     }
 
     #[test]

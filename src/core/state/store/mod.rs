@@ -19,7 +19,7 @@ use crate::core::state::digest::{self, Sum};
 
 pub use encoded::EncodedItem;
 pub use hasher::{HashSecret, KeyHash};
-pub use item::{Fields, Item, VERSION_END};
+pub use item::{Fields, Item, SharedItem, VERSION_END};
 pub use load::{Loaded, ShardLoader};
 pub use walk::WalkSlice;
 
