@@ -445,6 +445,8 @@ impl Reactor {
     fn speak(&mut self, now: &Now) {
         let waiting = self.node.writers().waiting;
         let began = (waiting > 0).then(clock::monotonic);
+        let is_full_of_reads = |node: &Node| node.is_full_of_reads(LogIndex(0));
+        let reads_lack_room = !self.await_backlog.is_empty() && is_full_of_reads(&self.node);
         while self.node.poll(&mut self.out) {
             self.deliver(now);
         }
@@ -453,6 +455,9 @@ impl Reactor {
         self.deliver(now);
         if let Some((began, applied)) = applying {
             self.pacing.note_answers(waiting, answered, [began, applied, clock::monotonic()]);
+        }
+        if reads_lack_room && !is_full_of_reads(&self.node) {
+            self.end_backlog(RETRIED_BYTES_MIN);
         }
     }
 
