@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::ops::Range;
 use std::time::Duration;
 
 use kvorum_protocol::MembersLine;
@@ -21,6 +22,9 @@ use crate::tls::Stream;
 
 /// The most bytes of one reply. The limit of the servers is far below.
 const REPLY_BYTES_MAX: usize = 256 << 20;
+
+/// A whole window of replies comes with one read while it is below this.
+const INPUT_BYTES: usize = 256 << 10;
 
 /// Requests are encoded until there are so many bytes, and then sent while they are in the cache.
 const PORTION_BYTES: usize = 128 << 10;
@@ -81,8 +85,9 @@ pub(crate) struct Connection {
     /// The kernel has taken `unsent[..taken]`, and not the rest.
     unsent: Vec<u8>,
     taken: usize,
-    /// The beginning of a reply whose end has not come yet.
+    /// `partial[..kept]` is the beginning of a reply whose end has not come yet.
     partial: Vec<u8>,
+    kept: usize,
 }
 
 /// What [`Connection::receive`] has done.
@@ -125,6 +130,7 @@ impl Connection {
             unsent: Vec::new(),
             taken: 0,
             partial: Vec::new(),
+            kept: 0,
         })
     }
 
@@ -211,14 +217,15 @@ impl Connection {
         buffer: &mut Vec<u8>,
         read_closed: bool,
     ) -> io::Result<Received> {
-        let kept = self.partial.len();
-        if kept * 2 > buffer.len() {
-            if kept > REPLY_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a reply has no end"));
-            }
-            buffer.resize(kept * 2, 0);
+        let kept = self.kept;
+        if kept > REPLY_BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a reply has no end"));
         }
-        buffer[..kept].copy_from_slice(&self.partial);
+        match kept {
+            ..INPUT_BYTES => put_in_front(buffer, &self.partial[..kept]),
+            _ => std::mem::swap(buffer, &mut self.partial),
+        }
+        buffer.resize(buffer.len().max(kept + INPUT_BYTES), 0);
         loop {
             return match self.stream.read(&mut buffer[kept..]) {
                 Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -236,11 +243,25 @@ impl Connection {
         }
     }
 
-    /// Keeps the beginning of a reply for the next [`receive`](Connection::receive).
-    pub(crate) fn keep(&mut self, partial: &[u8]) {
-        self.partial.clear();
-        self.partial.extend_from_slice(partial);
+    /// Keeps the beginning of a reply, at `place` in `buffer`, for the next
+    /// [`receive`](Connection::receive). A long one takes the buffer along: it would be copied twice
+    /// for each read.
+    pub(crate) fn keep(&mut self, buffer: &mut Vec<u8>, place: Range<usize>) {
+        self.kept = place.len();
+        if self.kept < INPUT_BYTES {
+            return put_in_front(&mut self.partial, &buffer[place]);
+        }
+        if place.start > 0 {
+            buffer.copy_within(place, 0);
+        }
+        std::mem::swap(buffer, &mut self.partial);
     }
+}
+
+/// Overwrites the first bytes of `buffer`, which never gets shorter: it would need zeros again.
+fn put_in_front(buffer: &mut Vec<u8>, bytes: &[u8]) {
+    buffer.resize(buffer.len().max(bytes.len()), 0);
+    buffer[..bytes.len()].copy_from_slice(bytes);
 }
 
 /// Writes until the kernel takes no more; returns how many bytes it took.

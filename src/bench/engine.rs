@@ -26,9 +26,6 @@ use super::workload::{Kind, Workload};
 use super::{BenchError, Protocol};
 use follow::FOLLOW_INTERVAL;
 
-/// A whole window of replies comes with one read while it is below this.
-const INPUT_BYTES: usize = 256 << 10;
-
 const EVENTS_PER_POLL: usize = 1024;
 
 /// A server that answers nothing for so long is given up.
@@ -124,7 +121,7 @@ impl Engine {
                 )
                 .map_err(BenchError::Poll)?;
         }
-        let (input, output) = (vec![0; INPUT_BYTES], Vec::new());
+        let (input, output) = (Vec::new(), Vec::new());
         let origin = Instant::now();
         Ok(Engine { poll, connections, requests, server_pids, cluster, input, output, origin })
     }
@@ -315,7 +312,8 @@ impl<'a> Run<'a> {
                 self.last_reply_ns = now_ns;
                 rest = &rest[length..];
             }
-            connection.keep(rest);
+            let undecoded = received.bytes - rest.len()..received.bytes;
+            connection.keep(input, undecoded);
             if received.drained {
                 return Ok(());
             }
