@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::support::child::{Watchdog, end_of};
 use crate::support::cluster::Cluster;
+use crate::support::resources::resident_bytes;
 use crate::support::server::{Server, kvorum};
 
 const MIB: u64 = 1 << 20;
@@ -16,12 +17,6 @@ fn disk_bytes(data: &Path) -> u64 {
     let entries = fs::read_dir(data).unwrap();
     // A file may go while the directory is read.
     entries.filter_map(|entry| entry.unwrap().metadata().ok()).map(|file| file.len()).sum()
-}
-
-fn resident_bytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("a process has one");
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
 /// Writes from several connections, in the background.
@@ -78,7 +73,7 @@ fn an_endless_overwrite_takes_bounded_disk_and_memory() {
     // Segments of 64 MiB: the one that is written, the next one, and what 16 MiB of growth between
     // two snapshots and the older one of two need.
     assert!(disk_max < 2 * 2 * MIB + 420 * MIB, "{} MiB of disk", disk_max / MIB);
-    let grown = memory_max.saturating_sub(memory_before);
+    let grown = memory_max.saturating_sub(memory_before) as u64;
     assert!(grown < 96 * MIB, "{} MiB more memory", grown / MIB);
 }
 

@@ -1,6 +1,7 @@
 //! The text protocol as CONTRACT.md has it, row by row, from outside the process.
 
 use crate::support::client::{Raw, Text};
+use crate::support::resources::resident_bytes;
 use crate::support::server::Server;
 
 const MIB: usize = 1 << 20;
@@ -498,10 +499,4 @@ fn memory_limit_refuses_writes_and_lets_deletes_make_room() {
         expect(&mut client, &format!("DELETE k{n}"), "OK");
     }
     expect(&mut client, "SET again 1", "OK");
-}
-
-fn resident_bytes(pid: u32) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
 }
