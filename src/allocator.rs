@@ -8,7 +8,8 @@
 //! that nobody waits for. A wrong guess costs that page, and nothing else.
 //!
 //! To give back what a million keys have left takes 3 ms, which mimalloc would spend in whichever
-//! thread frees something a second later. The same other thread comes before that.
+//! thread frees something a second later. The same other thread does it instead; rarely while the
+//! process is busy, because much of what is free then is about to be used, and touched, again.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
@@ -20,6 +21,7 @@ use mimalloc::MiMalloc;
 use rustix::io::Errno;
 use rustix::mm::{Advice, madvise};
 use rustix::thread::sched_getcpu;
+use rustix::time::{ClockId, clock_gettime};
 
 /// Pages are huge pages here, and are numbered by their address.
 const PAGE_BYTES: usize = 2 << 20;
@@ -37,8 +39,17 @@ const SMALL_HEAP_PAGES: usize = 8;
 /// So often the touching thread gives way on a busy core; the pages ahead do not last longer.
 const YIELDS_MAX: usize = 6;
 
-/// How often free memory is given back: a little sooner than mimalloc would do it.
-const PURGE_INTERVAL: Duration = Duration::from_millis(900);
+/// How often a quiet process gives free memory back.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a busy one does.
+const PURGE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// A quiet process takes less CPU time in a `PURGE_INTERVAL`.
+const QUIET_CPU_TIME: Duration = Duration::from_millis(50);
+
+/// `mi_option_purge_delay` of mimalloc.h, in milliseconds; the crate has no name for it.
+const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
 
 /// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
@@ -118,8 +129,11 @@ fn note_fresh(page: usize, block_bytes: usize) {
     }
 }
 
-/// Starts the thread. Without it, all goes on as before.
+/// Starts the thread. Without it nothing is touched ahead, and mimalloc purges each minute.
 pub fn start() {
+    let delay_ms = (2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute");
+    // SAFETY: it stores one number, and any that another thread reads meanwhile will do.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) };
     touch(TOP.load(Relaxed) + 1);
     // The first call may allocate.
     CORE.store(sched_getcpu(), Relaxed);
@@ -130,12 +144,12 @@ pub fn start() {
 }
 
 fn tend() {
-    let (mut fresh_pages, mut runs, mut purged_at) = (0, None, Instant::now());
+    let (mut fresh_pages, mut runs, start) = (0, None, Instant::now());
+    let mut purges = Purges { last: start, looked: (start, cpu_time()) };
     loop {
-        thread::park_timeout(PURGE_INTERVAL.saturating_sub(purged_at.elapsed()));
-        if purged_at.elapsed() >= PURGE_INTERVAL {
+        thread::park_timeout(purges.next_look().saturating_duration_since(Instant::now()));
+        if purges.is_due(Instant::now(), cpu_time) {
             release_free_memory();
-            purged_at = Instant::now();
         }
         leave_core(CORE.load(Relaxed));
         for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
@@ -150,6 +164,37 @@ fn tend() {
             }
         }
     }
+}
+
+/// When free memory is given back.
+struct Purges {
+    last: Instant,
+    /// When that was last considered, and the CPU time of the process then.
+    looked: (Instant, Duration),
+}
+
+impl Purges {
+    fn next_look(&self) -> Instant {
+        self.looked.0 + PURGE_INTERVAL
+    }
+
+    /// Whether there is to be one now.
+    fn is_due(&mut self, now: Instant, cpu_time: impl FnOnce() -> Duration) -> bool {
+        if now < self.next_look() {
+            return false;
+        }
+        let (_, before) = std::mem::replace(&mut self.looked, (now, cpu_time()));
+        let is_quiet = self.looked.1.saturating_sub(before) < QUIET_CPU_TIME;
+        let is_due = is_quiet || now >= self.last + PURGE_INTERVAL_MAX;
+        if is_due {
+            self.last = now;
+        }
+        is_due
+    }
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
 /// The pages that are likely to be used after `page`, when none is above `top`. Runs begin at the
@@ -213,6 +258,24 @@ mod tests {
         assert_eq!(behind(50, None), [21, 22]);
         assert_eq!([49, 50, 65].map(|top| behind(top, Some(34))[2]), [50, 66, 66]);
         assert_eq!(behind(50, Some(514)), [21, 22, 66]);
+    }
+
+    #[test]
+    fn a_busy_process_purges_rarely_and_a_quiet_one_at_once() {
+        let start = Instant::now();
+        let mut purges = Purges { last: start, looked: (start, Duration::ZERO) };
+        let busy_seconds = 70;
+        let is_due = |second: &u32| {
+            let cpu_time = QUIET_CPU_TIME * busy_seconds.min(*second);
+            purges.is_due(start + PURGE_INTERVAL * *second, || cpu_time)
+        };
+        assert_eq!((0..=72).filter(is_due).collect::<Vec<_>>(), [30, 60, 71, 72]);
+    }
+
+    #[test]
+    fn the_option_is_that_of_the_purge_delay() {
+        // SAFETY: it only reads. No other option of mimalloc is a second by default.
+        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) }, 1000);
     }
 
     #[test]

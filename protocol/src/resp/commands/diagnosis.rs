@@ -182,7 +182,7 @@ const MEMORY: &[Row] = &[
         name: "memory|purge",
         arity: 2,
         run: Run::Answer(done),
-        summary: "Does nothing: memory is given back as it becomes free.",
+        summary: "Does nothing: free memory is given back within 30 seconds.",
         about: About { since: "4.0.0", ..FAMILY },
     },
     Row {
