@@ -36,7 +36,8 @@ impl Writer {
 
     /// Whether the next segment could not be made, or what stands in this one not be overwritten.
     /// [`tend`](Writer::tend) tells when that may have changed; until then, a
-    /// [`write`](Writer::write) that had [no room](WalError::NoRoom) need not be repeated.
+    /// [`write`](Writer::write) that had [no room](crate::wal::WalError::NoRoom) need not be
+    /// repeated.
     #[must_use]
     pub fn lacks_next_segment(&self) -> bool {
         match &self.refused {
