@@ -4,10 +4,13 @@
 //! The kernel holds on to lent pages until the client has read them, and never says when that is.
 //! So they are never written again: before their memory is freed it is [recalled](Loan::recall),
 //! which puts fresh pages at its addresses and leaves the old ones to the kernel.
+//!
+//! An answer that waits borrows a value, too, but says when it is done: see [`Sharers`].
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32};
 
 use rustix::mm::{Advice, madvise};
 use rustix::pipe::{IoSliceRaw, SpliceFlags, vmsplice};
@@ -28,6 +31,32 @@ static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 #[derive(Debug, Default)]
 #[repr(transparent)]
 pub struct Loan(AtomicU8);
+
+/// How many have a value beside one. Atomic, as a whole store may be dropped in another thread.
+#[derive(Debug, Default)]
+pub struct Sharers(AtomicU32);
+
+impl Sharers {
+    /// One of them has passed it on.
+    ///
+    /// # Panics
+    /// At two billions, which is far more than the reads that may wait.
+    pub fn join(&self) {
+        assert!(self.0.fetch_add(1, Relaxed) < u32::MAX / 2, "the count is about to wrap");
+    }
+
+    /// True for the last one, which sees all that the others have done, as with an `Arc`.
+    #[must_use]
+    pub fn leave(&self) -> bool {
+        self.0.fetch_sub(1, AcqRel) == 0
+    }
+
+    /// Whether anybody else has it.
+    #[must_use]
+    pub fn has_others(&self) -> bool {
+        self.0.load(Acquire) > 0
+    }
+}
 
 /// A value whose whole pages keep their bytes for as long as anybody holds them.
 #[derive(Debug)]

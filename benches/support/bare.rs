@@ -6,9 +6,9 @@
 //! though nothing is looked up.
 //!
 //! With a log it reads all that has come, up to a group of kvorum's log, overwrites as many blocks
-//! and syncs them before it replies. With followers, which are such servers too, it also waits until
-//! one of them has done so. It does nothing while it waits, so a server that works meanwhile can be
-//! quicker where requests are many or large: there only its CPU time is a limit.
+//! and syncs them before it replies. With followers, which are such servers too, it also waits
+//! until one of them has done so. It does nothing while it waits, so a server that works meanwhile
+//! can be quicker where requests are many or large: there only its CPU time is a limit.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, Read as _, Write as _};

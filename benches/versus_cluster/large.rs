@@ -52,8 +52,8 @@ pub fn compare(
     for (name, samples) in [("kvorum", &samples), (bare.name, &bare_samples)] {
         let middle = |of: &dyn Fn(&Sample) -> f64| median(samples.iter().map(of));
         println!(
-            "  {name}: {:.0} MB/s, p99 {:.2} s (goal: below 1); CPU of a request {:.0} us, and {:.0} \
-             in the generator: {cores} cores allow {:.0} MB/s",
+            "  {name}: {:.0} MB/s, p99 {:.2} s (goal: below 1); CPU of a request {:.0} us, and \
+             {:.0} in the generator: {cores} cores allow {:.0} MB/s",
             middle(&|it| it.per_second * f64::from(value_bytes) / 1e6),
             middle(&|it| it.p99_us / 1e6),
             middle(&|it| it.server_us),

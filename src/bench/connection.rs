@@ -244,8 +244,8 @@ impl Connection {
     }
 
     /// Keeps the beginning of a reply, at `place` in `buffer`, for the next
-    /// [`receive`](Connection::receive). A long one takes the buffer along: it would be copied twice
-    /// for each read.
+    /// [`receive`](Connection::receive). A long one takes the buffer along: it would be copied
+    /// twice for each read.
     pub(crate) fn keep(&mut self, buffer: &mut Vec<u8>, place: Range<usize>) {
         self.kept = place.len();
         if self.kept < INPUT_BYTES {

@@ -13,7 +13,8 @@ pub enum NextSegment {
     Ready,
     /// It is being made, and nobody knows yet whether it can be.
     Coming,
-    /// It could not be made, or not as long as a batch needs it; most likely for want of space. That is tried again.
+    /// It could not be made, or not as long as a batch needs it; most likely for want of space.
+    /// That is tried again.
     Lacking,
 }
 
@@ -47,8 +48,8 @@ impl Room {
         (one_bytes + other_bytes) as u64 + 2 * RECORD_OVERHEAD_BYTES <= self.bytes
     }
 
-    /// As [`holds`](Room::holds), for a batch that waits otherwise. The log hears of that: the batch
-    /// may be too large for its next segment, and would never find more room.
+    /// As [`holds`](Room::holds), for a batch that waits otherwise. The log hears of that: the
+    /// batch may be too large for its next segment, and would never find more room.
     #[inline]
     pub fn ask(&mut self, batch_bytes: usize) -> bool {
         let holds = self.holds(batch_bytes);

@@ -12,10 +12,10 @@ use crate::wal::spare::Spare;
 const DENIAL: Duration = Duration::from_secs(1);
 
 impl Writer {
-    /// How many more bytes of records, each counted as its [`footprint`](crate::wal::footprint), will
-    /// certainly find their place; less the reserve for terms and votes. While the next segment is
-    /// being made it does not count: what was promised of it could then stand in the way of votes,
-    /// which the reserve is for, if it can not be made after all.
+    /// How many more bytes of records, each counted as its [`footprint`](crate::wal::footprint),
+    /// will certainly find their place; less the reserve for terms and votes. While the next
+    /// segment is being made it does not count: what was promised of it could then stand in the way
+    /// of votes, which the reserve is for, if it can not be made after all.
     #[must_use]
     pub fn room(&self) -> u64 {
         if self.refused.is_some() {

@@ -19,13 +19,11 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
 use std::ops::Deref;
 use std::ptr::NonNull;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::loan::{Lent, Loan};
+use crate::loan::{Lent, Loan, Sharers};
 
 const HEADER_BYTES: usize = 12;
 const ALIGN: usize = align_of::<Tail>();
@@ -173,8 +171,7 @@ impl Fields {
 /// Who else may read a large value. Its bytes do not change as long as anybody does.
 #[derive(Default)]
 struct Tail {
-    /// How many pointers to the item there are beyond one.
-    others: AtomicU32,
+    sharers: Sharers,
     loan: Loan,
 }
 
@@ -311,7 +308,7 @@ impl Item {
     /// For who has made sure that nobody else reads it.
     #[inline]
     fn value_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `value`, and with `&mut self` and no other pointer there is no other reference.
+        // SAFETY: as in `value`; `&mut self` of the only pointer leaves no other reference.
         unsafe {
             let start = self.header.as_ptr().add(self.key_at() + self.key_len());
             std::slice::from_raw_parts_mut(start, self.value_len())
@@ -326,14 +323,13 @@ impl Item {
     /// Another pointer to it, if its value is large.
     #[inline]
     pub fn share(&self) -> Option<SharedItem> {
-        let others = self.tail()?.others.fetch_add(1, Relaxed);
-        assert!(others < u32::MAX / 2, "bounded by the reads that may wait");
+        self.tail()?.sharers.join();
         Some(SharedItem(Item { header: self.header }))
     }
 
     #[inline]
     fn tail(&self) -> Option<&Tail> {
-        // SAFETY: `of_parts` has written it at the first aligned place behind a value of this length.
+        // SAFETY: `of_parts` has written it at the first aligned place behind so long a value.
         has_tail(self.value_len()).then(|| unsafe {
             self.header.add(self.bytes().next_multiple_of(ALIGN)).cast().as_ref()
         })
@@ -341,8 +337,8 @@ impl Item {
 
     /// Whether an answer or the kernel may still read the value.
     #[inline]
-    fn is_read(&self) -> bool {
-        self.tail().is_some_and(|tail| tail.others.load(Acquire) > 0 || tail.loan.is_out())
+    fn is_borrowed(&self) -> bool {
+        self.tail().is_some_and(|tail| tail.sharers.has_others() || tail.loan.is_out())
     }
 
     /// Whether it has no deadline and no lease, and is in database 0.
@@ -361,7 +357,7 @@ impl Item {
     /// false, and changes nothing, when the lengths differ or others may read the value.
     #[inline]
     pub fn rewrite(&mut self, version: LogIndex, value: &[u8]) -> bool {
-        if value.len() != self.value_len() || self.is_read() {
+        if value.len() != self.value_len() || self.is_borrowed() {
             return false;
         }
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
@@ -377,7 +373,7 @@ impl Item {
     pub fn patch(&mut self, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> bool {
         let (value_len, flags) = (self.value_len(), fields.flags(version));
         let fits = at.checked_add(bytes.len()).is_some_and(|end| end <= value_len);
-        if !fits || flags != self.flags() || self.is_read() {
+        if !fits || flags != self.flags() || self.is_borrowed() {
             return false;
         }
         self.value_mut()[at..][..bytes.len()].copy_from_slice(bytes);
@@ -494,8 +490,7 @@ impl Drop for Item {
     #[inline]
     fn drop(&mut self) {
         if let Some(tail) = self.tail() {
-            // As in `Arc`: the last one to leave sees all that the others have done.
-            if tail.others.fetch_sub(1, AcqRel) > 0 {
+            if !tail.sharers.leave() {
                 return;
             }
             if tail.loan.is_out() && !Loan::recall(self.value_mut()) {
