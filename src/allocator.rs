@@ -134,6 +134,8 @@ pub fn start() {
     let delay_ms = (2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute");
     // SAFETY: it stores one number, and any that another thread reads meanwhile will do.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) };
+    // What was freed before would still be purged after a second, by whichever thread.
+    release_free_memory();
     touch(TOP.load(Relaxed) + 1);
     // The first call may allocate.
     CORE.store(sched_getcpu(), Relaxed);
