@@ -109,7 +109,8 @@ impl Connection {
         }
         // One large request: straight to where it stays.
         while self.readable && self.inbox.len() < at_least.min(had + LARGE_READ_BYTES) {
-            if self.inbox.len() == self.inbox.capacity() {
+            // Through a few spare bytes, a record of TLS would come in thousands of reads.
+            if self.inbox.capacity() - self.inbox.len() < BEHIND_BYTES {
                 self.grow_inbox(at_least, inbox_bytes_max)?;
             }
             let mut inbox = std::mem::take(&mut self.inbox);
