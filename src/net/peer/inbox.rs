@@ -130,25 +130,36 @@ mod tests {
         stream
     }
 
-    /// Gives `bytes` in pieces of at most `piece`, and then their end.
-    fn in_pieces(bytes: &[u8], piece: usize) -> Stream<UnixStream> {
-        let ((mut sender, receiver), bytes) = (UnixStream::pair().unwrap(), bytes.to_vec());
-        std::thread::spawn(move || bytes.chunks(piece).try_for_each(|it| sender.write_all(it)));
-        Stream::new(receiver, None)
+    /// Two ends, neither of which waits.
+    fn connection() -> (UnixStream, Stream<UnixStream>) {
+        let (sender, receiver) = UnixStream::pair().unwrap();
+        [&sender, &receiver].iter().for_each(|end| end.set_nonblocking(true).unwrap());
+        (sender, Stream::new(receiver, None))
     }
 
     #[test]
     fn frames_of_every_size_come_out_whole_however_they_come_in() {
         let stream = stream();
         for piece in [7, 1000, 64 << 10, 1 << 20] {
-            let mut socket = in_pieces(&stream, piece);
-            let (mut inbox, mut read) = (Inbox::new(), Vec::new());
-            while let Filled::Bytes { .. } = inbox.fill(&mut socket).unwrap() {
-                while let Some(frame) = inbox.next(Phase::Open).unwrap() {
-                    wire::decode(&frame).unwrap();
-                    read.extend_from_slice(&frame);
+            let (mut sender, mut socket) = connection();
+            let (mut inbox, mut read, mut rest) = (Inbox::new(), Vec::new(), &stream[..]);
+            while !rest.is_empty() {
+                // Each piece is read before the next is sent, or the kernel would join them.
+                let mut unread = sender.write(&rest[..piece.min(rest.len())]).unwrap();
+                rest = &rest[unread..];
+                while unread > 0 {
+                    let Filled::Bytes { count, .. } = inbox.fill(&mut socket).unwrap() else {
+                        panic!("an end before the sender's");
+                    };
+                    unread -= count;
+                    while let Some(frame) = inbox.next(Phase::Open).unwrap() {
+                        wire::decode(&frame).unwrap();
+                        read.extend_from_slice(&frame);
+                    }
                 }
             }
+            drop(sender);
+            assert_eq!(inbox.fill(&mut socket).unwrap(), Filled::End);
             assert!(!inbox.is_unfinished());
             assert!(read == stream, "pieces of {piece}");
         }
@@ -158,7 +169,9 @@ mod tests {
     fn half_a_frame_is_unfinished() {
         let stream = stream();
         let mut inbox = Inbox::new();
-        inbox.fill(&mut in_pieces(&stream[..10], 10)).unwrap();
+        let (mut sender, mut socket) = connection();
+        sender.write_all(&stream[..10]).unwrap();
+        inbox.fill(&mut socket).unwrap();
         assert_eq!(inbox.next(Phase::Open), Ok(None));
         assert!(inbox.is_unfinished());
     }
