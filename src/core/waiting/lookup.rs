@@ -8,7 +8,7 @@ use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBui
 use crate::core::output::{Answer, Refusal};
 use crate::core::state::State;
 use crate::core::state::store::KeyHash;
-use crate::core::values::{Values, value_response};
+use crate::core::values::Values;
 
 /// What GETs of these keys find.
 fn get_each<'a>(
@@ -56,7 +56,7 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
     }
 }
 
-/// Answers a read from the state; lists are put together in `scratch`, which is empty before.
+/// Answers a read other than a GET; lists are put together in `scratch`, which is empty before.
 pub fn look_up<'a>(
     state: &'a State,
     read: &Read<'_>,
@@ -64,7 +64,7 @@ pub fn look_up<'a>(
 ) -> Result<Response<'a>, Refusal> {
     let store = &state.store;
     match read {
-        Read::Get(key) => Ok(value_response(state.found(store.hash(key), key))),
+        Read::Get(_) => unreachable!("the node answers it itself, with the item"),
         Read::GetMany(keys) => {
             get_many(state, keys, scratch)?;
             Ok(Response::Values(ValueList::decode(scratch).expect("just written")))
