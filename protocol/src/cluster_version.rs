@@ -14,5 +14,9 @@ pub const COMMANDS: u16 = 2;
 /// rights, and a `BITFIELD` that changes nothing leaves the version of its key.
 pub const COUNTED_LOOPS: u16 = 3;
 
+/// Hardens scripts, leases and memory admission, and adds replicated settings. The table in
+/// `docs/operations.md` lists the changes.
+pub const HARDENED: u16 = 4;
+
 /// The highest one that this release computes.
-pub const NEWEST: u16 = COUNTED_LOOPS;
+pub const NEWEST: u16 = HARDENED;
