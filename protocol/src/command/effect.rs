@@ -2,6 +2,7 @@
 //! question names every [`Op`], so that a new one has to give its answers.
 
 use super::Op;
+use crate::resp::cluster_version_of;
 
 impl<'a> Op<'a> {
     /// Whether it may make the data larger, and so needs memory to be left. Sessions have bounds
@@ -67,7 +68,12 @@ impl<'a> Op<'a> {
         match self {
             Op::Set { .. } | Op::SetMany(_) | Op::Delete { .. } | Op::DeleteMany(_) => 1,
             Op::OpenSession { .. } | Op::Membership(_) | Op::Noop => 1,
-            Op::Call(_) | Op::Transaction(_) | Op::Remove(_) | Op::Raise { .. } => 2,
+            Op::Remove(_) | Op::Raise { .. } => 2,
+            Op::Call(call) => cluster_version_of(*call),
+            Op::Transaction(transaction) => {
+                let calls = transaction.calls(true).chain(transaction.calls(false));
+                calls.map(cluster_version_of).fold(2, u16::max)
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use super::facts::Facts;
 use super::orders::Order;
 use super::run::check_arguments;
 use super::shape::Shape;
+use crate::cluster_version::NEWEST;
 use crate::command::{Call, Command, Op};
 use crate::limits::Limits;
 use crate::request::{Read, Request};
@@ -81,7 +82,7 @@ pub fn dispatch<'a>(
     scratch: &'a mut Vec<u8>,
     out: &mut Vec<u8>,
 ) -> Action<'a> {
-    let action = match resolve_numbered(args) {
+    let action = match resolve_numbered(args, NEWEST) {
         Ok((number, row)) => {
             session.begin_command(number);
             match refusal {

@@ -116,6 +116,9 @@ pub(super) struct Reply<'o> {
     pub(super) work_left: usize,
     /// Which of its keys the command is to work on now.
     pub(super) slice: Slice,
+    /// The cluster version whose command table the reply describes. It is the version in force
+    /// while an entry or a script runs, because the reply can then become part of the state.
+    pub(super) cluster_version: u16,
 }
 
 /// The most digits of a `u64`.
@@ -125,12 +128,14 @@ impl<'o> Reply<'o> {
     /// Writes what is bounded otherwise.
     #[inline]
     pub(super) fn new(out: &'o mut Vec<u8>, version: Version) -> Reply<'o> {
-        Reply { out, version, end: usize::MAX, work_left: usize::MAX, slice: Slice::WHOLE }
+        Reply { version, ..Reply::neutral(out, usize::MAX) }
     }
 
     /// Writes a neutral reply, in which values come no further than to `end`.
+    #[inline]
     pub(super) fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
-        Reply { out, version: Version::Resp3, end, work_left: usize::MAX, slice: Slice::WHOLE }
+        let (version, cluster_version) = (Version::Resp3, crate::cluster_version::NEWEST);
+        Reply { out, version, end, work_left: usize::MAX, slice: Slice::WHOLE, cluster_version }
     }
 
     /// Counts work that is about to be done; false when that is too much.

@@ -6,8 +6,8 @@
 
 use super::args::{Args, Arguments};
 use super::command_error::CommandError;
-use super::commands::resolve;
 use super::commands::row::{Row, Run, State};
+use super::commands::{resolve, resolve_in};
 use super::encode::Reply;
 use super::slice::Slice;
 use crate::command::{Call, Check, Expected, Transaction, check_key, check_value};
@@ -73,7 +73,8 @@ pub fn is_read(call: Call<'_>) -> bool {
         .map_or(true, |row| !matches!(row.run.state_alone(), Some(State::Change(_))))
 }
 
-/// Runs a call that only reads, and appends its neutral reply.
+/// Runs a call that only reads, and appends its neutral reply. No other member repeats it, so it
+/// may be any command of this release, whatever the cluster version.
 pub fn look(keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let end = out.len() + REPLY_BYTES_MAX;
     look_upto(end, keys, call, args, out);
@@ -132,7 +133,8 @@ fn run_row<'a>(
     arguments: Arguments<'a>,
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
-    match state(&resolve(arguments)?.run) {
+    reply.cluster_version = keys.cluster_version();
+    match state(&resolve_in(arguments, reply.cluster_version)?.run) {
         Some(State::Change(run)) => run(arguments, keys, reply),
         Some(State::Look(run)) => run(arguments, keys, reply),
         Some(State::Answer(run)) => run(arguments, reply),

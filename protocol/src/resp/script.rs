@@ -3,7 +3,7 @@
 use super::acl::User;
 use super::args::Arguments;
 use super::command_error::CommandError;
-use super::commands::resolve;
+use super::commands::resolve_in;
 use super::commands::row::{Row, State};
 use super::commands::words::{database, integer, is};
 use super::encode::Reply;
@@ -104,11 +104,7 @@ fn further_work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
 /// Whether a user has the right to a command; `None` when it is no command.
 #[must_use]
 pub fn is_permitted(user: Option<&User>, args: Arguments<'_>) -> Option<bool> {
-    let row = match resolve(args) {
-        Err(CommandError::WrongArity(_)) => return Some(user.is_none()),
-        row => row.ok()?,
-    };
-    Some(user.is_none_or(|user| user.permits_row(row, args).is_ok()))
+    super::acl::check_command(user, args, COUNTED_LOOPS)
 }
 
 fn run<'a>(
@@ -119,7 +115,8 @@ fn run<'a>(
     work_done: &mut usize,
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
-    let row = resolve(args).map_err(|refusal| match refusal {
+    reply.cluster_version = keys.state().cluster_version();
+    let row = resolve_in(args, reply.cluster_version).map_err(|refusal| match refusal {
         CommandError::WrongArity(_) => {
             CommandError::Words("ERR Wrong number of args calling Redis command from script")
         }

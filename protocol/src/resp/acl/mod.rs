@@ -17,10 +17,12 @@ mod user;
 
 pub use denials::{Context, Denials};
 pub use requests::in_name_of;
+pub(super) use selector::modifier_version;
 pub use user::{ModifierError, User};
 
 use super::args::Arguments;
-use super::commands::resolve;
+use super::command_error::CommandError;
+use super::commands::{resolve, resolve_in};
 use super::encode::Reply;
 use std::fmt;
 
@@ -140,4 +142,18 @@ pub fn judge(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
     }
     let Some(user) = user else { return Some(Refusal::LoginRequired) };
     user.permits_row(row, args).err().map(Refusal::Denied)
+}
+
+/// Whether a script's user may run a command; `None` if the command is unknown. A script without a
+/// user may run everything.
+pub(super) fn check_command(
+    user: Option<&User>,
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Option<bool> {
+    let row = match resolve_in(args, cluster_version) {
+        Err(CommandError::WrongArity(_)) => return Some(user.is_none()),
+        row => row.ok()?,
+    };
+    Some(user.is_none_or(|user| user.permits_row(row, args).is_ok()))
 }

@@ -3,6 +3,7 @@
 use super::access::{Use, each_channel, each_key, prefix};
 use super::user::ModifierError;
 use super::{CATEGORIES, Reason};
+use crate::cluster_version::{COMMANDS, NEWEST};
 use crate::resp::args::Arguments;
 use crate::resp::commands::find;
 use crate::resp::commands::row::Row;
@@ -43,8 +44,12 @@ impl Selector {
         self.all_keys && self.all_channels && self.all_commands && self.rules.is_empty()
     }
 
-    /// Changes the rights by one modifier, as Redis does.
-    pub(super) fn change(&mut self, word: &[u8]) -> Result<(), ModifierError> {
+    /// Applies one modifier, as Redis does. A rule may only name what `cluster_version` has.
+    pub(super) fn change(
+        &mut self,
+        word: &[u8],
+        cluster_version: u16,
+    ) -> Result<(), ModifierError> {
         let is =
             |names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
         if is(&["allkeys", "~*"]) {
@@ -63,7 +68,9 @@ impl Selector {
             match word {
                 [b'~' | b'%', ..] => self.add_keys(word)?,
                 [b'&', channel @ ..] => self.add_channel(channel)?,
-                [sign @ (b'+' | b'-'), name @ ..] => self.add_rule(*sign == b'+', name)?,
+                [sign @ (b'+' | b'-'), name @ ..] => {
+                    self.add_rule(*sign == b'+', name, cluster_version)?
+                }
                 _ => return Err(ModifierError::Syntax),
             }
         }
@@ -108,9 +115,14 @@ impl Selector {
         Ok(())
     }
 
-    fn add_rule(&mut self, allows: bool, name: &[u8]) -> Result<(), ModifierError> {
+    fn add_rule(
+        &mut self,
+        allows: bool,
+        name: &[u8],
+        cluster_version: u16,
+    ) -> Result<(), ModifierError> {
         let name = str::from_utf8(name).map_err(|_| ModifierError::Unknown)?.to_ascii_lowercase();
-        check_rule(allows, &name)?;
+        check_rule(allows, &name, cluster_version)?;
         // What was said of the same command before does not count any more.
         self.rules.retain(|rule| {
             let before = rule[1..].strip_prefix(&name[..]);
@@ -230,23 +242,34 @@ fn check_pattern(pattern: &[u8]) -> Result<(), ModifierError> {
     if pattern.iter().all(is_plain) { Ok(()) } else { Err(ModifierError::Syntax) }
 }
 
+/// Returns the lowest cluster version that accepts one word of `ACL SETUSER`, or [`COMMANDS`] if
+/// none does. The word may be a selector or a part of one.
+pub(in crate::resp) fn modifier_version(word: &[u8]) -> u16 {
+    let word = word.strip_prefix(b"(").unwrap_or(word);
+    let rules = word.strip_suffix(b")").unwrap_or(word).split(|byte| *byte == b' ');
+    let first_version = |rule| {
+        (COMMANDS..=NEWEST).find(|version| Selector::default().change(rule, *version).is_ok())
+    };
+    rules.filter_map(first_version).fold(COMMANDS, u16::max)
+}
+
 /// Whether there is what a rule names: `get`, `@read`, `config|get`, or with a first argument
 /// `select|0`.
-fn check_rule(allows: bool, name: &str) -> Result<(), ModifierError> {
+fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), ModifierError> {
     if let Some(category) = name.strip_prefix('@') {
         let is_known = CATEGORIES.contains(&category);
         return if is_known { Ok(()) } else { Err(ModifierError::Unknown) };
     }
-    if find(name.as_bytes()).is_some() {
+    if find(name.as_bytes(), cluster_version).is_some() {
         return Ok(());
     }
     let Some((command, word)) = name.rsplit_once('|').filter(|_| allows) else {
         return Err(ModifierError::Unknown);
     };
-    match find(command.as_bytes()) {
+    match find(command.as_bytes(), cluster_version) {
         Some(_) if command.contains('|') => Err(ModifierError::FirstArgument),
         Some(_) if word.is_empty() => Err(ModifierError::Syntax),
-        Some(row) if row.subcommands().is_empty() => Ok(()),
+        Some(row) if row.subcommands(cluster_version).is_empty() => Ok(()),
         _ => Err(ModifierError::Unknown),
     }
 }
@@ -255,7 +278,7 @@ fn check_rule(allows: bool, name: &str) -> Result<(), ModifierError> {
 fn speaks_of(name: &str, row: &Row, args: Arguments<'_>) -> bool {
     let parent = row.name.split_once('|').map(|(parent, _)| parent);
     if name.starts_with('@') {
-        let parent = || parent.and_then(|parent| find(parent.as_bytes()));
+        let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));
         return row.is_in(name) || parent().is_some_and(|parent| parent.is_in(name));
     }
     if name == row.name || Some(name) == parent {

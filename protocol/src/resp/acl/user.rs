@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::selector::Selector;
 use super::{Denial, Reason};
+use crate::cluster_version::NEWEST;
 use crate::resp::args::Arguments;
 use crate::resp::commands::resolve;
 use crate::resp::commands::row::Row;
@@ -115,6 +116,15 @@ impl User {
     /// # Errors
     /// What is wrong with it; the user is as it was.
     pub fn change(&mut self, word: &[u8]) -> Result<(), ModifierError> {
+        self.change_in(word, NEWEST)
+    }
+
+    /// Like [`change`](User::change), but accepts only the modifiers of a cluster version.
+    pub(in crate::resp) fn change_in(
+        &mut self,
+        word: &[u8],
+        cluster_version: u16,
+    ) -> Result<(), ModifierError> {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         match word {
             // A dump that is restored was always looked through.
@@ -153,10 +163,10 @@ impl User {
             [b'(', rules @ .., b')'] => {
                 let mut selector = Selector::default();
                 let mut rules = rules.split(|byte| *byte == b' ').filter(|rule| !rule.is_empty());
-                rules.try_for_each(|rule| selector.change(rule))?;
+                rules.try_for_each(|rule| selector.change(rule, cluster_version))?;
                 self.others.push(selector);
             }
-            _ => self.root.change(word)?,
+            _ => self.root.change(word, cluster_version)?,
         }
         Ok(())
     }

@@ -11,10 +11,11 @@ use super::row::{
 };
 use super::scripts::{look_as, run_as};
 use super::words::{hexadecimal, integer, is};
-use super::{resolve, rows};
+use super::{all_in, resolve_in};
+use crate::cluster_version::COMMANDS;
 use crate::keyspace::{Keyspace, KeyspaceMut, USERS, within};
 use crate::limits::{USER_BYTES_MAX, USERS_MAX};
-use crate::resp::acl::{CATEGORIES, DEFAULT, User};
+use crate::resp::acl::{CATEGORIES, DEFAULT, User, modifier_version};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
@@ -56,6 +57,9 @@ const ACL: &[Row] = &[
         about: About {
             arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
             secrets: Some(Secrets::From(3)),
+            options_version: Some(|args| {
+                args.from(3).map(modifier_version).fold(COMMANDS, u16::max)
+            }),
             ..ADMIN
         },
     },
@@ -267,7 +271,7 @@ fn set_user<'a>(
     }
     let mut user = before.clone().unwrap_or_default();
     for modifier in &modifiers {
-        if let Err(why) = user.change(modifier) {
+        if let Err(why) = user.change_in(modifier, keys.cluster_version()) {
             let why = format!("': {why}");
             let words = [b"ERR Error in ACL SETUSER modifier '", &modifier[..], why.as_bytes()];
             reply.error(&words.concat());
@@ -355,7 +359,7 @@ fn put_selector(parts: &[Vec<u8>; 3], reply: &mut Reply<'_>) {
 fn dry_run<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let user = user_of(keys, args.get(2)).ok_or(CommandError::Missing("User", args.get(2)))?;
     let call = args.rest(3);
-    let row = resolve(call).map_err(|refusal| match refusal {
+    let row = resolve_in(call, reply.cluster_version).map_err(|refusal| match refusal {
         CommandError::WrongArity(name) => CommandError::WrongArity(name),
         _ => CommandError::Missing("Command", call.get(0)),
     })?;
@@ -367,10 +371,12 @@ fn dry_run<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// Who sent a script, and may not do everything. It is as gone when it was switched off.
+/// Returns the user that `ACL RUN` names, after checking that the cluster version has the command
+/// to run. A disabled user counts as missing.
 fn acting<'a>(args: Arguments<'a>, keys: &dyn Keyspace) -> Result<User, CommandError<'a>> {
     let user = user_of(keys, args.get(2)).filter(User::is_on);
-    user.ok_or(CommandError::Missing("User", args.get(2)))
+    let user = user.ok_or(CommandError::Missing("User", args.get(2)))?;
+    resolve_in(args.rest(3), keys.cluster_version()).map(|_| user)
 }
 
 fn run_script<'a>(
@@ -410,7 +416,7 @@ fn categories<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
             let known = CATEGORIES.iter().find(|category| is(args.get(2), category));
             let category = known.ok_or(CommandError::Category(args.get(2)))?;
             let category = format!("@{category}");
-            let all = rows().flat_map(|row| std::iter::once(row).chain(row.subcommands()));
+            let all = all_in(reply.cluster_version);
             let found: Vec<&Row> = all.filter(|row| row.is_in(&category)).collect();
             reply.array(found.len());
             found.iter().for_each(|row| reply.bulk(row.name.as_bytes()));

@@ -6,7 +6,7 @@ use super::row::{
 use super::scripts::count_keys;
 use super::server::SERVER;
 use super::words::is;
-use super::{COUNT, find, resolve, rows};
+use super::{all_in, find, resolve_in, rows};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
@@ -112,17 +112,23 @@ const SUBCOMMANDS: &[Row] = &[
     },
 ];
 
+/// Returns the commands that the reply may describe, without their subcommands.
+fn commands(reply: &Reply<'_>) -> Vec<&'static Row> {
+    rows().filter(|row| row.exists_in(reply.cluster_version)).collect()
+}
+
 /// `COMMAND`: everything, as ten-element entries.
 fn all<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.array(COUNT);
-    for row in rows() {
+    let commands = commands(reply);
+    reply.array(commands.len());
+    for row in commands {
         entry(reply, row);
     }
     Ok(())
 }
 
 fn count<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.unsigned(COUNT as u64);
+    reply.unsigned(commands(reply).len() as u64);
     Ok(())
 }
 
@@ -134,7 +140,7 @@ fn info<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     }
     reply.array(names.len());
     for name in names {
-        match find(name) {
+        match find(name, reply.cluster_version) {
             Some(row) => entry(reply, row),
             None => reply.null(),
         }
@@ -145,7 +151,10 @@ fn info<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 /// `COMMAND DOCS [name ...]`: names that no command has are left out.
 fn docs<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     let names = names(args, "command|docs")?;
-    let known = if names.len() == 0 { rows().collect() } else { names.filter_map(find).collect() };
+    let known = match names.len() {
+        0 => commands(reply),
+        _ => names.filter_map(|name| find(name, reply.cluster_version)).collect(),
+    };
     named_docs(reply, known);
     Ok(())
 }
@@ -169,7 +178,7 @@ fn list<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let all = rows().flat_map(|row| std::iter::once(row).chain(row.about.subcommands));
+    let all = all_in(reply.cluster_version);
     let names: Vec<&str> = all.filter(|row| takes(row)).map(|row| row.name).collect();
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name.as_bytes()));
@@ -179,9 +188,10 @@ fn list<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 /// The keys of the command that begins with the third word, and what happens to them.
 fn keys_of<'a>(
     args: Arguments<'a>,
+    cluster_version: u16,
 ) -> Result<(Vec<&'a [u8]>, &'static [&'static str]), CommandError<'a>> {
     let call = args.rest(2);
-    let row = resolve(call).map_err(|refusal| match refusal {
+    let row = resolve_in(call, cluster_version).map_err(|refusal| match refusal {
         CommandError::WrongArity(_) => {
             CommandError::Words("ERR Invalid number of arguments specified for command")
         }
@@ -213,14 +223,14 @@ pub(in crate::resp) fn keys_in<'a>(
 }
 
 fn get_keys<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let (keys, _) = keys_of(args)?;
+    let (keys, _) = keys_of(args, reply.cluster_version)?;
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));
     Ok(())
 }
 
 fn get_keys_and_flags<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let (keys, access) = keys_of(args)?;
+    let (keys, access) = keys_of(args, reply.cluster_version)?;
     reply.array(keys.len());
     for key in keys {
         reply.array(2);
@@ -240,11 +250,12 @@ fn names<'a>(
 
 /// `COMMAND HELP`, `CLIENT HELP` and the like, for the command in `args`.
 pub(super) fn help<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let row = find(args.get(0)).ok_or(CommandError::UnknownCommand(args))?;
-    reply.array(1 + 2 * row.about.subcommands.len());
+    let row = find(args.get(0), reply.cluster_version).ok_or(CommandError::UnknownCommand(args))?;
+    let subcommands = row.subcommands(reply.cluster_version);
+    reply.array(1 + 2 * subcommands.len());
     let name = row.name.to_ascii_uppercase();
     reply.simple(&format!("{name} <subcommand> [<arg> ...]. Subcommands are:"));
-    for sub in row.about.subcommands {
+    for sub in subcommands {
         reply.simple(&sub.last_word().to_ascii_uppercase());
         reply.simple(&format!("    {}", sub.summary));
     }
@@ -265,8 +276,9 @@ fn entry(reply: &mut Reply<'_>, row: &Row) {
     words(reply, about.categories);
     words(reply, &[]);
     key_specifications(reply, about.keys);
-    reply.array(about.subcommands.len());
-    for sub in about.subcommands {
+    let subcommands = row.subcommands(reply.cluster_version);
+    reply.array(subcommands.len());
+    for sub in subcommands {
         entry(reply, sub);
     }
 }
@@ -315,16 +327,17 @@ fn named_docs(reply: &mut Reply<'_>, rows: Vec<&Row>) {
 
 fn doc(reply: &mut Reply<'_>, row: &Row) {
     let about = &row.about;
-    let lists = [!about.arguments.is_empty(), !about.subcommands.is_empty()];
+    let subcommands = row.subcommands(reply.cluster_version);
+    let lists = [!about.arguments.is_empty(), !subcommands.is_empty()];
     reply.map(4 + lists.into_iter().filter(|list| *list).count());
     field(reply, "summary", row.summary);
     field(reply, "since", about.since);
     field(reply, "group", about.group);
     field(reply, "complexity", about.complexity);
     arguments(reply, about.arguments);
-    if !about.subcommands.is_empty() {
+    if !subcommands.is_empty() {
         reply.bulk(b"subcommands");
-        named_docs(reply, about.subcommands.iter().collect());
+        named_docs(reply, subcommands);
     }
 }
 

@@ -3,6 +3,7 @@
 //! are recognised, and what `COMMAND`, `COMMAND DOCS` and `HELP` tell, follows from the rows.
 //!
 //! A new command: its row and its function; a new family: its file, and its rows in `FAMILIES`.
+//! A row that no release has yet names the next cluster version in `About::cluster_version`.
 //! The words that need explaining stand in `row`; `requests` makes requests of arguments.
 
 mod acl;
@@ -45,9 +46,10 @@ pub use lists::lists_keys;
 pub(super) use publish::check_channel;
 pub(super) use replication::host_and_port;
 
-use super::args::Arguments;
+use super::args::{Args, Arguments};
 use super::command_error::CommandError;
 use super::observed::CommandNumber;
+use crate::cluster_version::{COMMANDS, NEWEST};
 use crate::command::Call;
 use row::{Row, Run};
 
@@ -158,6 +160,11 @@ fn rows() -> impl Iterator<Item = &'static Row> {
     FAMILIES.into_iter().flatten()
 }
 
+/// Returns the commands and subcommands that exist under a cluster version.
+fn all_in(cluster_version: u16) -> impl Iterator<Item = &'static Row> {
+    by_number().filter(move |row| row.exists_in(cluster_version))
+}
+
 /// The commands that read or change the state, also by a subcommand, for those who ask for them
 /// outside of RESP: the name of each in lower case, and what it does.
 pub fn data_commands() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -202,6 +209,23 @@ pub(super) fn number_of_call(call: Call<'_>) -> CommandNumber {
     CommandNumber(number + u16::try_from(sub).expect("a command has few of them"))
 }
 
+/// Returns the lowest cluster version under which a call has its present meaning.
+#[inline]
+pub(crate) fn cluster_version_of(call: Call<'_>) -> u16 {
+    let mut words = call.iter();
+    let Some(mut row) = words.next().and_then(command) else { return COMMANDS };
+    if !row.about.subcommands.is_empty()
+        && let Some(at) = words.next().and_then(|name| subcommand(row, name))
+    {
+        row = &row.about.subcommands[at];
+    }
+    let Some(options_version) = row.about.options_version else { return row.about.cluster_version };
+    let mut args = Args::new();
+    let args = args.load(call);
+    let options = if row.takes(args.len()) { options_version(args) } else { COMMANDS };
+    options.max(row.about.cluster_version)
+}
+
 /// The command of this name.
 #[inline]
 fn command(name: &[u8]) -> Option<&'static Row> {
@@ -231,44 +255,58 @@ fn subcommand(row: &Row, name: &[u8]) -> Option<usize> {
     row.about.subcommands.iter().position(is_named)
 }
 
-/// The command with this full name, `get` or `client|id`.
-pub(super) fn find(full_name: &[u8]) -> Option<&'static Row> {
-    match full_name.iter().position(|byte| *byte == b'|') {
+/// Returns the command with this full name, `get` or `client|id`, under a cluster version.
+pub(super) fn find(full_name: &[u8], cluster_version: u16) -> Option<&'static Row> {
+    let row = match full_name.iter().position(|byte| *byte == b'|') {
         Some(at) => {
             let row = command(&full_name[..at])?;
             Some(&row.about.subcommands[subcommand(row, &full_name[at + 1..])?])
         }
         None => command(full_name),
-    }
+    };
+    row.filter(|row| row.exists_in(cluster_version))
 }
 
 /// Finds the command that `args` name (there is at least one) and compares their number with its
 /// arity.
 #[inline(always)]
 pub(super) fn resolve(args: Arguments<'_>) -> Result<&'static Row, CommandError<'_>> {
-    resolve_numbered(args).map(|(_, row)| row)
+    resolve_in(args, NEWEST)
 }
 
-/// The same, with the number of the command.
+/// Like [`resolve`], but a command of a later cluster version is unknown. Code that applies an
+/// entry must use this, so that all members compute the same result.
+#[inline(always)]
+pub(super) fn resolve_in(
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Result<&'static Row, CommandError<'_>> {
+    resolve_numbered(args, cluster_version).map(|(_, row)| row)
+}
+
+/// Like [`resolve_in`], and also returns the number of the command.
 #[inline(always)]
 pub(super) fn resolve_numbered(
     args: Arguments<'_>,
+    cluster_version: u16,
 ) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
-    let (number, row) = named(args)?;
-    let wanted = usize::from(row.arity.unsigned_abs());
-    let is_right = if row.arity < 0 { args.len() >= wanted } else { args.len() == wanted };
-    if is_right { Ok((number, row)) } else { Err(CommandError::WrongArity(row.name)) }
+    let (number, row) = named(args, cluster_version)?;
+    if row.takes(args.len()) { Ok((number, row)) } else { Err(CommandError::WrongArity(row.name)) }
 }
 
-/// The command with the name in `args`, whatever else they are.
+/// Returns the command that `args` name under a cluster version, without checking its arity.
 #[inline(always)]
-fn named(args: Arguments<'_>) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
-    let found = numbered(args.get(0)).ok_or(CommandError::UnknownCommand(args))?;
-    let (mut number, mut row) = found;
+pub(super) fn named(
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
+    let found = numbered(args.get(0)).filter(|(_, row)| row.exists_in(cluster_version));
+    let (mut number, mut row) = found.ok_or(CommandError::UnknownCommand(args))?;
     if !row.about.subcommands.is_empty() && args.len() > 1 {
         let name = args.get(1);
         let unknown = CommandError::UnknownSubcommand { subcommand: name, command: row.name };
-        let at = subcommand(row, name).ok_or(unknown)?;
+        let exists = |at: &usize| row.about.subcommands[*at].exists_in(cluster_version);
+        let at = subcommand(row, name).filter(exists).ok_or(unknown)?;
         row = &row.about.subcommands[at];
         number += 1 + u16::try_from(at).expect("a command has few of them");
     }
@@ -278,7 +316,7 @@ fn named(args: Arguments<'_>) -> Result<(CommandNumber, &'static Row), CommandEr
 /// The number of a command that was refused, for the counters; that of none if it is unknown.
 #[cold]
 pub(super) fn number_of_refused(args: Arguments<'_>) -> CommandNumber {
-    named(args).map_or(CommandNumber::default(), |(number, _)| number)
+    named(args, NEWEST).map_or(CommandNumber::default(), |(number, _)| number)
 }
 
 #[cfg(test)]

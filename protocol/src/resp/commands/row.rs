@@ -1,5 +1,6 @@
 //! What a row of the table is: all that is known of one command.
 
+use crate::cluster_version::COMMANDS;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::Limits;
 use crate::resp::args::Arguments;
@@ -142,6 +143,13 @@ pub(in crate::resp) struct About {
     pub(super) subcommands: &'static [Row],
     /// Which arguments are passwords, that nobody else may see.
     pub(in crate::resp) secrets: Option<Secrets>,
+    /// The cluster version that adds the command. The leader admits it only from this version on,
+    /// and an entry that is applied under an older version treats it as unknown.
+    pub(super) cluster_version: u16,
+    /// Returns the cluster version that the given options need, if the command gained options after
+    /// its release. The leader checks it at admission. The handler must compare it with the version
+    /// in force too, because only the handler can reject the option as the older release did.
+    pub(super) options_version: Option<fn(Arguments<'_>) -> u16>,
 }
 
 /// Which arguments are passwords.
@@ -191,6 +199,20 @@ pub(super) enum Kind {
 }
 
 impl Row {
+    /// Whether the command exists under a cluster version. Reads need no log entry, so the commands
+    /// of [`COMMANDS`] also exist before the first write has raised the version.
+    #[inline]
+    pub(in crate::resp) fn exists_in(&self, cluster_version: u16) -> bool {
+        self.about.cluster_version <= cluster_version.max(COMMANDS)
+    }
+
+    /// Whether the arity allows `count` arguments, the name included.
+    #[inline]
+    pub(in crate::resp) fn takes(&self, count: usize) -> bool {
+        let wanted = usize::from(self.arity.unsigned_abs());
+        if self.arity < 0 { count >= wanted } else { count == wanted }
+    }
+
     /// Whether the argument at `at` is a key, where there are `count`.
     pub(in crate::resp) fn is_key(&self, at: usize, count: usize) -> bool {
         let Some(Keys { first, last, step, .. }) = self.about.keys else { return false };
@@ -236,9 +258,9 @@ impl Row {
         self.about.categories.contains(&category)
     }
 
-    /// Its subcommands.
-    pub(in crate::resp) fn subcommands(&self) -> &'static [Row] {
-        self.about.subcommands
+    /// Returns the subcommands that exist under a cluster version.
+    pub(in crate::resp) fn subcommands(&self, cluster_version: u16) -> Vec<&'static Row> {
+        self.about.subcommands.iter().filter(|sub| sub.exists_in(cluster_version)).collect()
     }
 
     /// Whether the command only reads keys.
@@ -273,6 +295,8 @@ pub(super) const ABOUT: About = About {
     arguments: &[],
     subcommands: &[],
     secrets: None,
+    cluster_version: COMMANDS,
+    options_version: None,
 };
 
 pub(super) const KEY: Argument = argument("key", Kind::Key);

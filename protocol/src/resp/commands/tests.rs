@@ -1,8 +1,8 @@
 //! What holds for every row of the table, also for those to come.
 
 use super::*;
+use crate::cluster_version::COUNTED_LOOPS;
 use crate::limits::Limits;
-use crate::resp::args::Args;
 use crate::resp::decode::{Decoded, Decoder};
 
 fn with_subcommands() -> impl Iterator<Item = &'static Row> {
@@ -27,14 +27,14 @@ fn every_row_is_found_by_its_name_in_any_case() {
     for row in with_subcommands() {
         assert_eq!(row.name, row.name.to_ascii_lowercase());
         for name in [row.name.to_owned(), row.name.to_ascii_uppercase()] {
-            let found = find(name.as_bytes()).expect(row.name);
+            let found = find(name.as_bytes(), NEWEST).expect(row.name);
             assert!(std::ptr::eq(found, row), "{name} is {} too", found.name);
         }
     }
     assert_eq!(rows().count(), COUNT);
     for nobody in [&b""[..], b"ge", b"gets", b"client|", b"client|nope", b"|", b"get|get", &[0; 99]]
     {
-        assert!(find(nobody).is_none(), "{}", nobody.escape_ascii());
+        assert!(find(nobody, NEWEST).is_none(), "{}", nobody.escape_ascii());
     }
 }
 
@@ -53,5 +53,37 @@ fn subcommands_are_named_after_their_command_and_have_none() {
         }
         let is_empty = matches!(row.run, Run::Subcommand) && row.about.subcommands.is_empty();
         assert!(!is_empty, "{} does nothing", row.name);
+    }
+}
+
+/// The highest cluster version of any release. `released.txt` is that release's `COMMAND LIST`.
+const RELEASED_VERSION: u16 = COUNTED_LOOPS;
+
+/// New members would apply such a command, and old members would reject it.
+#[test]
+fn no_new_row_claims_a_released_cluster_version() {
+    let released: Vec<&str> = include_str!("released.txt").lines().collect();
+    let claimed: Vec<&str> = all_in(RELEASED_VERSION).map(|row| row.name).collect();
+    for name in &claimed {
+        assert!(released.contains(name), "no release has {name}: set its About::cluster_version");
+    }
+    assert_eq!(claimed, released, "released commands keep their version and their order");
+    for row in with_subcommands() {
+        assert!(row.exists_in(NEWEST), "{} needs a version that does not exist", row.name);
+    }
+}
+
+#[test]
+fn a_row_is_unknown_before_its_cluster_version() {
+    for row in with_subcommands() {
+        let words: Vec<&[u8]> = row.name.split('|').map(str::as_bytes).collect();
+        let mut bytes = Vec::new();
+        Call::encode(0, words.iter().copied(), &mut bytes);
+        let needed = cluster_version_of(Call::written(&bytes));
+        assert_eq!(needed, row.about.cluster_version, "{}", row.name);
+        for version in COMMANDS..=NEWEST {
+            let is_known = with_args(&words, |args| named(args, version).is_ok());
+            assert_eq!(is_known, version >= needed, "{} under version {version}", row.name);
+        }
     }
 }
