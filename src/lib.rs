@@ -6,6 +6,7 @@ pub mod cli;
 pub mod client;
 pub mod config;
 pub mod core;
+pub mod crash;
 pub mod disk;
 pub mod loan;
 pub mod net;

@@ -5,11 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Which modules of the root package each module may name. The pure core names only `loan`, which
-/// is a part of freeing memory; a module that is not listed here is in no layer yet.
-const LAYERS: [(&str, &[&str]); 14] = [
+/// is a part of freeing memory, and `crash`, from which it reads nothing. A module that is not
+/// listed here is in no layer yet.
+const LAYERS: [(&str, &[&str]); 15] = [
     ("allocator", &[]),
     ("loan", &[]),
-    ("core", &["loan"]),
+    ("crash", &[]),
+    ("core", &["crash", "loan"]),
     ("config", &[]),
     ("disk", &[]),
     ("snapshot", &["core", "disk"]),
@@ -24,6 +26,7 @@ const LAYERS: [(&str, &[&str]); 14] = [
             "allocator",
             "config",
             "core",
+            "crash",
             "disk",
             "loan",
             "snapshot",
@@ -34,7 +37,10 @@ const LAYERS: [(&str, &[&str]); 14] = [
         ],
     ),
     ("bench", &["client", "tls"]),
-    ("cli", &["bench", "client", "config", "core", "disk", "net", "snapshot", "tls", "wal"]),
+    (
+        "cli",
+        &["bench", "client", "config", "core", "crash", "disk", "net", "snapshot", "tls", "wal"],
+    ),
 ];
 
 /// Where no I/O, clock, thread or global randomness may be: time and seeds are arguments.
@@ -90,7 +96,7 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 12] = [
     "src/allocator.rs",
     "src/core/state/scripts/lua/api.rs",
     "src/core/state/scripts/lua/arena.rs",
@@ -98,6 +104,8 @@ const UNSAFE: [&str; 10] = [
     "src/core/state/scripts/lua/mod.rs",
     "src/core/state/scripts/lua/places.rs",
     "src/core/state/store/item.rs",
+    "src/crash/mod.rs",
+    "src/crash/signals.rs",
     "src/disk/map.rs",
     "src/loan.rs",
     "tests/support/counting.rs",

@@ -1,5 +1,6 @@
 //! Building the state from what the log remembers.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;
 
@@ -16,6 +17,7 @@ use crate::core::state::apply::{apply, for_each_entry};
 use crate::core::state::sessions::SessionBounds;
 use crate::core::state::snapshot::SnapshotHead;
 use crate::core::state::store::HashSecret;
+use crate::crash::{self, Suspect};
 
 /// What the log has told so far. Records come in the order of their positions, and follow from
 /// each other: the log has checked that.
@@ -45,6 +47,8 @@ pub struct Recovery {
     reached: bool,
     /// The highest index that a record has called committed.
     commit_hint: LogIndex,
+    /// The entries that a restore treats as no-ops, each with its description once it was skipped.
+    pub(super) skipped: BTreeMap<LogIndex, Option<String>>,
     /// The bug that it shall have.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<crate::core::seeded::Bug>,
@@ -96,6 +100,7 @@ impl Recovery {
             base: LogEnd::default(),
             reached: true,
             commit_hint: LogIndex(0),
+            skipped: BTreeMap::new(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
@@ -128,6 +133,7 @@ impl Recovery {
             base: end,
             reached: false,
             commit_hint: LogIndex(0),
+            skipped: BTreeMap::new(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
@@ -225,7 +231,14 @@ impl Recovery {
             &mut self.state,
             |state| &state.store,
             |state, entry| {
-                apply(state, header.log_time, entry);
+                let suspect =
+                    || Suspect { index: entry.index, command: entry.command, connection: None };
+                if let Some(description) = self.skipped.get_mut(&entry.index) {
+                    *description = Some(suspect().to_string());
+                    state.store.advance(entry.index, header.log_time);
+                } else {
+                    crash::applying(&suspect, || apply(state, header.log_time, entry));
+                }
                 ControlFlow::Continue(())
             },
         );

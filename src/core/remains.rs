@@ -1,6 +1,8 @@
 //! What snapshot and log of one node add up to when nobody is left to decide the rest: the state
 //! that a new cluster begins with.
 
+use std::collections::BTreeMap;
+
 use kvorum_protocol::{LogIndex, MemberList};
 
 use super::recovery::Recovery;
@@ -16,9 +18,20 @@ pub struct Remains {
     /// Up to here the node knew that the entries were decided. Those behind are in the state, too:
     /// they were written, and perhaps never acknowledged.
     pub decided: LogIndex,
+    /// The entries that were to be skipped, with their descriptions. `None`: the entry is covered
+    /// by the snapshot, or lies after the end of the log.
+    pub skipped: BTreeMap<LogIndex, Option<String>>,
 }
 
 impl Recovery {
+    /// Treats the entries at these indexes as no-ops. Only a restore may do so, because the state
+    /// then differs from that of the other members.
+    #[must_use]
+    pub fn skipping(mut self, indexes: impl IntoIterator<Item = LogIndex>) -> Recovery {
+        self.skipped = indexes.into_iter().map(|index| (index, None)).collect();
+        self
+    }
+
     /// Applies whatever the log holds. `members` are those of the new cluster.
     #[must_use]
     pub fn into_remains(mut self, members: MemberList) -> Remains {
@@ -37,6 +50,6 @@ impl Recovery {
             keys: self.state.store.len() as u64,
             charter: self.state.charter,
         };
-        Remains { head, state: self.state, decided }
+        Remains { head, state: self.state, decided, skipped: self.skipped }
     }
 }

@@ -10,4 +10,5 @@ mod formats;
 mod log_fetch;
 mod log_files;
 mod repair;
+mod restore;
 mod snapshot_files;

@@ -246,6 +246,11 @@ impl Server {
         &self.ready_line
     }
 
+    /// Waits for its next line on standard output; `None` when it has ended.
+    pub fn next_line(&mut self) -> Option<String> {
+        self.process.line()
+    }
+
     /// Its client port.
     pub fn address(&self) -> &str {
         &self.address

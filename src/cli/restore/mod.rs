@@ -17,6 +17,7 @@ use super::snapshot::FileOfDisk;
 use crate::config::LISTEN_DEFAULT;
 use crate::core::raft::log::LogEnd;
 use crate::core::state::digest::mix;
+use crate::core::state::store::VERSION_END;
 use crate::core::{Record, SnapshotHead};
 use crate::disk::{Disk, DiskError, advice};
 use crate::snapshot::{self, Reader, SnapshotError, SnapshotInfo};
@@ -26,6 +27,12 @@ use target::Target;
 
 /// Any odd number without a pattern will do.
 const NEW_CLUSTER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Each log entry takes one version. This covers 11 days at a million writes a second.
+const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
+
+/// A margin may advance the counter up to here, which leaves half of all versions for writes.
+const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
@@ -47,6 +54,14 @@ pub(super) struct RestoreFlags {
     /// Its learners
     #[arg(long = "learner", value_name = "ID=CLIENT/PEER", value_parser = learner)]
     learners: Vec<Member>,
+    /// Treat the log entry at this index as a no-op, because applying it crashes the node; may be
+    /// repeated. The node's last log line names the index. Needs a data directory as the source
+    #[arg(long = "skip-entry", value_name = "INDEX", value_delimiter = ',')]
+    skipped: Vec<u64>,
+    /// Advance the version counter by this much, so that new versions and fencing tokens are higher
+    /// than those issued after the backup; use the same value for every node
+    #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN_DEFAULT)]
+    version_margin: u64,
 }
 
 fn voter(text: &str) -> Result<Member, String> {
@@ -84,6 +99,22 @@ pub(super) enum RestoreError {
         /// What was found.
         notes: Vec<String>,
     },
+    /// An entry that is to be skipped is not in the log after the snapshot.
+    NoSuchEntry {
+        /// The entry.
+        index: LogIndex,
+        /// The last entry that the snapshot covers.
+        snapshot: LogIndex,
+        /// The last entry of the log.
+        last: LogIndex,
+    },
+    /// Entries are to be skipped, but the source is a backup.
+    NoLog(PathBuf),
+    /// The margin would leave too few versions.
+    Margin {
+        /// The largest possible margin.
+        max: u64,
+    },
 }
 
 impl fmt::Display for RestoreError {
@@ -115,6 +146,23 @@ impl fmt::Display for RestoreError {
                 notes.iter().try_for_each(|note| write!(f, "; {note}"))?;
                 f.write_str(": give a backup, or the data directory of a stopped node")
             }
+            RestoreError::NoSuchEntry { index, snapshot, last } => write!(
+                f,
+                "--skip-entry {index}: only entries after index {snapshot} and up to index {last} \
+                 can be skipped in this directory: check the index, or use the directory of the \
+                 node that reported it"
+            ),
+            RestoreError::NoLog(path) => write!(
+                f,
+                "--skip-entry: {} is a backup and has no log entries: give the data directory of a \
+                 stopped node",
+                path.display()
+            ),
+            RestoreError::Margin { max } => write!(
+                f,
+                "--version-margin: the version counter would run out: give a margin of at most \
+                 {max}"
+            ),
         }
     }
 }
@@ -122,29 +170,50 @@ impl fmt::Display for RestoreError {
 /// What is restored, and where it ends.
 struct Origin {
     cluster: ClusterId,
+    /// The last entry of the source.
+    index: LogIndex,
+    /// Where the new log starts: the end of the source, advanced by the margin.
     end: LogEnd,
     state_hash: u64,
+}
+
+impl Origin {
+    /// Versions and fencing tokens are log indexes, so the margin is a gap in the log. Only the
+    /// snapshot covers that gap, and no node ever needs its entries.
+    fn new(cluster: ClusterId, head: &SnapshotHead, margin: u64) -> Result<Origin, RestoreError> {
+        let index = head.end.index;
+        let max = RESTORED_INDEX_MAX.saturating_sub(index.0);
+        if margin > max {
+            return Err(RestoreError::Margin { max });
+        }
+        let end = LogEnd { index: LogIndex(index.0 + margin), ..head.end };
+        Ok(Origin { cluster, index, end, state_hash: head.state_hash })
+    }
 }
 
 pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
     let members = members(flags)?;
     if flags.source.is_dir() {
         let target = Target::lock(&flags.data)?;
-        let stopped = Stopped::read(&flags.source, &members)?;
+        crate::crash::install(false);
+        let stopped = Stopped::read(&flags.source, &members, &flags.skipped)?;
+        let origin = stopped.origin(flags.version_margin)?;
         stopped.tell()?;
-        let origin = stopped.origin();
         return restore(flags, &members, target, &origin, |disk, cluster| {
-            stopped.write(disk, cluster)
+            stopped.write(disk, cluster, origin.end)
         });
     }
     let file = FileOfDisk::find(&flags.source)?;
     let reader = Reader::open(&file.disk, &file.name, None)?;
+    if !flags.skipped.is_empty() {
+        return Err(RestoreError::NoLog(flags.source.clone()).into());
+    }
     let total_bytes = file.disk.path(&file.name).metadata()?.len();
     let target = Target::lock(&flags.data)?;
-    let head = reader.head();
-    let origin = Origin { cluster: reader.cluster(), end: head.end, state_hash: head.state_hash };
+    let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
     restore(flags, &members, target, &origin, |disk, cluster| {
         let change = |head: &mut SnapshotHead| {
+            head.end = origin.end;
             head.members = members.clone();
             head.members_index = LogIndex(0);
         };
@@ -166,19 +235,20 @@ fn restore(
 ) -> Result<(), Error> {
     let cluster = cluster(origin, members);
     // The data first: a directory with a log and without its snapshot would begin empty.
-    let info = write(target.disk(), cluster)?;
+    write(target.disk(), cluster)?;
     begin_log(flags, target.disk(), cluster, origin.end)?;
     target.keep();
     let mut out = io::stdout().lock();
-    let (data, index) = (flags.data.display(), info.index);
+    let (data, index) = (flags.data.display(), origin.index);
     writeln!(out, "restored {data}: index={index} cluster={:016x}", cluster.0)?;
+    writeln!(out, "new versions and fencing tokens are higher than {}", origin.end.index)?;
     let listed = flags.members.iter().map(|member| format!(" --member {member}"));
     let learners = flags.learners.iter().map(|member| format!(" --learner {member}"));
     let listed: String = listed.chain(learners).collect();
     writeln!(out, "start it: kvorum serve --id {} --data {data}{listed}", flags.id)?;
     if members.members().len() > 1 {
         let source = if flags.source.is_dir() { "directory" } else { "file" };
-        writeln!(out, "restore the other members from the same {source}, with the same list")?;
+        writeln!(out, "restore the other members from the same {source}, with the same flags")?;
     }
     Ok(())
 }
@@ -224,7 +294,7 @@ fn cluster(origin: &Origin, members: &MemberList) -> ClusterId {
     if members.members().len() == 1 {
         return ClusterId(rand::random());
     }
-    let Origin { cluster, end, state_hash } = origin;
+    let Origin { cluster, end, state_hash, .. } = origin;
     let parts = [cluster.0, end.index.0, *state_hash, members.cluster_id().0];
     ClusterId(parts.into_iter().fold(NEW_CLUSTER, |id, part| mix(id ^ part, NEW_CLUSTER)))
 }

@@ -12,6 +12,7 @@ use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList};
 use super::{Origin, RestoreError};
 use crate::cli::Error;
 use crate::cli::progress::Progress;
+use crate::core::raft::log::LogEnd;
 use crate::core::remains::Remains;
 use crate::core::state::store::HashSecret;
 use crate::core::{Recovery, ReplayError, SessionBounds};
@@ -31,8 +32,13 @@ pub(super) struct Stopped {
 }
 
 impl Stopped {
-    /// Reads the newest sound snapshot and the log behind it, as far as they are sound.
-    pub(super) fn read(directory: &Path, members: &MemberList) -> Result<Stopped, Error> {
+    /// Reads the newest sound snapshot and the log behind it, as far as they are sound. The
+    /// entries at the `skipped` indexes are not applied.
+    pub(super) fn read(
+        directory: &Path,
+        members: &MemberList,
+        skipped: &[u64],
+    ) -> Result<Stopped, Error> {
         let disk = FileDisk::open_stopped(directory).map_err(|error| match error {
             DiskError::Locked { directory } => RestoreError::Running(directory),
             error => RestoreError::Disk(error),
@@ -44,6 +50,7 @@ impl Stopped {
             Some((info, recovery)) => (info.index, recovery),
             None => (LogIndex(0), Recovery::new(HashSecret(rand::random()))),
         };
+        recovery = recovery.skipping(skipped.iter().copied().map(LogIndex));
         let mut last = None;
         if let Some(owner) = &owner {
             recovery = recovery.of(owner.node);
@@ -60,6 +67,11 @@ impl Stopped {
         let index = remains.head.end.index;
         if index == LogIndex(0) {
             return Err(RestoreError::Nothing { path: directory.to_owned(), notes }.into());
+        }
+        for (&skipped, description) in &remains.skipped {
+            let missing =
+                RestoreError::NoSuchEntry { index: skipped, snapshot: snapshot_index, last: index };
+            notes.push(format!("skipped: {}", description.as_ref().ok_or(missing)?));
         }
         if let Some(last) = last.filter(|last| *last > index) {
             notes.push(format!("missing: index {} to {last}, which it once held", index.next()));
@@ -91,18 +103,19 @@ impl Stopped {
         self.notes.iter().try_for_each(|note| writeln!(out, "{path}: {note}"))
     }
 
-    pub(super) fn origin(&self) -> Origin {
-        let head = &self.remains.head;
-        Origin { cluster: self.cluster, end: head.end, state_hash: head.state_hash }
+    pub(super) fn origin(&self, margin: u64) -> Result<Origin, RestoreError> {
+        Origin::new(self.cluster, &self.remains.head, margin)
     }
 
-    /// Writes all of it as a snapshot of the new cluster.
+    /// Writes all of it as a snapshot of the new cluster, whose log starts after `end`.
     pub(super) fn write(
         mut self,
         disk: Arc<dyn Disk>,
         cluster: ClusterId,
+        end: LogEnd,
     ) -> Result<SnapshotInfo, SnapshotError> {
         let Remains { head, state, .. } = &mut self.remains;
+        head.end = end;
         let mut progress = Progress::new("restore", "keys");
         let told = |keys| progress.at(keys, Some(head.keys));
         let info = snapshot::write(disk, cluster, head, state, told)?;

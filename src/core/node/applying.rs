@@ -17,6 +17,7 @@ use crate::core::seeded::seeded;
 use crate::core::state::apply::{apply, for_each_entry};
 use crate::core::state::outcome::Outcome;
 use crate::core::time::Instant;
+use crate::crash::{self, Suspect};
 
 /// What an entry takes beside its scripts, in their steps.
 const ENTRY_STEPS: u64 = 25;
@@ -122,7 +123,12 @@ impl Node {
                 |this| &this.state.store,
                 |this, entry| {
                     let began = this.stopwatch.begin(entry.index.0);
-                    let outcome = apply(&mut this.state, time, entry);
+                    let suspect = || Suspect {
+                        index: entry.index,
+                        command: entry.command,
+                        connection: this.writes.connection_of(entry.index),
+                    };
+                    let outcome = crash::applying(&suspect, || apply(&mut this.state, time, entry));
                     if this.is_midway() {
                         return ControlFlow::Break(());
                     }

@@ -149,6 +149,13 @@ impl PendingWrites {
         }
     }
 
+    /// Returns the connection that waits for the entry at `index`, which is the next to be applied.
+    pub fn connection_of(&self, index: LogIndex) -> Option<u64> {
+        let others = self.others.iter().filter_map(|queue| queue.writes.get(queue.applied));
+        let write = self.common.front().into_iter().chain(others).find(|it| it.index == index)?;
+        Some(write.to.connection)
+    }
+
     /// How many writes wait.
     #[inline]
     pub fn count(&self) -> usize {

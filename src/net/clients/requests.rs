@@ -105,6 +105,7 @@ impl ClientState {
         now: Instant,
         access: Access,
     ) -> ClientState {
+        crate::crash::set_user(id, access.user());
         ClientState {
             id,
             number,

@@ -429,6 +429,7 @@ impl RespSide {
         }
         if args.get(0).eq_ignore_ascii_case(b"RESET") {
             client.access = turn.server.users.welcome();
+            crate::crash::set_user(client.id, client.user());
         }
         match after {
             After::Continue => Ok(()),

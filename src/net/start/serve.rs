@@ -18,7 +18,7 @@ use super::descriptors;
 use super::error::ServeError;
 use super::places::Place;
 use super::ports::EarlyPorts;
-use crate::config::{Config, Relaxed};
+use crate::config::{Config, LogFormat, Relaxed};
 use crate::disk::Disk;
 use crate::net::logs::AuditFile;
 use crate::net::reactor::{Fatal, Reactor};
@@ -63,6 +63,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
 
 /// Goes through the stages.
 fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeError> {
+    crate::crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(&config)?;
     let ports = EarlyPorts::bind(&config)?;
     let opened = data::open(&config, ask)?;

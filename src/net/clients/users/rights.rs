@@ -143,6 +143,7 @@ impl ClientState {
             share
         };
         self.access = Access { share, ..access };
+        crate::crash::set_user(self.id, self.user());
         Login::Done
     }
 
