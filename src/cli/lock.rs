@@ -1,44 +1,61 @@
-//! `kvorum lock`: runs a command while this machine has a lock.
+//! `kvorum lock`: runs a command while this machine holds a lock.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _};
+use std::io;
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, Command, ExitStatus};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::process::ExitStatus;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::Signals;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::low_level::emulate_default_handler;
 
 use super::Error;
 use super::client::time;
-use super::servers::{ClientError, ClientFlags};
-use crate::client::{Client, Lock, LockOptions};
+use super::servers::{ClientError, ClientFlags, pause};
+use super::supervisor::{self, GraceFlag, Order, Report, Supervisor};
+use crate::client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
 use crate::net::{self, Tone};
 
-/// Variables by which the command knows its lock.
+/// The environment variables that name the command's lock.
 pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";
 pub(super) const LOCK_TOKEN: &str = "KVORUM_LOCK_TOKEN";
 
-const UNBROKEN: &str = "nobody panics with it";
-
-/// What a shell adds to the number of the signal that has ended a command.
+/// What a shell adds to the number of the signal that terminated a command.
 const SIGNAL_CODE: i32 = 128;
+
+/// The command gets SIGTERM when one fifth of the TTL is left. One third is left when the first
+/// renewal times out, so a second one can still succeed at another node.
+const TERMINATE_DIVISOR: u32 = 5;
+
+/// The command gets SIGKILL when one twentieth of the TTL is left, so that it is gone before the
+/// lock can have another holder.
+const KILL_DIVISOR: u32 = 20;
+
+/// The supervisor receives new deadlines this often per TTL, and at least once per second.
+const UPDATES_PER_TTL: u32 = 50;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct LockFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// The next one has the lock when this machine is gone for so long
+    /// The lock expires when this machine has not renewed it for this long
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "10s")]
     ttl: Duration,
-    /// Give up when it is not the command's turn after this time; 0: at once [default: never]
-    #[arg(long, value_name = "TIME", value_parser = time_or_none)]
+    /// Give up if the lock is not acquired within this time; 0: do not wait [default: never]
+    #[arg(long, value_name = "TIME", value_parser = time_or_zero)]
     wait: Option<Duration>,
+    /// Hold the lock for this long even if the command exits sooner, so that a short cron job does
+    /// not run again on a machine that starts it a little later
+    #[arg(long, value_name = "TIME", value_parser = time_or_zero)]
+    hold_at_least: Option<Duration>,
+    #[command(flatten)]
+    grace: GraceFlag,
     /// The lock: a key
     name: OsString,
     /// The command, with its arguments
@@ -46,16 +63,8 @@ pub(super) struct LockFlags {
     command: Vec<OsString>,
 }
 
-fn time_or_none(word: &str) -> Result<Duration, String> {
+fn time_or_zero(word: &str) -> Result<Duration, String> {
     if word == "0" { Ok(Duration::ZERO) } else { time(word) }
-}
-
-/// What happens while the command runs.
-enum Event {
-    /// This program was sent a signal.
-    Signal(i32),
-    /// Another one may have the lock.
-    Lost,
 }
 
 pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
@@ -66,81 +75,154 @@ pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
     if let Some(wait) = flags.wait {
         options = options.wait(wait);
     }
-    let start = |source| Error::Start { program: flags.command[0].clone(), source };
-    let (sender, events) = channel();
-    let waits = Arc::new(Mutex::new(Some(client.clone())));
-    listen(Arc::clone(&waits), sender.clone()).map_err(start)?;
+    let failed = |source| Error::Start { program: flags.command[0].clone(), source };
+    let supervisor = Supervisor::start(&flags.grace, |_| {}).map_err(failed)?;
+    let waiting = Arc::new(Mutex::new(Some(client.clone())));
+    let terminations = handle_signals(&supervisor, Arc::clone(&waiting)).map_err(failed)?;
     let name = flags.name.as_bytes();
     let Some(lock) = client.lock_with(name, options).map_err(ClientError::Call)? else {
         let holder = client.elected(name).ok().flatten().map(|found| found.value);
         return Err(Error::Locked(holder));
     };
-    // From here on a signal is the command's.
-    waits.lock().expect(UNBROKEN).take();
-    let spawned = Command::new(&flags.command[0])
-        .args(&flags.command[1..])
-        .env(LOCK_NAME, &flags.name)
-        .env(LOCK_TOKEN, lock.token().to_string())
-        .spawn();
-    let child = spawned.map_err(start)?;
-    lock.on_lost(move || {
-        // The command may have ended by now.
-        let _ = sender.send(Event::Lost);
-    });
-    let status = attend(child, &events, &lock).map_err(start)?;
-    drop(lock);
-    match status.code().or(status.signal().map(|signal| SIGNAL_CODE + signal)) {
-        Some(0) => Ok(()),
-        code => Err(Error::Ended(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
+    let acquired_at = Instant::now();
+    let is_removed = watch_for_removal(client, &lock).map_err(failed)?;
+    // Acquiring the lock may have used most of its TTL, for example during an election.
+    let deadline = flags.client.deadline();
+    while lock.left() < flags.ttl / 2 && Instant::now() < deadline {
+        pause();
+    }
+    supervisor::lock(&waiting).take();
+    let holder = Holder { flags, lock, is_removed, supervisor };
+    let Outcome { status, is_lost } = holder.run_command().map_err(failed)?;
+    if let Some(time) = flags.hold_at_least.filter(|_| !is_lost) {
+        // SIGTERM or SIGINT, now or while the command ran, ends the wait.
+        let _ = terminations.recv_timeout(time.saturating_sub(acquired_at.elapsed()));
+    }
+    drop(holder);
+    let code = status.and_then(|it| it.code().or(it.signal().map(|signal| SIGNAL_CODE + signal)));
+    match code {
+        Some(0) if !is_lost => Ok(()),
+        code => {
+            Err(Error::Ended(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).max(1)))
+        }
     }
 }
 
-/// Hears signals from now on. They end this program as long as it `waits` for the lock with a
-/// client, whose place in the queue is given up first.
-fn listen(waits: Arc<Mutex<Option<Client>>>, events: Sender<Event>) -> io::Result<()> {
-    let mut signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
-    thread::Builder::new().name("kvorum-signals".into()).spawn(move || {
-        for signal in signals.forever() {
-            // Held until the end: the command must not start any more.
-            if let Some(client) = &*waits.lock().expect(UNBROKEN) {
-                client.end_leases();
-                let _ = signal_hook::low_level::emulate_default_handler(signal);
-            }
-            if events.send(Event::Signal(signal)).is_err() {
-                return;
-            }
+/// While `waiting` holds a client, a signal takes it out of the lock's queue and terminates this
+/// process. Later signals go to the command. Returns a receiver of the requests to terminate.
+fn handle_signals(
+    supervisor: &Arc<Supervisor>,
+    waiting: Arc<Mutex<Option<Client>>>,
+) -> io::Result<Receiver<()>> {
+    let (sender, terminations) = channel();
+    supervisor.handle_signals(move |supervisor, signal| {
+        // The mutex stays locked, so the command cannot start any more.
+        if let Some(client) = &*supervisor::lock(&waiting) {
+            client.end_leases();
+            let _ = emulate_default_handler(signal);
+        }
+        if matches!(signal, SIGTERM | SIGINT) {
+            supervisor.send(Order::Terminate(signal));
+            let _ = sender.send(());
+        } else {
+            supervisor.send(Order::Signal(signal));
         }
     })?;
-    Ok(())
+    Ok(terminations)
 }
 
-/// Waits for the command's end, and tells it what it has to know until then. It is only waited for
-/// here, so a signal can reach nobody else.
-fn attend(mut child: Child, events: &Receiver<Event>, lock: &Lock) -> io::Result<ExitStatus> {
-    let pid = Pid::from_child(&child);
-    let is_on_terminal = io::stdin().is_terminal();
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
+/// Returns a flag that is set when the lock's key is removed, as by `DEL` or `FLUSHALL`. Renewals
+/// do not show that, because the lease outlives the key.
+fn watch_for_removal(client: Client, lock: &Lock) -> io::Result<Arc<AtomicBool>> {
+    let is_removed = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_removed);
+    let (name, from) = (lock.name().to_vec(), WatchFrom::Version(lock.token()));
+    let is_held = [lock.check()];
+    thread::Builder::new().name("kvorum-lock-key".into()).spawn(move || {
+        // A user who may not read the key relies on renewals alone.
+        let Ok(mut watch) = client.watch_key(name, from) else { return };
+        while let Ok(Some(event)) = watch.wait(Duration::MAX) {
+            let is_gone = match event {
+                WatchEvent::Progress { .. } => false,
+                WatchEvent::Set { .. } | WatchEvent::Reset => {
+                    matches!(client.transaction(&is_held, &[]), Ok(None))
+                }
+                _ => true,
+            };
+            flag.fetch_or(is_gone, Ordering::Relaxed);
         }
-        let signal = match events.recv().expect("the thread of the signals has a sender") {
-            Event::Signal(SIGCHLD) => continue,
-            // The terminal sends these to all that belong to it.
-            Event::Signal(SIGINT | SIGQUIT) if is_on_terminal => continue,
-            Event::Signal(signal) => Signal::from_named_raw(signal),
-            Event::Lost => {
-                let name = String::from_utf8_lossy(lock.name());
-                let line = format!(
-                    "the lock {name} is lost, because it could not be renewed in time; the command \
-                     is asked to end"
-                );
-                net::say_event(Tone::Error, &line);
-                Some(Signal::TERM)
+    })?;
+    Ok(is_removed)
+}
+
+/// A held lock and the supervisor of its command. Dropping it releases the lock.
+struct Holder<'a> {
+    flags: &'a LockFlags,
+    lock: Lock,
+    is_removed: Arc<AtomicBool>,
+    supervisor: Arc<Supervisor>,
+}
+
+#[derive(Default)]
+struct Outcome {
+    /// `None` if a signal or the loss of the lock came before the command started.
+    status: Option<ExitStatus>,
+    is_lost: bool,
+}
+
+impl Holder<'_> {
+    /// Runs the command until all its processes have exited.
+    fn run_command(&self) -> io::Result<Outcome> {
+        let Holder { flags, lock, supervisor, .. } = self;
+        let token = lock.token().to_string();
+        self.send_deadlines();
+        let variables = [(LOCK_NAME, lock.name()), (LOCK_TOKEN, token.as_bytes())];
+        supervisor.run(&flags.command, &variables, io::stdin().as_fd());
+        supervisor.send(Order::Finish);
+        let interval = (flags.ttl / UPDATES_PER_TTL).min(Duration::from_secs(1));
+        let mut outcome = Outcome::default();
+        loop {
+            match supervisor.receive(Some(interval)) {
+                None => self.send_deadlines(),
+                Some(Report::NotStarted(error)) => return Err(error),
+                Some(Report::Exited(status)) => {
+                    outcome.status = Some(status);
+                    // A command that a signal has killed cannot clean up after itself.
+                    if status.signal().is_some() {
+                        supervisor.send(Order::Terminate(SIGTERM));
+                    }
+                }
+                Some(Report::DeadlineMissed) => {
+                    outcome.is_lost = true;
+                    self.log_loss();
+                }
+                Some(Report::Closed) => break,
             }
-        };
-        if let Some(signal) = signal {
-            // It may have ended just now, and has not been waited for: then this does nothing.
-            let _ = kill_process(pid, signal);
         }
+        supervisor.wait()?;
+        if !outcome.is_lost && self.is_removed.load(Ordering::Relaxed) {
+            outcome.is_lost = true;
+            self.log_loss();
+        }
+        Ok(outcome)
+    }
+
+    fn send_deadlines(&self) {
+        self.supervisor.send(Order::deadlines(|| {
+            let is_removed = self.is_removed.load(Ordering::Relaxed);
+            let left = if is_removed { Duration::ZERO } else { self.lock.left() };
+            let before_expiry = |divisor| left.saturating_sub(self.flags.ttl / divisor);
+            (before_expiry(TERMINATE_DIVISOR), before_expiry(KILL_DIVISOR))
+        }));
+    }
+
+    fn log_loss(&self) {
+        let name = String::from_utf8_lossy(self.lock.name());
+        let cause = match self.is_removed.load(Ordering::Relaxed) {
+            true => "its key was removed",
+            false => "it could not be renewed in time",
+        };
+        let line = format!("the lock {name} is lost because {cause}; terminating the command");
+        net::say_event(Tone::Error, &line);
     }
 }

@@ -23,6 +23,7 @@ mod serve;
 mod servers;
 mod snapshot;
 mod status;
+mod supervisor;
 mod top;
 mod transfer;
 mod user;
@@ -113,12 +114,14 @@ enum Command {
     Watch(watch::WatchFlags),
     /// Run a command while this machine has a lock, and no other does
     ///
-    /// Waits until all who came before have released it. The command finds the name and the token
-    /// of the lock in KVORUM_LOCK_NAME and KVORUM_LOCK_TOKEN, and gets the signals that this
-    /// program is sent. Should the lock be lost, because it can not be renewed in time, it gets
-    /// SIGTERM. The exit code is that of the command; 1, and LOCKED with the holder on standard
-    /// error, when the lock was not free within --wait.
+    /// Waits for the lock, runs the command in its own process group, and holds the lock until all
+    /// its processes have exited. They get the signals sent to this program, and KVORUM_LOCK_NAME
+    /// and KVORUM_LOCK_TOKEN. If the lock cannot be renewed, they get SIGTERM and then SIGKILL
+    /// before it expires. The exit code is the command's, but never 0 after a lost lock. It is 1,
+    /// with LOCKED and the holder on standard error, if the lock was not free within --wait.
     Lock(lock::LockFlags),
+    #[command(hide = true)]
+    Supervise(supervisor::SuperviseFlags),
     /// Show the state of all members as a table
     ///
     /// The servers that are named are asked first, then the members that they name. The role of one
@@ -484,6 +487,7 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::List(flags)) => list::run(&flags),
         Some(Command::Watch(flags)) => watch::run(&flags),
         Some(Command::Lock(flags)) => lock::run(&flags),
+        Some(Command::Supervise(flags)) => supervisor::run(&flags),
         Some(Command::Status(flags)) => status::run(&flags),
         Some(Command::Top(flags)) => top::run(&flags),
         Some(Command::Member(command)) => member::run(&command),

@@ -1,16 +1,20 @@
 //! `watch`: what happens to keys, as it happens.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex, Response};
+use signal_hook::consts::SIGTERM;
+use signal_hook::low_level::emulate_default_handler;
 
 use super::Error;
 use super::servers::{ClientError, ClientFlags};
+use super::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
 use crate::client::{WatchEvent, WatchFrom};
 
 /// A longer value does not fit into the environment of a command, which has it on its standard
@@ -24,6 +28,8 @@ pub(super) struct WatchFlags {
     /// Begin with what came behind this version; 0: with all keys that there are
     #[arg(long, value_name = "N")]
     from: Option<u64>,
+    #[command(flatten)]
+    grace: GraceFlag,
     /// What the keys begin with; '' for all keys
     prefix: OsString,
     /// Run this for each change, one after the other, instead of printing it
@@ -39,6 +45,7 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
     };
     let client = flags.client.client()?;
     let mut watch = client.watch_from(flags.prefix.as_bytes(), from).map_err(ClientError::Call)?;
+    let handler = (!flags.command.is_empty()).then(|| Handler::start(flags)).transpose()?;
     let mut out = BufWriter::new(io::stdout().lock());
     loop {
         // Lines that come together leave together.
@@ -51,14 +58,14 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
         };
         let Some(event) = next else { return Ok(()) };
         let Some(change) = Change::of(&event) else { continue };
-        match flags.command.split_first() {
+        match &handler {
             None => change.print(&mut out)?,
-            Some((program, arguments)) => change.hand_to(program, arguments, &flags.client),
+            Some(handler) => handler.run(&change)?,
         }
     }
 }
 
-/// What is told a person or a command.
+/// An event that is printed or passed to the command.
 enum Change<'a> {
     Key(KeyChange<'a>),
     /// All keys that there are come next.
@@ -89,23 +96,52 @@ impl<'a> Change<'a> {
         }
         out.write_all(&line)
     }
+}
 
-    /// Runs a command with it, and waits for its end. That it fails is told, and the next change is
-    /// another matter.
-    fn hand_to(&self, program: &OsStr, arguments: &[OsString], servers: &ClientFlags) {
-        let mut command = Command::new(program);
-        command.args(arguments);
-        servers.hand_on(&mut command);
-        for name in ["WATCH_KEY", "WATCH_VALUE", "WATCH_VERSION"] {
-            command.env_remove(name);
-        }
-        let (kind, value): (_, &[u8]) = match self {
+/// Runs the command for each change. Dropping it terminates the processes that are left.
+struct Handler<'a> {
+    command: &'a [OsString],
+    supervisor: Arc<Supervisor>,
+    /// Held by the thread that ends this process, so that a signal decides the exit status.
+    exiting: Arc<Mutex<()>>,
+}
+
+impl<'a> Handler<'a> {
+    fn start(flags: &'a WatchFlags) -> Result<Handler<'a>, Error> {
+        let failed = |source| Error::Start { program: flags.command[0].clone(), source };
+        let supervisor = Supervisor::start(&flags.grace, |command| {
+            flags.client.hand_on(command);
+            for name in ["WATCH_KEY", "WATCH_VALUE", "WATCH_VERSION"] {
+                command.env_remove(name);
+            }
+        });
+        let supervisor = supervisor.map_err(failed)?;
+        let handler = Handler { command: &flags.command, supervisor, exiting: Arc::default() };
+        let exiting = Arc::clone(&handler.exiting);
+        let handled = handler.supervisor.handle_signals(move |supervisor, signal| {
+            let _exiting = lock(&exiting);
+            supervisor.send(Order::Terminate(signal));
+            let _ = supervisor.wait();
+            let _ = emulate_default_handler(signal);
+        });
+        handled.map_err(failed)?;
+        Ok(handler)
+    }
+
+    /// Runs the command and waits until it exits. A failed command is logged and the watch goes on.
+    fn run(&self, change: &Change<'_>) -> Result<(), Error> {
+        let program = &self.command[0];
+        let failed = |source| Error::Start { program: program.clone(), source };
+        let version;
+        let mut variables = Vec::new();
+        let (kind, value): (_, &[u8]) = match change {
             Change::Reset => ("reset", &[]),
             Change::Key(change) => {
-                command.env("WATCH_VERSION", change.version.to_string());
+                version = change.version.to_string();
+                variables.push(("WATCH_VERSION", version.as_bytes()));
                 for (name, bytes) in [("WATCH_KEY", change.key), ("WATCH_VALUE", change.value)] {
                     if bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0) {
-                        command.env(name, OsStr::from_bytes(bytes));
+                        variables.push((name, bytes));
                     }
                 }
                 let kind = match change.kind {
@@ -117,19 +153,29 @@ impl<'a> Change<'a> {
                 (kind, change.value)
             }
         };
-        command.env("WATCH_KIND", kind).stdin(Stdio::piped());
-        let ended = command.spawn().and_then(|mut child| {
-            // A command may end without having read it.
-            let _ = child.stdin.take().map(|mut input| input.write_all(value));
-            child.wait()
-        });
-        let program = program.display();
-        let told = match ended {
-            Ok(status) if status.success() => return,
-            Ok(status) => writeln!(io::stderr(), "kvorum: {program}: {status}"),
-            Err(error) => writeln!(io::stderr(), "kvorum: {program}: {error}"),
+        variables.push(("WATCH_KIND", kind.as_bytes()));
+        let (stdin, mut input) = io::pipe().map_err(failed)?;
+        self.supervisor.run(self.command, &variables, stdin.as_fd());
+        drop(stdin);
+        // A command may exit without reading the value.
+        let _ = input.write_all(value);
+        drop(input);
+        let failure = match self.supervisor.receive(None) {
+            Some(Report::Exited(status)) if status.success() => return Ok(()),
+            Some(Report::Exited(status)) => status.to_string(),
+            Some(Report::NotStarted(error)) => error.to_string(),
+            _ => return self.supervisor.wait().map_err(failed),
         };
-        // With standard error gone there is nobody left to tell.
-        let _ = told;
+        // A closed standard error does not end the watch.
+        let _ = writeln!(io::stderr(), "kvorum: {}: {failure}", program.display());
+        Ok(())
+    }
+}
+
+impl Drop for Handler<'_> {
+    fn drop(&mut self) {
+        let _exiting = lock(&self.exiting);
+        self.supervisor.send(Order::Terminate(SIGTERM));
+        let _ = self.supervisor.wait();
     }
 }

@@ -4,11 +4,12 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use kvorum::client::{Client, Command as Write, Options, Value};
+use kvorum::client::{Client, Options, Value};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::child::{Ends as _, Watchdog, end_of};
 use crate::support::server::{Server, kvorum};
+use crate::support::terminal::Terminal;
 use crate::support::until;
 
 /// Runs a script of the shell under the lock `job`; its `$1` is this program, and `$2` the server.
@@ -101,23 +102,156 @@ fn a_command_that_can_not_be_run_is_named() {
     assert!(words.contains("/no/such/command"), "{words}");
 }
 
-/// The clock of its lease goes on while it does not.
-#[test]
-fn a_frozen_holder_can_not_write_when_it_wakes() {
-    let server = Server::start(&[]);
-    let script =
-        "trap '' TERM; echo ready; read line; \"$1\" set --servers \"$2\" --if-locked k late";
-    let (mut child, _lines, _watchdog, _) = begin(locked(&server, &["--ttl", "1s"], script));
-    tell(&child, Signal::STOP);
-    let client = Client::connect([server.address()], Options::default()).unwrap();
-    let next = client.lock("job").unwrap();
-    assert!(next.write(&[Write::set("k", "next")]).unwrap().is_some());
-    tell(&child, Signal::CONT);
-    child.stdin.take().unwrap().write_all(b"go on\n").unwrap();
+/// Starts a child that ignores SIGTERM and another one in a process group of its own, and prints
+/// their ids. The shell itself exits with 0 on SIGTERM.
+pub(super) const WITH_CHILDREN: &str = "
+    trap '' TERM; sleep 600 & first=$!; trap 'exit 0' TERM
+    timeout 600 sh -c \"echo $first \\$\\$; exec sleep 600\" & wait";
+
+/// Whether any of the processes in a line of ids is running.
+pub(super) fn any_runs(ids: &str) -> bool {
+    assert!(!ids.is_empty());
+    ids.split(' ').any(|id| {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", id.parse::<u32>().unwrap()));
+        stat.is_ok_and(|stat| !stat.contains(") Z "))
+    })
+}
+
+fn connect(server: &Server) -> Client {
+    Client::connect([server.address()], Options::default()).unwrap()
+}
+
+#[track_caller]
+fn assert_lost(child: Child, cause: &str) {
     let output = child.output_in_time().unwrap();
     let words = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{words}");
-    assert!(words.contains("LOCKED\n") && words.contains("the lock job is lost"), "{words}");
-    assert_eq!(client.get("k").unwrap().unwrap().value, b"next");
-    assert!(!next.is_lost());
+    assert!(output.status.code().is_some_and(|code| code != 0), "{}: {words}", output.status);
+    assert!(words.contains(&format!("the lock job is lost because {cause}")), "{words}");
+}
+
+#[test]
+fn sigterm_ends_all_processes_before_the_lock_is_released() {
+    let server = Server::start(&[]);
+    let (mut child, _lines, _watchdog, ids) =
+        begin(locked(&server, &["--grace", "300ms"], WITH_CHILDREN));
+    tell(&child, Signal::TERM);
+    let _next = connect(&server).lock("job").unwrap();
+    assert!(!any_runs(&ids));
+    assert_eq!(end_of(&mut child).code(), Some(0));
+}
+
+#[test]
+fn the_lock_is_held_for_background_children_but_not_for_daemons() {
+    let server = Server::start(&[]);
+    // `cat` ends when the test closes its pipe.
+    let script = "exec 3<&0; timeout 600 cat <&3 & echo $$ $!; exit 4";
+    let (mut child, _lines, _watchdog, ids) = begin(locked(&server, &[], script));
+    until("the shell exits", || (!any_runs(ids.split(' ').next().unwrap())).then_some(()));
+    assert!(connect(&server).try_lock("job").unwrap().is_none());
+    drop(child.stdin.take());
+    assert_eq!(end_of(&mut child).code(), Some(4));
+
+    let script = "exec 3<&0; setsid cat <&3 & echo $!";
+    let (mut child, _lines, _watchdog, daemon) = begin(locked(&server, &[], script));
+    let _input = child.stdin.take();
+    assert!(end_of(&mut child).success() && any_runs(&daemon));
+}
+
+#[test]
+fn all_processes_die_when_kvorum_lock_or_its_supervisor_is_killed() {
+    let server = Server::start(&[]);
+    let script = format!("echo $PPID; {WITH_CHILDREN}");
+    let (mut child, lines, _watchdog, supervisor) = begin(locked(&server, &[], &script));
+    let ids = lines.lines().next().unwrap().unwrap();
+    kill_process(Pid::from_raw(supervisor.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    assert_eq!((end_of(&mut child).code(), any_runs(&ids)), (Some(1), false));
+
+    let (mut child, _lines, _watchdog, ids) =
+        begin(locked(&server, &["--ttl", "1h"], WITH_CHILDREN));
+    tell(&child, Signal::KILL);
+    end_of(&mut child);
+    until("the processes die", || (!any_runs(&ids)).then_some(()));
+}
+
+#[test]
+fn a_lost_lock_kills_all_processes_and_fails() {
+    let server = Server::start(&[]);
+    let flags = ["--ttl", "3s", "--grace", "1h"];
+    let (child, _lines, _watchdog, ids) = begin(locked(&server, &flags, WITH_CHILDREN));
+    server.pause();
+    assert_lost(child, "it could not be renewed");
+    assert!(!any_runs(&ids));
+}
+
+#[test]
+fn a_lock_whose_key_is_removed_is_lost() {
+    let server = Server::start(&[]);
+    let flags = ["--ttl", "1h", "--grace", "1h"];
+    let (child, _lines, _watchdog, ids) = begin(locked(&server, &flags, WITH_CHILDREN));
+    connect(&server).command(&["FLUSHALL"]).unwrap();
+    assert_lost(child, "its key was removed");
+    assert!(!any_runs(&ids));
+}
+
+#[test]
+fn the_command_of_a_stopped_holder_is_killed() {
+    let server = Server::start(&[]);
+    let (child, _lines, _watchdog, ids) = begin(locked(&server, &["--ttl", "3s"], WITH_CHILDREN));
+    tell(&child, Signal::STOP);
+    until("the processes die", || (!any_runs(&ids)).then_some(()));
+    tell(&child, Signal::CONT);
+    assert_lost(child, "it could not be renewed");
+}
+
+#[test]
+fn a_stale_token_cannot_write() {
+    let server = Server::start(&[]);
+    let client = connect(&server);
+    let stale = client.lock("job").unwrap().token();
+    let _next = client.lock("job").unwrap();
+    let mut late = kvorum();
+    late.args(["set", "--servers", server.address(), "--if-locked", "k", "late"]);
+    late.env("KVORUM_LOCK_NAME", "job").env("KVORUM_LOCK_TOKEN", stale.to_string());
+    let output = late.output_in_time().unwrap();
+    assert_eq!((output.status.code(), &output.stderr[..]), (Some(1), &b"LOCKED\n"[..]));
+}
+
+#[test]
+fn hold_at_least_keeps_the_lock_after_the_command() {
+    let server = Server::start(&[]);
+    let (mut child, _lines, _watchdog, ids) =
+        begin(locked(&server, &["--hold-at-least", "1h"], "echo $$ $PPID; exit 3"));
+    until("the command and its supervisor exit", || (!any_runs(&ids)).then_some(()));
+    let second = locked(&server, &["--wait", "0"], "true").output_in_time().unwrap();
+    assert!(second.stderr.starts_with(b"LOCKED by"), "{second:?}");
+    tell(&child, Signal::TERM);
+    assert_eq!(end_of(&mut child).code(), Some(3));
+    let mut third = locked(&server, &["--wait", "0", "--hold-at-least", "50ms"], "true");
+    assert!(third.output_in_time().unwrap().status.success());
+}
+
+#[test]
+fn an_interactive_command_gets_the_terminal_and_job_control() {
+    let server = Server::start(&[]);
+    let mut shell = Command::new("setsid");
+    shell.args(["--ctty", "--wait", "bash", "--norc", "--noediting", "+o", "history", "-i"]);
+    shell.env("KV", kvorum().get_program()).env("KVORUM_SERVERS", server.address());
+    shell.env("PS1", "prompt> ").env("LC_ALL", "C");
+    let mut terminal = Terminal::start(&mut shell);
+    let mut type_until = |keys: &str, expected: &str| {
+        terminal.press(keys);
+        terminal.expect(expected);
+    };
+    type_until("", "prompt> ");
+    // In a pipeline the command gets the terminal only when it reads from it.
+    for pipe in ["", "| cat"] {
+        let script = "while read line; do echo got-$line; done";
+        type_until(&format!("$KV lock --ttl 1h job -- sh -c '{script}' {pipe}\none\n"), "got-one");
+        type_until("\x1a", "Stopped");
+        type_until("fg\ntwo\n", "got-two");
+        type_until("\x03", "prompt> ");
+    }
+    // A script without job control gets the terminal back.
+    let script = "$KV lock job -- head -n 1; read line; echo then-$line";
+    type_until(&format!("sh -c '{script}'\nthree\nfour\n"), "then-four");
 }

@@ -1,9 +1,15 @@
 //! `kvorum watch`, as shells and commands meet it.
 
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::lock::{WITH_CHILDREN, any_runs};
+use crate::support::child::end_of;
 use crate::support::server::{Server, kvorum};
+use crate::support::until;
 
 /// A program that does not end by itself.
 struct Killed(Child);
@@ -44,4 +50,25 @@ fn watch_prints_changes_and_hands_them_to_a_command() {
     assert!(printed.next().unwrap().starts_with("DELETE "));
     assert_eq!(told.next().as_deref(), Some("set a:1 two words 9"));
     assert_eq!(told.next().as_deref(), Some("deleted a:1  0"));
+}
+
+#[test]
+fn no_process_of_a_command_outlives_the_watch() {
+    let server = Server::start(&[]);
+    server.text().ask("SET a 1");
+    // The first run leaves a child behind, which does not delay the second run.
+    let script = format!(
+        "if [ $WATCH_KIND = reset ]; then sleep 600 & printf '%s ' $!; exit; fi; {WITH_CHILDREN}"
+    );
+    for signal in [Signal::TERM, Signal::KILL] {
+        let mut command = kvorum();
+        command.args(["watch", "--servers", server.address(), "--from", "0", "--grace", "300ms"]);
+        command.args(["a", "--", "sh", "-c", &script]).stdout(Stdio::piped());
+        let mut watch = Killed(command.spawn().unwrap());
+        let ids = BufReader::new(watch.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        kill_process(Pid::from_child(&watch.0), signal).unwrap();
+        assert_eq!(end_of(&mut watch.0).signal(), Some(signal.as_raw()));
+        assert!(signal == Signal::KILL || !any_runs(&ids));
+        until("the processes die", || (!any_runs(&ids)).then_some(()));
+    }
 }
