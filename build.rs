@@ -17,7 +17,7 @@ fn main() {
     // SAFETY: nothing else runs here. `lua-src` takes flags from nowhere else.
     #[allow(clippy::disallowed_methods)]
     unsafe {
-        env::set_var(name, format!("{flags} -include {}", header.display()));
+        env::set_var(name, format!("{flags} -fwrapv -include {}", header.display()));
     }
     lua_src::Build::new().build(lua_src::Lua51).print_cargo_metadata();
 }

@@ -2,6 +2,7 @@
 //! which must end soon and leave nothing behind ([`hostile`]). That all nodes come to the same end
 //! is for [`one_state`](crate::one_state) to show.
 
+mod advisories;
 mod beside;
 mod draw;
 mod functions;
