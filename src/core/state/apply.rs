@@ -127,7 +127,7 @@ impl<'a> Parts<'a> {
         run: impl FnOnce(&mut Door<'_>, &mut Args, &mut Vec<u8>),
     ) -> Applied {
         self.reply.clear();
-        self.scripts.begin(self.charter.version, matches!(entry.command.op, Op::Call(_)));
+        self.scripts.begin(self.charter.version);
         let Parts { store, charter, history, scripts, .. } = self;
         let mut door = Door::new(store, charter, history, scripts, entry.index);
         door.announced = entry.announced;

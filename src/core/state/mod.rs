@@ -205,7 +205,7 @@ impl State {
         self.chance.set(chance);
         let chance = digest::mix(chance, chance.rotate_left(32) | 1);
         let time = self.store.time().max(self.read_time);
-        self.scripts.begin(self.charter.version, false);
+        self.scripts.begin(self.charter.version);
         View::new(&self.store, &self.charter, &self.scripts, database, time, chance)
     }
 }

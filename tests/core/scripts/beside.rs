@@ -12,7 +12,7 @@ use super::redis::Redis;
 const PROGRAMS: u64 = 3000;
 
 /// One script each, with two keys and two arguments.
-pub const SCRIPTS: [&str; 2] = [include_str!("scripts.lua"), include_str!("libraries.lua")];
+const SCRIPTS: [&str; 2] = [include_str!("scripts.lua"), include_str!("libraries.lua")];
 
 pub struct Both {
     pub node: Node,

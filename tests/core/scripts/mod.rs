@@ -7,7 +7,6 @@ mod beside;
 mod draw;
 mod functions;
 mod hostile;
-mod lean;
 mod node;
 mod redis;
 mod steps;

@@ -6,7 +6,7 @@ use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
+use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{Args, Shape, Version, encode, is_read, look};
 use kvorum_protocol::{
     BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term, cluster_version,
@@ -49,14 +49,6 @@ impl Node {
         );
         assert!(flow.is_continue());
         self.next = self.next.next();
-    }
-
-    /// Applies a transaction of one command.
-    pub fn transact(&mut self, command: &[&str]) {
-        let (mut builder, mut bytes) = (TransactionBuilder::default(), Vec::new());
-        builder.call(0, command.iter().map(|word| word.as_bytes()));
-        builder.encode(&mut bytes);
-        self.apply(Op::Transaction(Transaction::decode(&bytes).unwrap()));
     }
 
     /// Answers a command as RESP has it.

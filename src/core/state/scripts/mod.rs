@@ -19,7 +19,7 @@ use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_protocol::resp::{Args, ScriptKeys};
 
 use draft::Draft;
-use lua::{Ended, Machine, Start, lean};
+use lua::{Ended, Machine, Start};
 use shebang::{LibraryHead, Shebang};
 
 use crate::core::state::digest::mix;
@@ -36,10 +36,6 @@ const OVER: &[u8] = b"-ERR the script is over the limits of steps and memory; no
 pub struct Scripts {
     /// Made when the first script comes.
     machine: Cell<Option<Box<Machine>>>,
-    /// The same for the [`lean`] interpreter.
-    lean: Cell<Option<Box<Machine>>>,
-    /// The entry has one script at most: nobody gets the steps that it leaves.
-    is_single: Cell<bool>,
     /// How many steps are left to the entry or the read.
     steps: Cell<i64>,
     /// How many all scripts have taken.
@@ -49,10 +45,9 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    /// Another entry, or another read, has all steps again. `is_single`: it is one command.
+    /// Another entry, or another read, has all steps again.
     #[inline]
-    pub fn begin(&self, cluster_version: u16, is_single: bool) {
-        self.is_single.set(is_single);
+    pub fn begin(&self, cluster_version: u16) {
         self.steps.set(STEPS_MAX);
         let counts_loops = cluster_version >= COUNTED_LOOPS;
         if self.counts_loops.replace(counts_loops) != counts_loops {
@@ -123,49 +118,10 @@ impl Scripts {
         out: &mut Vec<u8>,
     ) -> bool {
         let Some(Shebang { source, may_write }) = shebang(script, out) else { return false };
-        if self.is_worth_trying(script, source) {
-            let ended = with_draft(keys, version, may_write, |keys, effort| {
-                self.try_lean(script, source, keys, effort, out)
-            });
-            if ended == Ended::Answered {
-                return true;
-            }
-        }
         let ended = with_draft(keys, version, may_write, |keys, effort| {
             self.run(script, source, Some(keys), version.0, effort, out)
         });
         ended != Ended::NotCompiled
-    }
-
-    /// Whether the lean interpreter may have a script, and has not given it up lately.
-    fn is_worth_trying(&self, script: &Script<'_>, source: &[u8]) -> bool {
-        let machine = self.machine.take();
-        let needs_more =
-            script.is_function || machine.as_ref().is_some_and(|it| it.knows(script.name));
-        self.machine.set(machine);
-        !needs_more && self.is_single.get() && self.counts_loops.get() && lean::may_try(source)
-    }
-
-    /// Appends nothing unless the script has [answered](Ended::Answered).
-    fn try_lean(
-        &self,
-        script: &Script<'_>,
-        source: &[u8],
-        keys: ScriptKeys<'_>,
-        effort: &Cell<usize>,
-        out: &mut Vec<u8>,
-    ) -> Ended {
-        let mut machine = self.lean.take().unwrap_or_else(|| Box::new(Machine::lean()));
-        let (start, before) = (Start { steps: lean::STEPS_MAX, random: 0 }, out.len());
-        let (ended, left) = machine.run(script, source, Some(keys), effort, start, out);
-        self.lean.set(Some(machine));
-        match ended {
-            Ended::Answered => {
-                self.steps_total.update(|total| total + lean::STEPS_MAX.abs_diff(left))
-            }
-            Ended::NotCompiled | Ended::Over => out.truncate(before),
-        }
-        ended
     }
 
     /// `chance` is where the random numbers begin, with what is left of the steps: no two scripts

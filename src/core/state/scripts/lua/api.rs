@@ -207,11 +207,6 @@ impl Lua {
         unsafe { CStr::from_ptr(name) }.to_bytes()
     }
 
-    /// Whether it is a number, or a string that reads as one.
-    pub fn is_number(self, at: c_int) -> bool {
-        call!(lua_isnumber(self.0, at)) != 0
-    }
-
     pub fn number(self, at: c_int) -> f64 {
         call!(lua_tonumber(self.0, at))
     }
@@ -498,11 +493,6 @@ impl Lua {
     /// Frees what nobody can reach.
     pub fn collect(self) {
         call!(lua_gc(self.0, sys::LUA_GCCOLLECT, 0));
-    }
-
-    /// From now on nothing is collected.
-    pub fn stop_collecting(self) {
-        call!(lua_gc(self.0, sys::LUA_GCSTOP, 0));
     }
 
     /// How many bytes are in use.

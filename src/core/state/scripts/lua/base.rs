@@ -10,7 +10,7 @@ use super::{BYTES_PER_STEP, GLOBALS_PLACE};
 const REMOVED: &[&[u8]] = &[b"dofile", b"loadfile", b"print", b"getfenv", b"setfenv", b"newproxy"];
 
 /// Scripts cannot add to them.
-pub const LIBRARIES: &[&[u8]] = &[
+const LIBRARIES: &[&[u8]] = &[
     b"string",
     b"table",
     b"math",
@@ -98,7 +98,7 @@ pub fn open(lua: Lua) {
 
 /// Gives scripts an empty table of globals in the place of the real one. They read through it, and
 /// cannot write: a global that one forgot to make local is an error, as in Redis.
-pub fn seal(lua: Lua, libraries: &[&[u8]]) {
+pub fn seal(lua: Lua) {
     lua.push(GLOBALS);
     lua.push_table(0, 1);
     lua.push_function(refuse_unknown, 0);
@@ -108,7 +108,7 @@ pub fn seal(lua: Lua, libraries: &[&[u8]]) {
     lua.push(-1);
     lua.set_name(-3, b"_G");
     lua.replace(GLOBALS);
-    for library in libraries {
+    for library in LIBRARIES {
         lua.get_name(-1, library);
         lua.push_table(0, 1);
         lua.push_function(refuse_change, 0);
@@ -120,7 +120,7 @@ pub fn seal(lua: Lua, libraries: &[&[u8]]) {
 }
 
 /// Pushes an empty table through which the one on top of the stack is read, and never written.
-pub fn push_read_only(lua: Lua) {
+fn push_read_only(lua: Lua) {
     lua.push_table(0, 0);
     lua.push_table(0, 2);
     lua.push(-3);

@@ -15,7 +15,6 @@ mod bits;
 mod built;
 mod functions;
 mod json;
-pub mod lean;
 mod libc;
 mod msgpack;
 mod places;
@@ -59,8 +58,6 @@ pub struct Run<'a, 'k> {
     text: Vec<u8>,
     /// `redis.setresp(3)`.
     is_resp3: bool,
-    /// It is only tried, in the [`lean`] interpreter.
-    is_lean: bool,
     /// How deep the value is that is being written.
     depth: u32,
     /// What a library has registered.
@@ -90,9 +87,6 @@ pub enum Ended {
 /// An interpreter, and its memory as it is before a script.
 pub struct Machine {
     arena: Arena,
-    is_lean: bool,
-    /// It is lean, and the first of `compiled` has just answered: that may run again as memory is.
-    is_reusable: bool,
     lua: Lua,
     image: Box<[u8]>,
     /// Scripts that ran lately, the last one first.
@@ -122,15 +116,6 @@ unsafe impl Send for Machine {}
 impl Machine {
     /// Opens the libraries. `counts_loops`: steps are those of cluster version 3.
     pub fn new(counts_loops: bool) -> Machine {
-        Machine::opened_by(open, counts_loops)
-    }
-
-    /// The [`lean`] interpreter.
-    pub fn lean() -> Machine {
-        Machine { is_lean: true, ..Machine::opened_by(lean::open, true) }
-    }
-
-    fn opened_by(open: api::Function, counts_loops: bool) -> Machine {
         let mut arena = Arena::new();
         arena.header().counts_loops = counts_loops;
         let lua = Lua::begin(arena.as_ptr());
@@ -138,19 +123,12 @@ impl Machine {
         let image = arena.image();
         Machine {
             arena,
-            is_lean: false,
-            is_reusable: false,
             lua,
             image,
             compiled: Vec::new(),
             room: Room::default(),
             functions: Vec::new(),
         }
-    }
-
-    /// Whether the script of this name has run here lately.
-    pub fn knows(&self, name: &str) -> bool {
-        self.compiled.iter().any(|compiled| *compiled.key == *name.as_bytes())
     }
 
     /// Runs a script, and appends its reply. Answers how it has ended, and how many steps are left.
@@ -175,7 +153,6 @@ impl Machine {
             args,
             reply,
             text,
-            is_lean: self.is_lean,
             is_resp3,
             depth,
             functions,
@@ -186,14 +163,10 @@ impl Machine {
             let header = self.arena.header();
             header.random = start.random;
             header.run = (&raw mut run).cast();
-            ended = match self.is_lean {
-                true => self.call(lean::begin, Ended::Over),
-                false => self.call(begin, Ended::Answered),
-            };
+            ended = self.call(begin, Ended::Answered);
         }
         let Run { args, mut reply, mut text, functions, out, .. } = run;
         self.functions = functions;
-        self.is_reusable &= self.is_lean && ended == Ended::Answered;
         for buffer in [&mut reply, &mut text] {
             buffer.clear();
             buffer.shrink_to(ROOM_KEPT_BYTES);
@@ -210,17 +183,11 @@ impl Machine {
     fn compile(&mut self, run: &mut Run<'_, '_>, steps: i64) -> Ended {
         let Script { name, is_function, .. } = *run.script;
         let key = if is_function { run.source } else { name.as_bytes() };
-        let was_reusable = std::mem::take(&mut self.is_reusable);
         let is_known = |compiled: &Compiled| *compiled.key == *key && !name.is_empty();
         if let Some(at) = self.compiled.iter().position(is_known) {
             self.compiled[..=at].rotate_right(1);
             let compiled = &self.compiled[0];
-            let is_littered =
-                self.arena.used_bytes() > compiled.image.len() + lean::GARBAGE_BYTES_MAX;
-            if !was_reusable || at > 0 || is_littered {
-                self.arena.restore(&compiled.image);
-            }
-            self.is_reusable = true;
+            self.arena.restore(&compiled.image);
             let header = self.arena.header();
             (header.steps, header.is_over) = (steps, false);
             libc::kvorum_lua_forget_rounds();
@@ -232,12 +199,11 @@ impl Machine {
         header.steps = steps;
         header.run = std::ptr::from_mut(run).cast();
         let ended = self.call(prepare, Ended::NotCompiled);
-        if ended == Ended::Answered && !name.is_empty() {
+        let is_small = self.arena.used_bytes() <= COMPILED_BYTES_MAX;
+        if ended == Ended::Answered && !name.is_empty() && is_small {
             let (image, steps) = (self.arena.image(), steps - self.arena.header().steps);
-            if image.len() <= COMPILED_BYTES_MAX {
-                self.compiled.truncate(COMPILED_MAX - 1);
-                self.compiled.insert(0, Compiled { key: key.into(), image, steps });
-            }
+            self.compiled.truncate(COMPILED_MAX - 1);
+            self.compiled.insert(0, Compiled { key: key.into(), image, steps });
         }
         ended
     }
@@ -287,7 +253,7 @@ extern "C-unwind" fn open(mut lua: Lua) -> c_int {
     json::open(lua);
     functions::open(lua);
     msgpack::open(lua);
-    base::seal(lua, base::LIBRARIES);
+    base::seal(lua);
     lua.header().globals = lua.pointer(GLOBALS);
     lua.count_steps();
     lua.collect();

@@ -13,15 +13,11 @@ use super::libc::print_steps;
 use super::values::push;
 use crate::core::state::scripts::numbers::digits_17;
 
-/// What the lean interpreter has, too.
-pub const DAILY: &[(&[u8], Function)] = &[
+const FUNCTIONS: &[(&[u8], Function)] = &[
     (b"call", call),
     (b"pcall", pcall),
     (b"error_reply", error_reply),
     (b"status_reply", status_reply),
-];
-
-const OTHERS: &[(&[u8], Function)] = &[
     (b"sha1hex", sha1hex),
     (b"log", log),
     (b"setresp", setresp),
@@ -51,9 +47,8 @@ const CALL_STEPS: usize = 40;
 
 /// Puts the table among the globals.
 pub fn open(lua: Lua) {
-    lua.push_table(0, DAILY.len() + OTHERS.len() + NUMBERS.len() + 2);
-    put_functions(lua, DAILY);
-    put_functions(lua, OTHERS);
+    lua.push_table(0, FUNCTIONS.len() + NUMBERS.len() + 2);
+    put_functions(lua, FUNCTIONS);
     for (name, number) in NUMBERS {
         lua.push_integer(*number);
         lua.set_name(-2, name);

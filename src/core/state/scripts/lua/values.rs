@@ -160,7 +160,6 @@ fn put_head(lua: Lua, kind: u8, start: usize, count: c_int) {
 
 /// The keys of the table on top of the stack, with their values if it is a map.
 fn put_members(lua: Lua, kind: u8) {
-    super::lean::give_up(lua);
     let start = lua.run(|run| run.out.len());
     let mut count = 0;
     lua.push_nil();
