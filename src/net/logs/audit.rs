@@ -191,8 +191,8 @@ struct Writer {
 impl Writer {
     fn run(mut self) {
         loop {
-            let lines = self.queue.take();
-            if lines.is_empty() {
+            let (lines, must_reopen) = self.queue.take();
+            if must_reopen {
                 match open(&self.path) {
                     Ok(file) => (self.file, self.is_torn) = (file, false),
                     Err(error) => log::error!(
@@ -200,7 +200,8 @@ impl Writer {
                         self.path.display()
                     ),
                 }
-            } else {
+            }
+            if !lines.is_empty() {
                 self.write(&lines);
             }
         }

@@ -67,8 +67,9 @@ impl LineQueue {
         self.said.notify_one();
     }
 
-    /// Waits for lines, or for a call: then there may be none. What was taken before is written.
-    pub fn take(&self) -> Vec<u8> {
+    /// Waits for lines or a [`call`](LineQueue::call). Returns the lines, and whether there was a
+    /// call; both can come together. The lines that were taken before count as written.
+    pub fn take(&self) -> (Vec<u8>, bool) {
         let mut state = self.lock();
         state.is_writing = false;
         if state.lines.is_empty() {
@@ -77,9 +78,8 @@ impl LineQueue {
         let has_nothing = |state: &mut State| state.lines.is_empty() && !state.is_called;
         let state = self.said.wait_while(state, has_nothing);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
-        state.is_called = false;
         state.is_writing = true;
-        std::mem::take(&mut state.lines)
+        (std::mem::take(&mut state.lines), std::mem::take(&mut state.is_called))
     }
 
     /// Gives the thread so much time to write what there is.
@@ -98,10 +98,20 @@ mod tests {
         let queue = LineQueue::new(1000, |lost| format!("{lost} lost\n").into());
         let long = vec![b'x'; 998];
         [&long[..], b"one\n", b"two\n"].into_iter().for_each(|line| queue.push(line));
-        assert_eq!(queue.take().len(), long.len());
+        assert_eq!(queue.take().0.len(), long.len());
         queue.push(b"four\n");
-        assert_eq!(queue.take(), b"2 lost\nfour\n");
-        queue.call();
-        assert!(queue.take().is_empty());
+        assert_eq!(queue.take().0, b"2 lost\nfour\n");
+    }
+
+    #[test]
+    fn a_call_is_delivered_once_with_or_without_lines() {
+        let queue = LineQueue::new(1000, |_| Vec::new());
+        for (lines, is_called) in [(&b""[..], true), (b"one\n", true), (b"two\n", false)] {
+            queue.push(lines);
+            if is_called {
+                queue.call();
+            }
+            assert_eq!(queue.take(), (lines.to_vec(), is_called));
+        }
     }
 }

@@ -63,7 +63,7 @@ pub fn finish() {
 
 fn serve(mut output: File) {
     loop {
-        let lines = QUEUE.take();
+        let (lines, _) = QUEUE.take();
         // One by one: others may write to the same pipe, which keeps only short writes together.
         lines.split_inclusive(|byte| *byte == b'\n').for_each(|line| write(&mut output, line));
     }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -10,7 +12,7 @@ use serde_json::Value;
 use crate::support::certificates::Certificates;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
-use crate::support::until;
+use crate::support::{Raises, until};
 use crate::tls::Client;
 
 /// Commands, each with what it was about and its outcome.
@@ -145,6 +147,27 @@ fn a_rotated_file_is_left_and_reads_are_written_where_that_is_asked_for() {
     server.text().ask("GET behind");
     until("it is written", || (told(&file) == ["text get behind done"]).then_some(()));
     assert_eq!(told(&old), ["text get before done"]);
+}
+
+#[test]
+fn every_rotation_takes_effect_while_clients_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = start(directory.path(), &["--audit-reads"]);
+    let (file, old) = (directory.path().join("audit.log"), directory.path().join("audit.log.1"));
+    let (mut client, is_over) = (server.text(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                client.ask("GET k");
+            }
+        });
+        let _end = Raises(&is_over);
+        for _ in 0..200 {
+            fs::rename(&file, &old).unwrap();
+            kill_process(Pid::from_raw(server.pid().cast_signed()).unwrap(), Signal::HUP).unwrap();
+            until("the file is reopened", || file.exists().then_some(()));
+        }
+    });
 }
 
 #[test]
