@@ -3,8 +3,22 @@
 groups:
   - name: kvorum
     rules:
+      # Also fires when service discovery has dropped every node, so that no series is left.
+      - alert: KvorumClusterDown
+        expr: absent(up{job="kvorum"} == 1)
+        for: 30s
+        labels: { severity: critical, job: kvorum }
+        annotations:
+          summary: No node of the cluster can be scraped
+          description: >-
+            The last log line of each node names the cause and the remedy. If the nodes are running, check
+            --http-listen and the network between them and Prometheus.
+
+      # A node that is still starting is up, but has no kvorum_has_leader.
       - alert: KvorumNoLeader
-        expr: max by (job) (kvorum_has_leader) == 0
+        expr: >-
+          max by (job) (kvorum_has_leader) == 0
+          or (max by (job) (up{job="kvorum"}) == 1 unless max by (job) (kvorum_has_leader))
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -156,9 +170,10 @@ groups:
         expr: kvorum_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Put a new one in its place: the node reads it again by itself. Without, clients and other nodes refuse it.
+            Replace the files; the node reloads them by itself. If they have been replaced already, the node's log says
+            why it could not load them.
 
       - alert: KvorumClocksApart
         expr: abs(kvorum_member_clock_ahead_seconds) > 1

@@ -77,6 +77,12 @@ fn prometheus_takes_the_alerts() {
     promtool(&["check", "rules", rules.to_str().expect("UTF-8")]);
 }
 
+#[test]
+fn alerts_fire_when_they_should() {
+    let cases = root().join("tests/docs/alerts.yml");
+    promtool(&["test", "rules", cases.to_str().expect("UTF-8")]);
+}
+
 /// By the same parser: each query of the dashboard as a rule.
 #[test]
 fn prometheus_takes_the_queries_of_the_dashboard() {

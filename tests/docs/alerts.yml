@@ -1,0 +1,127 @@
+# Cases for `promtool test rules`. Each lists all alerts that are firing at one moment.
+rule_files: [../../docs/prometheus-alerts.yml]
+evaluation_interval: 15s
+tests:
+  - name: a healthy cluster
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+    promql_expr_test:
+      - expr: &firing group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+
+  - name: one node is down
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'up{job="kvorum", instance="b"}', values: 1x3 0x76 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="b"}', values: 1x3 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumNodeDown", severity="warning"}', value: 1 }
+
+  - name: all nodes are down
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x3 0x76 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x3 stale }
+      - { series: 'up{job="kvorum", instance="b"}', values: 1x3 0x76 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="b"}', values: 1x3 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumClusterDown", severity="critical"}', value: 1 }
+          - { labels: '{alertname="KvorumNodeDown", severity="warning"}', value: 1 }
+
+  - name: service discovery has dropped all nodes
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x3 stale }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x3 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumClusterDown", severity="critical"}', value: 1 }
+
+  - name: one scrape fails
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x3 0 1x75 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x3 stale 1x75 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 75s
+        exp_samples: []
+
+  - name: the majority is down
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x3 0x76 }
+      - { series: 'up{job="kvorum", instance="b"}', values: 1x3 0x76 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="b"}', values: 1x3 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumNoLeader", severity="critical"}', value: 1 }
+          - { labels: '{alertname="KvorumNodeDown", severity="warning"}', value: 1 }
+
+  - name: no node finishes starting
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumNoLeader", severity="critical"}', value: 1 }
+
+  - name: an event loop and a disk hang
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_loop_silent_seconds{job="kvorum", instance="b"}', values: 0+15x80 }
+      - { series: 'kvorum_log_write_pending_seconds{job="kvorum", instance="a"}', values: 0+15x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumLoopStuck", severity="critical"}', value: 1 }
+          - { labels: '{alertname="KvorumDiskStuck", severity="critical"}', value: 1 }
+
+  - name: memory and disk are almost full
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_memory_bytes{job="kvorum", instance="a", kind="keys"}', values: 95x80 }
+      - { series: 'kvorum_memory_max_bytes{job="kvorum", instance="a"}', values: 100x80 }
+      - { series: 'kvorum_disk_free_bytes{job="kvorum", instance="a"}', values: 5x80 }
+      - { series: 'kvorum_disk_size_bytes{job="kvorum", instance="a"}', values: 100x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="KvorumMemoryAlmostFull", severity="warning"}', value: 1 }
+          - { labels: '{alertname="KvorumDiskAlmostFull", severity="warning"}', value: 1 }
+
+  - name: the certificate expires tomorrow
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="a"}', values: 86400x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumCertificateEnds", severity="warning"}', value: 1 }
