@@ -1,15 +1,15 @@
-//! What a certificate says of its owner.
+//! Reads the fields of a certificate: validity, names, key type and extended key usage.
 
 use std::fmt;
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, Error};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry as oid;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
-
-use super::files::{self, FileError};
 
 /// A certificate that ends within this time is worth a word.
 const ENDS_SOON: Duration = Duration::from_secs(30 * 86_400);
@@ -32,20 +32,34 @@ pub enum Concern {
     EndsSoon(ASN1Time, u64),
 }
 
-impl Validity {
-    /// What `certificate` says; `None` if that cannot be read.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Validity> {
-        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let validity = parsed.validity();
-        Some(Validity { not_before: validity.not_before, not_after: validity.not_after })
-    }
+/// The side of a connection on which a certificate is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Server,
+    Client,
+}
 
-    /// That of the first certificate in a file; `None` if it cannot be read.
-    ///
-    /// # Errors
-    /// The file has none.
-    pub fn of_file(path: &Path) -> Result<Option<Validity>, FileError> {
-        Ok(files::certificates(path)?.first().and_then(Validity::of))
+/// Parses a certificate of any X.509 version.
+pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let (rest, certificate) = X509Certificate::from_der(der).ok()?;
+    rest.is_empty().then_some(certificate)
+}
+
+impl From<&X509Certificate<'_>> for Validity {
+    fn from(certificate: &X509Certificate<'_>) -> Validity {
+        let validity = certificate.validity();
+        Validity { not_before: validity.not_before, not_after: validity.not_after }
+    }
+}
+
+impl Validity {
+    /// Checks that the certificate is valid at `now`.
+    pub(super) fn check(&self, now: UnixTime) -> Result<(), Error> {
+        match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
+            now if now < self.not_before.timestamp() => Err(CertificateError::NotValidYet.into()),
+            now if now > self.not_after.timestamp() => Err(CertificateError::Expired.into()),
+            _ => Ok(()),
+        }
     }
 
     /// When it ends, in seconds since 1970.
@@ -75,13 +89,13 @@ impl fmt::Display for Concern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Concern::NotYetValid(from) => {
-                write!(f, "is not valid before {from}: clients refuse it; look at the clock")
+                write!(f, "is not valid before {from}: clients refuse it; check the clock")
             }
             Concern::Expired(until) => {
-                write!(f, "has expired at {until}: clients refuse it; put a new one in its place")
+                write!(f, "has expired at {until}: clients refuse it; replace the file")
             }
             Concern::EndsSoon(until, days) => {
-                write!(f, "ends in {days} days, at {until}; put a new one in its place")
+                write!(f, "expires in {days} days, at {until}; replace the file")
             }
         }
     }
@@ -91,9 +105,8 @@ impl fmt::Display for Concern {
 /// address.
 #[must_use]
 pub fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let common_name = parsed.subject().iter_common_name().next();
-    if let Some(name) = common_name.and_then(|name| name.as_str().ok()) {
+    let parsed = parse(certificate)?;
+    if let Some(name) = common_name(&parsed) {
         return Some(name.to_owned());
     }
     let names = parsed.subject_alternative_name().ok()??;
@@ -103,10 +116,42 @@ pub fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
     })
 }
 
-/// Whether it says that it was made for a server.
-pub(super) fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
-    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
-    parsed.extended_key_usage().is_ok_and(|usage| usage.is_some_and(|it| it.value.server_auth))
+pub(super) fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
+    certificate.subject().iter_common_name().next()?.as_str().ok()
+}
+
+/// Returns whether the extended key usage includes `role`; `None` if there is no such extension,
+/// which allows every role.
+pub(super) fn declares(certificate: &X509Certificate<'_>, role: Role) -> Option<bool> {
+    let Ok(usage) = certificate.extended_key_usage() else { return Some(false) };
+    usage.map(|it| if role == Role::Server { it.value.server_auth } else { it.value.client_auth })
+}
+
+/// Names the type of the certificate's key: as `Err` if its signatures cannot be verified.
+pub(super) fn key_type(certificate: &X509Certificate<'_>) -> Result<String, String> {
+    let key = certificate.public_key();
+    if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
+        let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+        let name = format!("RSA with {bits} bits");
+        return if (2048..=8192).contains(&bits) { Ok(name) } else { Err(name) };
+    }
+    let curve = key.algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
+    let kind = curve.as_ref().unwrap_or(&key.algorithm.algorithm);
+    let known = [
+        (oid::OID_EC_P256, Ok("P-256")),
+        (oid::OID_NIST_EC_P384, Ok("P-384")),
+        (oid::OID_SIG_ED25519, Ok("Ed25519")),
+        (oid::OID_NIST_EC_P521, Err("P-521")),
+        (oid::OID_SIG_ED448, Err("Ed448")),
+        (oid::OID_PKCS1_RSASSAPSS, Err("RSA-PSS")),
+        (oid::OID_KEY_TYPE_DSA, Err("DSA")),
+        (oid::OID_KEY_TYPE_EC_PUBLIC_KEY, Err("an elliptic curve with explicit parameters")),
+    ];
+    match known.into_iter().find(|(oid, _)| oid == kind) {
+        Some((_, name)) => name.map(str::to_owned).map_err(str::to_owned),
+        None if curve.is_some() => Err(format!("the elliptic curve {kind}")),
+        None => Err(format!("the algorithm {kind}")),
+    }
 }
 
 #[cfg(test)]
@@ -145,13 +190,13 @@ mod tests {
         for (valid, expected) in [
             (now - day..now + 365 * day, None),
             (now - day..now + 31 * day, None),
-            (now - day..now + 12 * day - day / 2, Some("ends in 11 days")),
+            (now - day..now + 12 * day - day / 2, Some("expires in 11 days")),
             (now - 9 * day..now - day, Some("has expired")),
             (now + day..now + 365 * day, Some("is not valid before")),
         ] {
             let certified = authority.certify(Subject::User("ada"), valid).unwrap();
             let certificate = CertificateDer::from_pem_slice(certified.certificate.as_bytes());
-            let concern = Validity::of(&certificate.unwrap()).unwrap().concern(now);
+            let concern = Validity::from(&parse(&certificate.unwrap()).unwrap()).concern(now);
             let words = concern.map(|concern| concern.to_string()).unwrap_or_default();
             assert_eq!(concern.is_some(), expected.is_some(), "{words}");
             assert!(words.starts_with(expected.unwrap_or_default()), "{words}");

@@ -6,13 +6,16 @@ use std::sync::Arc;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{self, Ticketer};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 
-use super::certificate::Validity;
-use super::failure::Failure;
+use super::certificate::{Role, Validity, declares, key_type, parse};
+use super::defect::Defect;
 use super::files::{self, Fault, FileError};
+use super::tickets::Tickets;
+use super::trust::Trust;
+use super::verifier::{Remote, Verifier};
 
 /// Where systems keep the authorities that they trust, the most common first: Debian and Alpine,
 /// Red Hat, SUSE, the BSDs and macOS.
@@ -51,7 +54,7 @@ pub struct ServerFiles {
 pub struct ClientFiles {
     /// Whose certificates servers have to show; `None`: of those that the system trusts.
     pub authority: Option<PathBuf>,
-    /// What it shows when a server asks.
+    /// The certificate that is offered when a server asks for one, unless it is server-only.
     pub identity: Option<Identity>,
 }
 
@@ -66,29 +69,26 @@ impl ServerFiles {
     ///
     /// # Errors
     /// A file that cannot be used.
-    pub fn load(&self) -> Result<(Arc<ServerConfig>, Option<Validity>), FileError> {
-        let provider = provider();
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
+    pub fn load(&self) -> Result<(Arc<ServerConfig>, Validity), FileError> {
+        let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
         let builder = match &self.authority {
             None => builder.with_no_client_auth(),
             Some(authority) => {
-                let store = Arc::new(files::authorities(authority)?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(store, provider);
-                let verifier = match self.requires_client_certificate {
-                    true => verifier,
-                    false => verifier.allow_unauthenticated(),
-                };
-                let verifier = verifier.build().expect("there is an authority, and no revocation");
-                builder.with_client_cert_verifier(verifier)
+                let requires_certificate = self.requires_client_certificate;
+                let (trust, remote) =
+                    (Trust::load(authority)?, Remote::Client { requires_certificate });
+                builder.with_client_cert_verifier(Arc::new(Verifier { trust, remote }))
             }
         };
-        let certified = self.identity.load()?;
-        let validity = certified.cert.first().and_then(Validity::of);
+        let (certified, validity) = self.identity.load(Role::Server)?;
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
-        // Clients keep the session, so that it takes no memory here. A ticket proves the client's
-        // certificate, too: the tickets end with the authorities, which are read along with it.
-        config.ticketer = Ticketer::new().map_err(|error| self.identity.unusable(error))?;
+        // Sessions resume only by ticket. The ticket keys are replaced whenever the files are read,
+        // so no ticket outlives the CA that was trusted when it was issued.
+        let inner = Ticketer::new()
+            .map_err(|error| Fault::Unusable(error.into()).at(&self.identity.key))?;
+        config.ticketer = Arc::new(Tickets { inner, own: validity });
+        config.session_storage = Arc::new(NoServerSessionStorage {});
         Ok((Arc::new(config), validity))
     }
 
@@ -119,16 +119,18 @@ impl ClientFiles {
     pub fn load(&self) -> Result<Arc<ClientConfig>, FileError> {
         let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
-        let builder = builder.with_root_certificates(match &self.authority {
-            Some(authority) => files::authorities(authority)?,
+        let trust = match &self.authority {
+            Some(authority) => Trust::load(authority)?,
             None => system_authorities()?,
-        });
+        };
+        let verifier = Arc::new(Verifier { trust, remote: Remote::Server });
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.identity {
-            None => builder.with_no_client_auth(),
-            Some(identity) => {
-                let certified = Arc::new(SingleCertAndKey::from(identity.load()?));
-                builder.with_client_cert_resolver(certified)
+            Some(identity) if identity.is_for_clients()? => {
+                let certified = SingleCertAndKey::from(identity.load(Role::Client)?.0);
+                builder.with_client_cert_resolver(Arc::new(certified))
             }
+            _ => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::in_memory_sessions(REMEMBERED_SERVERS_MAX);
         Ok(Arc::new(config))
@@ -136,27 +138,38 @@ impl ClientFiles {
 }
 
 impl Identity {
-    pub(super) fn load(&self) -> Result<CertifiedKey, FileError> {
-        let (certificates, key) = (files::certificates(&self.certificate)?, files::key(&self.key)?);
-        CertifiedKey::from_der(certificates, key, &provider()).map_err(|error| match error {
-            Error::InconsistentKeys(_) => Fault::OtherKey(self.certificate.clone()).at(&self.key),
-            Error::InvalidCertificate(_) => {
-                Fault::Unusable(Failure::from(error)).at(&self.certificate)
-            }
-            _ => self.unusable(error),
-        })
+    /// Reads both files, and checks that they belong together.
+    pub(super) fn load(&self, role: Role) -> Result<(CertifiedKey, Validity), FileError> {
+        let (chain, key) = (files::certificates(&self.certificate)?, files::key(&self.key)?);
+        // `CertifiedKey::from_der` would refuse version 1, which only the other side has to judge.
+        let own = parse(&chain[0]).ok_or_else(|| Fault::Malformed.at(&self.certificate))?;
+        let key = provider().key_provider.load_private_key(key).map_err(|_| {
+            let kind = key_type(&own).map_or_else(
+                |kind| kind,
+                |kind| format!("{kind}, or another type or encoding in {}", self.key.display()),
+            );
+            Fault::Unusable(Defect::Key(kind).of(role).into()).at(&self.certificate)
+        })?;
+        if key.public_key().is_some_and(|key| key.as_ref() != own.public_key().raw) {
+            return Err(Fault::OtherKey(self.certificate.clone()).at(&self.key));
+        }
+        let validity = Validity::from(&own);
+        Ok((CertifiedKey::new(chain, key), validity))
     }
 
-    fn unusable(&self, error: Error) -> FileError {
-        Fault::Unusable(Failure::from(error)).at(&self.key)
+    /// Client commands read the same environment variables as the server, so they are often given a
+    /// server-only certificate. Offering it would fail a handshake that succeeds without it.
+    fn is_for_clients(&self) -> Result<bool, FileError> {
+        let chain = files::certificates(&self.certificate)?;
+        Ok(parse(&chain[0]).and_then(|own| declares(&own, Role::Client)) != Some(false))
     }
 }
 
-/// The authorities that the system trusts, or that SSL_CERT_FILE names, as with OpenSSL.
-fn system_authorities() -> Result<RootCertStore, FileError> {
+/// The CAs that SSL_CERT_FILE names, as with OpenSSL, or else those of the system.
+fn system_authorities() -> Result<Trust, FileError> {
     if let Some(path) = std::env::var_os("SSL_CERT_FILE") {
-        return files::authorities(Path::new(&path));
+        return Trust::load(Path::new(&path));
     }
     let places = SYSTEM_AUTHORITIES.map(Path::new);
-    files::authorities(places.into_iter().find(|path| path.exists()).unwrap_or(places[0]))
+    Trust::load_public(places.into_iter().find(|path| path.exists()).unwrap_or(places[0]))
 }

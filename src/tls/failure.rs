@@ -1,10 +1,12 @@
-//! Why TLS did not come about, or broke, in words for those who can change it.
+//! TLS errors as plain sentences with a remedy.
 
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
+
+use super::defect::Defective;
 
 /// An error of TLS itself, not of its socket. In an [`io::Error`] of kind `InvalidData` it says
 /// what it says here.
@@ -16,6 +18,14 @@ impl Failure {
     #[must_use]
     pub fn is_no_tls(&self) -> bool {
         matches!(self.0, Error::InvalidMessage(InvalidMessage::InvalidContentType))
+    }
+
+    /// Describes the failure as one of this side's own certificate.
+    pub(super) fn of_own(&self) -> String {
+        match &self.0 {
+            Error::InvalidCertificate(error) => format!("the certificate {}", certificate(error)),
+            _ => self.to_string(),
+        }
     }
 }
 
@@ -36,47 +46,69 @@ impl std::error::Error for Failure {}
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Error::InvalidCertificate(error) => certificate(error, f),
-            Error::NoCertificatesPresented => {
-                f.write_str("the other side has shown no certificate, and needs one here")
+            Error::InvalidCertificate(error) => {
+                write!(f, "the certificate of the other side {}", certificate(error))
             }
+            Error::NoCertificatesPresented => f.write_str(
+                "the other side has shown no certificate, and one is required; a client offers \
+                 none if its own is server-only or has an unsupported key",
+            ),
             Error::AlertReceived(alert) => refusal(*alert, f),
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
                 f.write_str("the other side does not speak TLS")
             }
             Error::PeerIncompatible(reason) => {
-                write!(f, "both sides have no version or cipher of TLS in common ({reason:?})")
+                write!(
+                    f,
+                    "the two sides have no TLS version or cipher in common: {}",
+                    words(reason)
+                )
             }
             other => write!(f, "TLS: {other}"),
         }
     }
 }
 
-/// What is wrong with the certificate of the other side.
-fn certificate(error: &CertificateError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// Returns the rest of a sentence that begins with "the certificate".
+fn certificate(error: &CertificateError) -> String {
+    let unverified = |reason: String| {
+        format!("cannot be verified: {reason}; inspect it with `openssl x509 -noout -text`")
+    };
     match error {
-        // The latter when two authorities have the same name.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => f.write_str(
-            "the certificate of the other side is of an authority that is not trusted here \
-             (--tls-ca-cert-file)",
-        ),
+        // The signature is bad when two CAs have the same name.
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is from a certificate authority that is not trusted here; add that CA, or the \
+             certificate itself if it is self-signed, to --tls-ca-cert-file"
+                .to_owned()
+        }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            f.write_str("the certificate of the other side has expired")
+            "has expired; renew it".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            f.write_str("the certificate of the other side is not valid yet; look at the clocks")
+            "is not valid yet; check the clocks".to_owned()
         }
-        CertificateError::NotValidForNameContext { expected, presented } => write!(
-            f,
-            "the certificate of the other side is not for {}, but for {}",
+        CertificateError::NotValidForNameContext { expected, presented } => format!(
+            "is not for {}, but for {}; connect to that name, or give it as --tls-server-name",
             expected.to_str(),
             presented.iter().map(|name| plain(name)).collect::<Vec<_>>().join(", ")
         ),
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            f.write_str("the certificate of the other side is not made for this side of TLS")
-        }
-        other => write!(f, "the certificate of the other side: {other}"),
+        CertificateError::Other(OtherError(error)) if error.is::<Defective>() => error.to_string(),
+        CertificateError::Other(OtherError(error)) => unverified(words(error)),
+        other => unverified(words(other)),
     }
+}
+
+/// Turns the name of an error variant, such as `BadEncoding`, into lower-case words.
+fn words(error: &dyn fmt::Debug) -> String {
+    let (mut words, mut was_lower) = (String::new(), false);
+    for letter in format!("{error:?}").chars().take_while(char::is_ascii_alphanumeric) {
+        if was_lower && letter.is_ascii_uppercase() {
+            words.push(' ');
+        }
+        was_lower = !letter.is_ascii_uppercase();
+        words.push(letter.to_ascii_lowercase());
+    }
+    words
 }
 
 /// A name in a certificate for a person, who is given `DnsName("localhost")` or `IpAddress(0::1)`.
@@ -86,22 +118,25 @@ fn plain(name: &str) -> String {
     inner.parse::<IpAddr>().map_or_else(|_| inner.to_owned(), |address| address.to_string())
 }
 
-/// What the other side says as it takes its leave.
+/// Describes an alert that the other side has sent.
 fn refusal(alert: AlertDescription, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let why = match alert {
         // The latter when it trusts another authority of the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it does not trust the authority of our certificate"
+            "it does not trust the certificate authority of our certificate"
         }
         AlertDescription::CertificateExpired => "our certificate has expired",
         AlertDescription::CertificateRequired => {
-            "it wants a certificate (--tls-cert-file, --tls-key-file)"
+            "it wants a certificate with the extended key usage clientAuth (--tls-cert-file, \
+             --tls-key-file)"
         }
-        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "it does not accept our certificate"
+        AlertDescription::BadCertificate
+        | AlertDescription::CertificateUnknown
+        | AlertDescription::UnsupportedCertificate => {
+            "it does not accept our certificate; its log has the reason"
         }
         AlertDescription::ProtocolVersion => "it speaks another version of TLS",
-        other => return write!(f, "the other side has ended TLS ({other:?})"),
+        other => return write!(f, "the other side has ended TLS: {}", words(&other)),
     };
     write!(f, "the other side has ended TLS: {why}")
 }

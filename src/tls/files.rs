@@ -6,7 +6,6 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -29,10 +28,12 @@ pub(super) enum Fault {
     Empty,
     /// There is nothing of what is wanted in it.
     Lacks(Wanted),
-    /// The key is locked with a password.
-    Locked,
-    /// It is in it, but broken.
-    Broken(pem::Error),
+    /// The key is encrypted with a passphrase.
+    Encrypted,
+    /// The PEM text cannot be decoded.
+    Broken,
+    /// The PEM text does not contain an X.509 certificate that can be parsed.
+    Malformed,
     /// The key is for another certificate, that of this file.
     OtherKey(PathBuf),
     Unusable(Failure),
@@ -57,35 +58,44 @@ impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.fault {
-            Fault::Read(error) => write!(f, "{path}: can not be read: {error}"),
+            Fault::Read(error) => write!(f, "{path}: cannot be read: {error}"),
             Fault::Long => write!(f, "{path}: too long for a file of certificates or keys"),
             Fault::Empty => write!(f, "{path}: the file is empty"),
             Fault::Lacks(Wanted::Certificate) => write!(
                 f,
-                "{path}: there is no certificate in PEM form in it (-----BEGIN CERTIFICATE-----); \
-                 one in DER form becomes one by openssl x509 -inform der"
+                "{path}: contains no certificate in PEM form (-----BEGIN CERTIFICATE-----); \
+                 convert DER with `openssl x509 -in {path} -out {path}.pem`, or PKCS #12 with \
+                 `openssl pkcs12 -in {path} -nodes -out {path}.pem`"
             ),
             Fault::Lacks(Wanted::Key) => write!(
                 f,
-                "{path}: there is no private key in PEM form in it (-----BEGIN PRIVATE KEY-----)"
+                "{path}: contains no private key in PEM form (-----BEGIN PRIVATE KEY-----); \
+                 convert DER or PKCS #12 with `openssl pkey -in {path} -out {path}.pem`"
             ),
-            Fault::Locked => write!(
+            Fault::Encrypted => write!(
                 f,
-                "{path}: the key is locked with a password; openssl pkey -in {path} writes one \
-                 that is not"
+                "{path}: the key is encrypted with a passphrase; decrypt it with \
+                 `openssl pkey -in {path} -out {path}.pem`"
             ),
-            Fault::Broken(error) => write!(f, "{path}: the PEM text is damaged: {error}"),
+            Fault::Broken => write!(
+                f,
+                "{path}: the PEM text is damaged; check that the file was copied completely"
+            ),
+            Fault::Malformed => write!(
+                f,
+                "{path}: the certificate cannot be parsed; inspect it with \
+                 `openssl x509 -in {path} -noout -text`"
+            ),
             Fault::OtherKey(certificate) => write!(
                 f,
-                "{path}: the key does not belong to the certificate in {}",
+                "{path}: the key does not belong to the certificate in {}; if that file holds a \
+                 chain, put the CA certificates last",
                 certificate.display()
             ),
-            Fault::Refused(failure) => write!(
-                f,
-                "{path}: the other nodes would refuse it: {failure}; it has to be made for a \
-                 server, by the authority in --tls-ca-cert-file"
-            ),
-            Fault::Unusable(failure) => write!(f, "{path}: can not be used: {failure}"),
+            Fault::Refused(failure) => {
+                write!(f, "{path}: the other nodes would refuse it: {}", failure.of_own())
+            }
+            Fault::Unusable(failure) => write!(f, "{path}: {}", failure.of_own()),
         }
     }
 }
@@ -110,7 +120,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     match all {
         Ok(all) if all.is_empty() => Err(Fault::Lacks(Wanted::Certificate).at(path)),
         Ok(all) => Ok(all),
-        Err(error) => Err(Fault::Broken(error).at(path)),
+        Err(_) => Err(Fault::Broken.at(path)),
     }
 }
 
@@ -119,36 +129,22 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
         let is_locked = memchr::memmem::find(&text, b"ENCRYPTED").is_some();
         match error {
-            _ if is_locked => Fault::Locked.at(path),
+            _ if is_locked => Fault::Encrypted.at(path),
             pem::Error::NoItemsFound => Fault::Lacks(Wanted::Key).at(path),
-            error => Fault::Broken(error).at(path),
+            _ => Fault::Broken.at(path),
         }
     })
 }
 
-/// What tells one content of a file from the next: where it is, when it was written, its length.
-/// `None`: there is no such file now.
+/// Identifies one state of a file by inode, change time and length; `None` if it does not exist.
+/// The change time also moves when a file that could not be read gets other permissions.
 pub type FileStamp = Option<(u64, i64, i64, u64)>;
 
 /// Those of some files, as they are now.
 pub fn stamps<'a>(paths: impl Iterator<Item = &'a Path>) -> Vec<FileStamp> {
     let stamp = |path| {
         let file = fs::metadata(path).ok()?;
-        Some((file.ino(), file.mtime(), file.mtime_nsec(), file.len()))
+        Some((file.ino(), file.ctime(), file.ctime_nsec(), file.len()))
     };
     paths.map(stamp).collect()
-}
-
-/// Authorities that are believed.
-pub(super) fn authorities(path: &Path) -> Result<RootCertStore, FileError> {
-    let mut store = RootCertStore::empty();
-    let mut last = None;
-    for certificate in certificates(path)? {
-        // Bundles of a system hold some that nobody can use.
-        last = store.add(certificate).err().or(last);
-    }
-    match last {
-        Some(error) if store.is_empty() => Err(Fault::Unusable(error.into()).at(path)),
-        _ => Ok(store),
-    }
 }

@@ -23,6 +23,7 @@
 mod authority;
 mod certificate;
 mod config;
+mod defect;
 mod failure;
 mod files;
 mod handshakes;
@@ -31,6 +32,9 @@ mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod tickets;
+mod trust;
+mod verifier;
 
 pub use authority::{Authority, Certified, SigningError, Subject, days_from_now, is_host};
 pub use certificate::{Concern, Validity, user_of};

@@ -291,12 +291,12 @@ fn a_file_that_is_no_good_is_named() {
     fs::write(files.path("locked"), key.replace("PRIVATE", "ENCRYPTED PRIVATE")).unwrap();
     fs::write(files.path("cut"), &key[..key.len() / 2]).unwrap();
     for (certificate, key, authority, named, words) in [
-        ("none", "node.key", "ca.crt", "none", "can not be read: No such file"),
+        ("none", "node.key", "ca.crt", "none", "cannot be read: No such file"),
         ("empty", "node.key", "ca.crt", "empty", "the file is empty"),
         ("text", "node.key", "ca.crt", "text", "no certificate in PEM form"),
         ("node.key", "node.key", "ca.crt", "node.key", "no certificate in PEM form"),
         ("node.crt", "node.crt", "ca.crt", "node.crt", "no private key in PEM form"),
-        ("node.crt", "locked", "ca.crt", "locked", "locked with a password"),
+        ("node.crt", "locked", "ca.crt", "locked", "encrypted with a passphrase"),
         ("node.crt", "cut", "ca.crt", "cut", "the PEM text is damaged"),
         ("node.crt", "ca.key", "ca.crt", "ca.key", "does not belong to the certificate in"),
         ("node.crt", "node.key", "text", "text", "no certificate in PEM form"),

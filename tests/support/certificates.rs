@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kvorum::tls::{Authority, Certified, Subject, days_from_now};
 
@@ -48,6 +48,14 @@ impl Certificates {
         let valid = valid.start - 2 * day..valid.end - day;
         let certified = self.authority.certify(Subject::Node(&["localhost".to_owned()]), valid);
         self.write("node", &certified.expect("a certificate"));
+    }
+
+    /// Replaces the certificate of the node or of a user with one that expires at `end`.
+    pub fn renew_until(&self, name: &str, end: SystemTime) {
+        let hosts = ["localhost".to_owned()];
+        let subject = if name == "node" { Subject::Node(&hosts) } else { Subject::User(name) };
+        let certified = self.authority.certify(subject, days_from_now(0).start..end);
+        self.write(name, &certified.expect("a certificate"));
     }
 
     fn write(&self, name: &str, certified: &Certified) {

@@ -1,5 +1,5 @@
-//! What files tell: how much room their disk has, and when the certificate ends. A dead disk may
-//! never answer, so a thread asks it that does nothing else.
+//! The free space on the disk of the data directory. A failed disk may never answer, so a separate
+//! thread asks it.
 
 use std::io;
 use std::path::Path;
@@ -9,9 +9,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use crate::config::Config;
-use crate::tls::Validity;
 
-/// The data directory, and the certificate of this node.
+/// The data directory.
 pub struct Files {
     known: Arc<Known>,
     look: SyncSender<()>,
@@ -22,8 +21,6 @@ pub struct Files {
 struct Known {
     free_bytes: AtomicU64,
     all_bytes: AtomicU64,
-    /// In seconds since 1970.
-    certificate_ends_s: AtomicU64,
 }
 
 impl Files {
@@ -36,9 +33,8 @@ impl Files {
         // One look is enough for all who want it meanwhile.
         let (look, looks) = sync_channel(1);
         let theirs = Arc::clone(&known);
-        let (directory, certificate) = (config.data.clone(), config.tls_cert_file.clone());
-        let look_at_all =
-            move || looks.iter().for_each(|()| theirs.see(&directory, certificate.as_deref()));
+        let directory = config.data.clone();
+        let look_at_all = move || looks.iter().for_each(|()| theirs.see(&directory));
         thread::Builder::new().name("kvorum-files".into()).spawn(look_at_all)?;
         let files = Files { known, look };
         files.look();
@@ -56,24 +52,15 @@ impl Files {
         let all = self.known.all_bytes.load(Relaxed);
         (all > 0).then(|| (self.known.free_bytes.load(Relaxed), all))
     }
-
-    /// When the certificate ends, in seconds since 1970.
-    pub fn certificate_ends_s(&self) -> Option<u64> {
-        Some(self.known.certificate_ends_s.load(Relaxed)).filter(|ends_s| *ends_s > 0)
-    }
 }
 
 impl Known {
-    fn see(&self, directory: &Path, certificate: Option<&Path>) {
+    fn see(&self, directory: &Path) {
         // The directory may not be made yet.
         if let Ok(found) = rustix::fs::statvfs(directory) {
             // The system keeps some of the blocks for root: nobody else can fill them.
             self.free_bytes.store(found.f_bavail.saturating_mul(found.f_frsize), Relaxed);
             self.all_bytes.store(found.f_blocks.saturating_mul(found.f_frsize), Relaxed);
         }
-        // Whoever serves it says what is wrong with the file.
-        let validity = certificate.and_then(|file| Validity::of_file(file).ok()?);
-        let ends_s = validity.map_or(0, |validity| validity.ends_s());
-        self.certificate_ends_s.store(ends_s, Relaxed);
     }
 }

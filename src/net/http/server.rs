@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -42,6 +43,8 @@ struct Windows {
     inquirer: Inquirer,
     history: History,
     files: Files,
+    /// When the certificate that is being served expires, in seconds since 1970.
+    certificate_expiry_s: Option<Arc<AtomicU64>>,
     start: Instant,
     /// The same in seconds since 1970.
     start_unix_s: u64,
@@ -51,7 +54,11 @@ struct Windows {
 ///
 /// # Errors
 /// What the operating system refuses.
-pub fn open(mut listener: Listener, config: &Config) -> io::Result<Informant> {
+pub fn open(
+    mut listener: Listener,
+    config: &Config,
+    certificate_expiry_s: Option<Arc<AtomicU64>>,
+) -> io::Result<Informant> {
     let poll = Poll::new()?;
     let bell = Arc::new(Waker::new(poll.registry(), BELL)?);
     poll.registry().register(listener.source(), LISTENER, Interest::READABLE)?;
@@ -64,6 +71,7 @@ pub fn open(mut listener: Listener, config: &Config) -> io::Result<Informant> {
         inquirer,
         history: History::default(),
         files: Files::start(config)?,
+        certificate_expiry_s,
         start: Instant::now(),
         start_unix_s: unix_s(),
     };
@@ -209,7 +217,7 @@ impl Windows {
             },
             disk_busy_for: self.inquirer.times().map(SyncTimes::busy_for).unwrap_or_default(),
             room: self.files.room(),
-            certificate_ends_s: self.files.certificate_ends_s(),
+            certificate_ends_s: self.certificate_expiry_s.as_ref().map(|it| it.load(Relaxed)),
             runs_for: now - self.start,
             start_unix_s: self.start_unix_s,
         }

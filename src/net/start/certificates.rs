@@ -2,6 +2,7 @@
 //! files change or SIGHUP comes. Connections that are here go on with what they have.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -32,6 +33,8 @@ pub struct Certificates {
     peer_tls: TlsMode,
     seen: Vec<FileStamp>,
     validity: Option<Validity>,
+    /// When the loaded certificate expires, in seconds since 1970. The monitoring endpoint reads it.
+    pub expiry_s: Arc<AtomicU64>,
     /// What was last said about the certificate's time.
     told: Option<Concern>,
 }
@@ -47,8 +50,16 @@ impl Certificates {
             requires_client_certificate: config.tls_require_client_cert,
         };
         let Config { client_tls, peer_tls, .. } = *config;
-        let seen = Vec::new();
-        Some(Certificates { files, client_tls, peer_tls, seen, validity: None, told: None })
+        let (seen, expiry_s) = Default::default();
+        Some(Certificates {
+            files,
+            client_tls,
+            peer_tls,
+            seen,
+            validity: None,
+            expiry_s,
+            told: None,
+        })
     }
 
     /// Reads them.
@@ -60,7 +71,8 @@ impl Certificates {
         self.seen = stamps(self.files.paths());
         let (clients, validity) = self.files.load()?;
         let peers = peer::Security::load(&self.files, self.peer_tls)?;
-        self.validity = validity;
+        self.validity = Some(validity);
+        self.expiry_s.store(validity.ends_s(), Relaxed);
         let clients = (self.client_tls != TlsMode::Off).then_some(clients);
         Ok(Loaded { clients, peers })
     }

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::certificates::Certificates;
 use super::error::ServeError;
 use super::places::Place;
 use crate::config::Config;
@@ -50,14 +51,17 @@ impl EarlyPorts {
     ///
     /// # Errors
     /// An address that cannot be had.
-    pub fn bind(config: &Config) -> Result<EarlyPorts, ServeError> {
+    pub fn bind(
+        config: &Config,
+        certificates: Option<&Certificates>,
+    ) -> Result<EarlyPorts, ServeError> {
         Ok(EarlyPorts {
             clients: config.listen.as_deref().map(bind).transpose()?,
             resp: config.resp_listen.as_deref().map(bind).transpose()?,
             http: config
                 .http_listen
                 .as_deref()
-                .map(|address| HttpPort::open(address, config))
+                .map(|address| HttpPort::open(address, config, certificates))
                 .transpose()?,
         })
     }
@@ -106,13 +110,18 @@ impl Ports {
 }
 
 impl HttpPort {
-    fn open(address: &str, config: &Config) -> Result<HttpPort, ServeError> {
+    fn open(
+        address: &str,
+        config: &Config,
+        certificates: Option<&Certificates>,
+    ) -> Result<HttpPort, ServeError> {
         let listener = Listener::bind(address)
             .map_err(|source| ServeError::ListenForHttp { address: address.to_owned(), source })?;
         let local = listener.local_addr();
         let opened = local.and_then(|local| {
             log::info!("metrics, health and a page: http://{local}/");
-            Ok(HttpPort { informant: http::open(listener, config)?, local })
+            let expiry_s = certificates.map(|it| it.expiry_s.clone());
+            Ok(HttpPort { informant: http::open(listener, config, expiry_s)?, local })
         });
         opened.map_err(ServeError::system("serve HTTP"))
     }

@@ -65,7 +65,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
 fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeError> {
     crate::crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(&config)?;
-    let ports = EarlyPorts::bind(&config)?;
+    let ports = EarlyPorts::bind(&config, credentials.certificates.as_ref())?;
     let opened = data::open(&config, ask)?;
     let (members, recovery) = (&opened.start.members, &opened.data.recovery);
     let place = Place::find(&config, members, recovery)?;

@@ -1,8 +1,10 @@
 //! TLS on the client ports: programs that speak it, clients that mean harm, and certificates that
 //! change.
 
+mod expiry;
 mod handshakes;
 mod loads;
+mod openssl;
 mod programs;
 mod renewal;
 

@@ -292,7 +292,7 @@ const DISK: [Metric; 14] = [
     }),
     gauge(
         "kvorum_certificate_expiry_timestamp_seconds",
-        "When the certificate in --tls-cert-file ends; left out without one.",
+        "When the certificate that the node is serving expires; absent without TLS.",
         |source, out| source.view.certificate_ends_s.iter().for_each(|ends_s| out.one(ends_s)),
     ),
     gauge(
