@@ -79,7 +79,7 @@ pub use run::{
     check_call, grows_data, is_alone, is_message, is_read, look, look_at_all, run, run_slice,
     run_transaction,
 };
-pub use script::{ScriptKeys, is_permitted, run_for_script};
+pub use script::{ScriptKeys, run_for_script};
 pub use shape::Shape;
 pub use slice::Slice;
 pub use slow_log::SlowLog;

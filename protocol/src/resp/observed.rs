@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::args::Arguments;
 use super::commands::row::{Row, Secrets, State};
-use super::commands::{NUMBERS, by_number, keys_in, resolve};
+use super::commands::{NUMBERS, by_number, resolve};
 use crate::command::Call;
 
 /// What stands for a password, as in Redis.
@@ -207,7 +207,8 @@ impl<'a> Observed<'a> {
     /// The keys that it names.
     #[must_use]
     pub fn keys(&self) -> Vec<&'a [u8]> {
-        self.row().and_then(|row| keys_in(row, self.args).ok()).unwrap_or_default()
+        let keys = self.row().into_iter().flat_map(|row| row.keys(self.args));
+        keys.map(|(at, _)| self.args.get(at)).collect()
     }
 
     /// What it is about: keys, or the names of users, settings and members. Never a value.

@@ -22,6 +22,12 @@ pub enum ScriptKeys<'k> {
 }
 
 impl ScriptKeys<'_> {
+    /// Returns the cluster version in force.
+    #[must_use]
+    pub fn cluster_version(&self) -> u16 {
+        self.state().cluster_version()
+    }
+
     fn state(&self) -> &dyn Keyspace {
         match self {
             ScriptKeys::Look(keys, _) => *keys,
@@ -101,12 +107,6 @@ fn further_work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
     }
 }
 
-/// Whether a user has the right to a command; `None` when it is no command.
-#[must_use]
-pub fn is_permitted(user: Option<&User>, args: Arguments<'_>) -> Option<bool> {
-    super::acl::check_command(user, args, COUNTED_LOOPS)
-}
-
 fn run<'a>(
     user: Option<&User>,
     keys: &mut ScriptKeys<'_>,
@@ -115,7 +115,7 @@ fn run<'a>(
     work_done: &mut usize,
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
-    reply.cluster_version = keys.state().cluster_version();
+    reply.cluster_version = keys.cluster_version();
     let row = resolve_in(args, reply.cluster_version).map_err(|refusal| match refusal {
         CommandError::WrongArity(_) => {
             CommandError::Words("ERR Wrong number of args calling Redis command from script")
@@ -124,7 +124,7 @@ fn run<'a>(
     })?;
     check_lengths(row, args)?;
     if let Some(user) = user.filter(|_| row.is_for_scripts() || row.name == "select") {
-        let permitted = user.permits_row(row, args);
+        let permitted = user.permits_row(row, args, reply.cluster_version);
         permitted.map_err(|denial| CommandError::Words(denial.to_script()))?;
     }
     match (row.name, &mut *keys) {

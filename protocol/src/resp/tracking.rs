@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::args::Args;
-use super::commands::{keys_in, resolve};
+use super::commands::resolve;
 use crate::command::{Call, Op};
 use crate::request::{Read, Request};
 
@@ -89,7 +89,6 @@ fn keys_of_call(call: Call<'_>, each: &mut dyn FnMut(&[u8])) {
     let args = args.load(call);
     let Ok(row) = resolve(args) else { return };
     if row.reads() || row.has_movable_keys() {
-        // A script that names no keys as it should is refused.
-        keys_in(row, args).into_iter().flatten().for_each(each);
+        row.keys(args).for_each(|(at, _)| each(args.get(at)));
     }
 }

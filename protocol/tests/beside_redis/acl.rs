@@ -108,6 +108,10 @@ const COMMANDS: &[&str] = &[
     "set b1 v",
     "set b1 v get",
     "set c v",
+    "setex c 5 v",
+    "psetex c 5 v",
+    "setnx c v",
+    "getdel c",
     "mget a b1",
     "mset a 1 c 2",
     "msetnx c 1",
@@ -211,7 +215,7 @@ const COMMANDS: &[&str] = &[
     "config nosuch",
 ];
 
-fn words(text: &str) -> Vec<Vec<u8>> {
+pub fn words(text: &str) -> Vec<Vec<u8>> {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 

@@ -13,6 +13,8 @@ mod redis;
 #[path = "../resp_support/mod.rs"]
 mod resp_support;
 mod server;
+mod table;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut, PLACES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -22,6 +23,7 @@ pub struct Model {
     pub version: LogIndex,
     pub time: LogTimeMs,
     pub chance: u64,
+    pub cluster_version: u16,
 }
 
 impl Model {
@@ -32,6 +34,7 @@ impl Model {
             version: LogIndex(1),
             time: LogTimeMs(0),
             chance: 0,
+            cluster_version: NEWEST,
         }
     }
 
@@ -75,7 +78,7 @@ impl Keyspace for Model {
     }
 
     fn cluster_version(&self) -> u16 {
-        kvorum_protocol::cluster_version::NEWEST
+        self.cluster_version
     }
 
     fn database(&self) -> u8 {
@@ -138,7 +141,7 @@ impl Keyspace for View<'_> {
     }
 
     fn cluster_version(&self) -> u16 {
-        kvorum_protocol::cluster_version::NEWEST
+        self.model.cluster_version
     }
 
     fn database(&self) -> u8 {

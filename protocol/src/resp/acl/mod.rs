@@ -17,13 +17,15 @@ mod user;
 
 pub use denials::{Context, Denials};
 pub use requests::in_name_of;
-pub(super) use selector::modifier_version;
+pub(super) use user::modifier_version;
 pub use user::{ModifierError, User};
 
 use super::args::Arguments;
-use super::command_error::CommandError;
-use super::commands::{resolve, resolve_in};
+use super::commands::row::Row;
+use super::commands::words::is;
+use super::commands::{absent_rows, named, resolve};
 use super::encode::Reply;
+use crate::cluster_version::{HARDENED, NEWEST};
 use std::fmt;
 
 /// The user that a connection has before it logs in.
@@ -141,19 +143,39 @@ pub fn judge(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
         return None;
     }
     let Some(user) = user else { return Some(Refusal::LoginRequired) };
-    user.permits_row(row, args).err().map(Refusal::Denied)
+    user.permits_row(row, args, NEWEST).err().map(Refusal::Denied)
 }
 
-/// Whether a script's user may run a command; `None` if the command is unknown. A script without a
-/// user may run everything.
-pub(super) fn check_command(
+/// Answers `redis.acl_check_cmd`: whether the user of a script may run a command, or `None` if the
+/// command is unknown. A script without a user may run everything.
+#[must_use]
+pub fn check_command(
     user: Option<&User>,
     args: Arguments<'_>,
     cluster_version: u16,
 ) -> Option<bool> {
-    let row = match resolve_in(args, cluster_version) {
-        Err(CommandError::WrongArity(_)) => return Some(user.is_none()),
-        row => row.ok()?,
+    let row = match named(args, cluster_version) {
+        Ok((_, row)) => *row,
+        Err(_) => absent_row(args, cluster_version)?,
     };
-    Some(user.is_none_or(|user| user.permits_row(row, args).is_ok()))
+    let Some(user) = user else { return Some(true) };
+    let is_permitted = user.permits_row(&row, args, cluster_version).is_ok();
+    Some(match cluster_version >= HARDENED {
+        true => is_permitted || row.is_for_all(),
+        false => is_permitted && row.takes(args.len()),
+    })
+}
+
+/// Returns the command or subcommand of Redis that `args` name and kvorum lacks.
+fn absent_row(args: Arguments<'_>, cluster_version: u16) -> Option<Row> {
+    let rows = || absent_rows(cluster_version);
+    let mut name = args.get(0).to_vec();
+    if name.contains(&b'|') {
+        return None;
+    }
+    let is_parent = |row: Row| row.parent_name().is_some_and(|parent| is(&name, parent));
+    if args.len() > 1 && rows().any(is_parent) {
+        name = [&name, args.get(1)].join(&b'|');
+    }
+    rows().find(|row| is(&name, row.name))
 }

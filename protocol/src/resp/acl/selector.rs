@@ -1,13 +1,17 @@
 //! What some rules together allow: commands, keys and channels.
 
-use super::access::{Use, each_channel, each_key, prefix};
+use super::access::{each_channel, prefix};
 use super::user::ModifierError;
 use super::{CATEGORIES, Reason};
-use crate::cluster_version::{COMMANDS, NEWEST};
+use crate::cluster_version::{HARDENED, NEWEST};
 use crate::resp::args::Arguments;
-use crate::resp::commands::find;
+use crate::resp::commands::key_spec::KeyUse;
 use crate::resp::commands::row::Row;
+use crate::resp::commands::{absent_rows, find};
 use crate::resp::glob;
+
+/// Stands for the cluster version of stored rules. Their names were checked when they were set.
+pub(super) const STORED: u16 = u16::MAX;
 
 /// Keys that may be used.
 #[derive(Clone, PartialEq, Eq)]
@@ -64,6 +68,8 @@ impl Selector {
             (self.all_commands, self.rules) = (true, Vec::new());
         } else if is(&["nocommands", "-@all"]) {
             (self.all_commands, self.rules) = (false, Vec::new());
+        } else if is(&["alldbs"]) && cluster_version >= HARDENED {
+            // Valkey prints this for every user. Users here always have all databases.
         } else {
             match word {
                 [b'~' | b'%', ..] => self.add_keys(word)?,
@@ -122,7 +128,9 @@ impl Selector {
         cluster_version: u16,
     ) -> Result<(), ModifierError> {
         let name = str::from_utf8(name).map_err(|_| ModifierError::Unknown)?.to_ascii_lowercase();
-        check_rule(allows, &name, cluster_version)?;
+        if cluster_version != STORED {
+            check_rule(allows, &name, cluster_version)?;
+        }
         // What was said of the same command before does not count any more.
         self.rules.retain(|rule| {
             let before = rule[1..].strip_prefix(&name[..]);
@@ -136,17 +144,21 @@ impl Selector {
     /// Whether a command passes with its arguments.
     pub(super) fn permits<'a>(
         &self,
-        row: &'static Row,
+        row: &Row,
         args: Arguments<'a>,
+        cluster_version: u16,
     ) -> Result<(), Obstacle<'a>> {
         if !self.permits_command(row, args) {
             return Err((Reason::Command, 0, row.name.as_bytes()));
         }
         if !self.all_keys {
-            each_key(row, args, |at, key, used| match self.permits_key(key, used) {
-                true => Ok(()),
-                false => Err((Reason::Key, at, key)),
-            })?;
+            let needs_read = row.needed_read_permission_in(cluster_version);
+            for (at, usage) in row.keys(args).filter(|(_, usage)| *usage != KeyUse::NotKey) {
+                let usage = if needs_read { KeyUse::ReadUpdate } else { usage };
+                if !self.permits_key(args.get(at), usage) {
+                    return Err((Reason::Key, at, args.get(at)));
+                }
+            }
             if let Some(prefix) = prefix(row, args).filter(|prefix| !self.permits_prefix(prefix)) {
                 return Err((Reason::Key, 1, prefix));
             }
@@ -170,9 +182,11 @@ impl Selector {
         last.unwrap_or(self.all_commands)
     }
 
-    fn permits_key(&self, key: &[u8], used: Use) -> bool {
+    fn permits_key(&self, key: &[u8], usage: KeyUse) -> bool {
         self.keys.iter().any(|KeyPattern { reads, writes, pattern }| {
-            (*reads || !used.reads) && (*writes || !used.writes) && glob::matches(pattern, key)
+            (*reads || !usage.reads())
+                && (*writes || !usage.writes())
+                && glob::matches(pattern, key)
         })
     }
 
@@ -242,41 +256,37 @@ fn check_pattern(pattern: &[u8]) -> Result<(), ModifierError> {
     if pattern.iter().all(is_plain) { Ok(()) } else { Err(ModifierError::Syntax) }
 }
 
-/// Returns the lowest cluster version that accepts one word of `ACL SETUSER`, or [`COMMANDS`] if
-/// none does. The word may be a selector or a part of one.
-pub(in crate::resp) fn modifier_version(word: &[u8]) -> u16 {
-    let word = word.strip_prefix(b"(").unwrap_or(word);
-    let rules = word.strip_suffix(b")").unwrap_or(word).split(|byte| *byte == b' ');
-    let first_version = |rule| {
-        (COMMANDS..=NEWEST).find(|version| Selector::default().change(rule, *version).is_ok())
-    };
-    rules.filter_map(first_version).fold(COMMANDS, u16::max)
-}
-
-/// Whether there is what a rule names: `get`, `@read`, `config|get`, or with a first argument
-/// `select|0`.
+/// Checks that a rule names something that exists under a cluster version: `get`, `@read`,
+/// `config|get`, or a command with its first argument, `select|0`.
 fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), ModifierError> {
+    let absent = || absent_rows(cluster_version);
+    let exists = |name: &str| {
+        find(name.as_bytes(), cluster_version).is_some() || absent().any(|row| row.name == name)
+    };
     if let Some(category) = name.strip_prefix('@') {
-        let is_known = CATEGORIES.contains(&category);
+        let is_known = CATEGORIES.contains(&category) || absent().any(|row| row.is_in(name));
         return if is_known { Ok(()) } else { Err(ModifierError::Unknown) };
     }
-    if find(name.as_bytes(), cluster_version).is_some() {
+    if exists(name) {
         return Ok(());
     }
-    let Some((command, word)) = name.rsplit_once('|').filter(|_| allows) else {
-        return Err(ModifierError::Unknown);
+    let split = name.rsplit_once('|').filter(|(command, _)| allows && exists(command));
+    let (command, word) = split.ok_or(ModifierError::Unknown)?;
+    let has_subcommands = match find(command.as_bytes(), cluster_version) {
+        Some(row) => !row.subcommands(cluster_version).is_empty(),
+        None => absent().any(|row| row.parent_name() == Some(command)),
     };
-    match find(command.as_bytes(), cluster_version) {
-        Some(_) if command.contains('|') => Err(ModifierError::FirstArgument),
-        Some(_) if word.is_empty() => Err(ModifierError::Syntax),
-        Some(row) if row.subcommands(cluster_version).is_empty() => Ok(()),
-        _ => Err(ModifierError::Unknown),
+    match has_subcommands {
+        _ if command.contains('|') => Err(ModifierError::FirstArgument),
+        _ if word.is_empty() => Err(ModifierError::Syntax),
+        true => Err(ModifierError::Unknown),
+        false => Ok(()),
     }
 }
 
 /// Whether a rule says something of a command with these arguments.
 fn speaks_of(name: &str, row: &Row, args: Arguments<'_>) -> bool {
-    let parent = row.name.split_once('|').map(|(parent, _)| parent);
+    let parent = row.parent_name();
     if name.starts_with('@') {
         let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));
         return row.is_in(name) || parent().is_some_and(|parent| parent.is_in(name));

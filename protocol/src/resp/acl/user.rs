@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::selector::Selector;
+use super::selector::{STORED, Selector};
 use super::{Denial, Reason};
-use crate::cluster_version::NEWEST;
+use crate::cluster_version::{COMMANDS, HARDENED, NEWEST};
 use crate::resp::args::Arguments;
 use crate::resp::commands::resolve;
 use crate::resp::commands::row::Row;
@@ -105,7 +105,7 @@ impl User {
             let end = if rest[0] == b'(' { b')' } else { b' ' };
             let at = rest.iter().position(|byte| *byte == end).unwrap_or(rest.len());
             let at = if end == b')' { (at + 1).min(rest.len()) } else { at };
-            let _ = user.change(&rest[..at]);
+            let _ = user.change_in(&rest[..at], STORED);
             rest = rest[at..].strip_prefix(b" ").unwrap_or(&rest[at..]);
         }
         user
@@ -127,9 +127,10 @@ impl User {
     ) -> Result<(), ModifierError> {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         match word {
-            // A dump that is restored was always looked through.
             b"" => {}
+            // kvorum always validates a dump that it restores.
             _ if is("sanitize-payload") => {}
+            _ if is("skip-sanitize-payload") && cluster_version >= HARDENED => {}
             _ if is("on") => self.is_on = true,
             _ if is("off") => self.is_on = false,
             _ if is("nopass") => (self.needs_no_password, self.passwords) = (true, Vec::new()),
@@ -230,7 +231,7 @@ impl User {
     /// # Errors
     /// What it lacks the right to.
     pub fn permits(&self, args: Arguments<'_>) -> Result<(), Denial> {
-        resolve(args).map_or(Ok(()), |row| self.permits_row(row, args))
+        resolve(args).map_or(Ok(()), |row| self.permits_row(row, args, NEWEST))
     }
 
     /// Whether it still may listen to a channel, or to a pattern of them.
@@ -242,13 +243,14 @@ impl User {
 
     pub(in crate::resp) fn permits_row(
         &self,
-        row: &'static Row,
+        row: &Row,
         args: Arguments<'_>,
+        cluster_version: u16,
     ) -> Result<(), Denial> {
         // Of several selectors the one counts that has come furthest.
         let mut furthest = (Reason::Command, 0, row.name.as_bytes());
         for selector in std::iter::once(&self.root).chain(&self.others) {
-            let Err(obstacle) = selector.permits(row, args) else { return Ok(()) };
+            let Err(obstacle) = selector.permits(row, args, cluster_version) else { return Ok(()) };
             if (obstacle.0, obstacle.1) > (furthest.0, furthest.1) {
                 furthest = obstacle;
             }
@@ -256,6 +258,17 @@ impl User {
         let (reason, _, object) = furthest;
         Err(Denial { reason, object: object.into() })
     }
+}
+
+/// Returns the lowest cluster version that accepts one word of `ACL SETUSER`, or [`COMMANDS`] if
+/// none does. The word may be a selector or a part of one.
+pub(in crate::resp) fn modifier_version(word: &[u8]) -> u16 {
+    let word = word.strip_prefix(b"(").unwrap_or(word);
+    let rules = word.strip_suffix(b")").unwrap_or(word).split(|byte| *byte == b' ');
+    let first_version = |rule| {
+        (COMMANDS..=NEWEST).find(|version| User::default().change_in(rule, *version).is_ok())
+    };
+    rules.filter_map(first_version).fold(COMMANDS, u16::max)
 }
 
 fn is_hash(word: &str) -> bool {

@@ -363,7 +363,7 @@ fn dry_run<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) 
         CommandError::WrongArity(name) => CommandError::WrongArity(name),
         _ => CommandError::Missing("Command", call.get(0)),
     })?;
-    match user.permits_row(row, call) {
+    match user.permits_row(row, call, reply.cluster_version) {
         Ok(()) => reply.simple("OK"),
         Err(_) if row.is_for_all() => reply.simple("OK"),
         Err(denial) => denial.explain(reply),

@@ -1,8 +1,9 @@
 //! `BITFIELD`: whole numbers of any width within a string.
 
 use super::bits::{offset, offset_of_field};
+use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
-use super::row::{About, Answered, Argument, KEY, Keys, Kind, Row, Run, argument, many, token};
+use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, many, token};
 use super::strings::{READ, WRITE};
 use super::words::{integer, is};
 use crate::cluster_version::COUNTED_LOOPS;
@@ -25,6 +26,7 @@ pub(super) const ROWS: &[Row] = &[
         summary: "Reads, sets and counts up numbers of any width within a value.",
         about: About {
             categories: &["@write", "@bitmap", "@slow"],
+            keys: &[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use)],
             since: "3.2.0",
             group: "bitmap",
             complexity: "O(1) for each subcommand",
@@ -39,7 +41,7 @@ pub(super) const ROWS: &[Row] = &[
         summary: "Reads numbers of any width within a value.",
         about: About {
             categories: &["@read", "@bitmap", "@fast"],
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RO", "access"] }),
+            keys: &[KeySpec::one(1, KeyUse::Read)],
             since: "6.0.0",
             group: "bitmap",
             complexity: "O(1) for each subcommand",
@@ -48,6 +50,12 @@ pub(super) const ROWS: &[Row] = &[
         },
     },
 ];
+
+/// `BITFIELD` writes its key only with `SET` or `INCRBY`.
+fn key_use(args: Arguments<'_>) -> KeyUse {
+    let writes = args.from(1).skip(1).any(|word| is(word, "SET") || is(word, "INCRBY"));
+    if writes { KeyUse::ReadUpdate } else { KeyUse::Read }
+}
 
 const SET: Argument =
     token("SET", "set-block", Kind::Block(&[ENCODING, OFFSET, argument("value", Kind::Integer)]));

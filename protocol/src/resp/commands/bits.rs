@@ -1,8 +1,9 @@
 //! Strings that are bits: number 0 is the highest one of the first byte.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::word;
-use super::row::{About, Answered, Argument, KEY, Keys, Kind, Row, Run, argument, many, optional};
+use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, many, optional};
 use super::strings::{READ, WRITE, store};
 use super::words::{integer, is};
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -89,7 +90,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(bitop),
         summary: "Stores what AND, OR, XOR or NOT make of values.",
         about: About {
-            keys: Some(Keys { first: 2, last: -1, step: 1, access: &["RW", "access", "update"] }),
+            keys: &[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)],
             since: "2.6.0",
             complexity: "O(N) where N is the length of the longest value",
             arguments: &[

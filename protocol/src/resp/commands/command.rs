@@ -1,9 +1,7 @@
 //! `COMMAND` and its subcommands: the table, printed.
 
-use super::row::{
-    About, Answered, Argument, Keys, Kind, Row, Run, argument, many, optional, token,
-};
-use super::scripts::count_keys;
+use super::key_spec::{Find, KeySpec, KeyUse};
+use super::row::{About, Answered, Argument, Kind, Row, Run, argument, many, optional, token};
 use super::server::SERVER;
 use super::words::is;
 use super::{all_in, find, resolve_in, rows};
@@ -185,57 +183,47 @@ fn list<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// The keys of the command that begins with the third word, and what happens to them.
-fn keys_of<'a>(
-    args: Arguments<'a>,
+/// Returns the keys of the command that begins with the third word, each with its use.
+fn keys_of(
+    args: Arguments<'_>,
     cluster_version: u16,
-) -> Result<(Vec<&'a [u8]>, &'static [&'static str]), CommandError<'a>> {
+) -> Result<Vec<(&[u8], KeyUse)>, CommandError<'_>> {
+    const WRONG_COUNT: CommandError<'static> =
+        CommandError::Words("ERR Invalid number of arguments specified for command");
     let call = args.rest(2);
     let row = resolve_in(call, cluster_version).map_err(|refusal| match refusal {
-        CommandError::WrongArity(_) => {
-            CommandError::Words("ERR Invalid number of arguments specified for command")
-        }
+        CommandError::WrongArity(_) => WRONG_COUNT,
         _ => CommandError::Words("ERR Invalid command specified"),
     })?;
-    let found = keys_in(row, call).map_err(|_| {
-        CommandError::Words("ERR Invalid number of arguments specified for command")
-    })?;
-    let access: &'static [&'static str] = match row.about.keys {
-        _ if row.has_movable_keys() && row.reads() => &["RO", "access"],
-        _ if row.has_movable_keys() => &["RW", "access", "update"],
-        Some(keys) => keys.access,
-        None => return Err(CommandError::Words("ERR The command has no key arguments")),
+    let specs = match row.reported_keys(cluster_version) {
+        [] => row.about.keys,
+        reported => reported,
     };
-    Ok((found, access))
-}
-
-/// The keys among the arguments of a command.
-pub(in crate::resp) fn keys_in<'a>(
-    row: &Row,
-    args: Arguments<'a>,
-) -> Result<Vec<&'a [u8]>, CommandError<'static>> {
-    if row.has_movable_keys() {
-        let count = count_keys(args)?;
-        return Ok(args.from(3).take(count).collect());
+    if specs.is_empty() {
+        return Err(CommandError::Words("ERR The command has no key arguments"));
     }
-    let found = (1..args.len()).filter(|at| row.is_key(*at, args.len()));
-    Ok(found.map(|at| args.get(at)).collect())
+    let mut keys = Vec::new();
+    for spec in specs {
+        let (positions, usage) = (spec.positions(call).ok_or(WRONG_COUNT)?, spec.usage_with(call));
+        keys.extend(positions.map(|at| (call.get(at), usage)));
+    }
+    Ok(keys)
 }
 
 fn get_keys<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let (keys, _) = keys_of(args, reply.cluster_version)?;
+    let keys = keys_of(args, reply.cluster_version)?;
     reply.array(keys.len());
-    keys.iter().for_each(|key| reply.bulk(key));
+    keys.iter().for_each(|(key, _)| reply.bulk(key));
     Ok(())
 }
 
 fn get_keys_and_flags<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let (keys, access) = keys_of(args, reply.cluster_version)?;
+    let keys = keys_of(args, reply.cluster_version)?;
     reply.array(keys.len());
-    for key in keys {
+    for (key, usage) in keys {
         reply.array(2);
         reply.bulk(key);
-        words(reply, access);
+        words(reply, usage.flags());
     }
     Ok(())
 }
@@ -270,12 +258,12 @@ fn entry(reply: &mut Reply<'_>, row: &Row) {
     reply.bulk(row.name.as_bytes());
     reply.signed(i64::from(row.arity));
     words(reply, about.flags);
-    reply.unsigned(about.keys.map_or(0, |keys| u64::from(keys.first)));
-    reply.signed(about.keys.map_or(0, |keys| i64::from(keys.last)));
-    reply.signed(about.keys.map_or(0, |keys| i64::from(keys.step)));
+    let specs = row.reported_keys(reply.cluster_version);
+    key_range(specs).into_iter().for_each(|number| reply.signed(number));
     words(reply, about.categories);
     words(reply, &[]);
-    key_specifications(reply, about.keys);
+    reply.set(specs.len());
+    specs.iter().for_each(|spec| key_specification(reply, spec));
     let subcommands = row.subcommands(reply.cluster_version);
     reply.array(subcommands.len());
     for sub in subcommands {
@@ -290,31 +278,43 @@ fn words(reply: &mut Reply<'_>, words: &[&str]) {
     }
 }
 
-fn key_specifications(reply: &mut Reply<'_>, keys: Option<Keys>) {
-    let Some(keys) = keys else {
-        return reply.set(0);
-    };
-    reply.set(1);
+/// Returns the first key, the last key and the step, which describe the keys to clients that do not
+/// read key specifications. The ranges of one command are adjacent.
+fn key_range(specs: &[KeySpec]) -> [i64; 3] {
+    let ranges = specs.iter().filter_map(|spec| match spec.find {
+        Find::Range { last, step } => Some([spec.first.into(), last.into(), step.into()]),
+        Find::Counted => None,
+    });
+    ranges.reduce(|[first, _, step], [_, last, _]| [first, last, step]).unwrap_or_default()
+}
+
+fn key_specification(reply: &mut Reply<'_>, spec: &KeySpec) {
     reply.map(3);
     reply.bulk(b"flags");
-    words(reply, keys.access);
+    let variable = spec.variable.map(|_| "variable_flags");
+    words(reply, &[spec.usage.flags(), variable.as_slice()].concat());
+    let first = i64::from(spec.first);
     reply.bulk(b"begin_search");
-    reply.map(2);
-    field(reply, "type", "index");
-    reply.bulk(b"spec");
-    reply.map(1);
-    number(reply, "index", i64::from(keys.first));
+    search(reply, "index", &[("index", first)]);
     reply.bulk(b"find_keys");
+    match spec.find {
+        Find::Range { last, step } => {
+            // Redis counts a positive last position from the first key.
+            let last = if last < 0 { last.into() } else { i64::from(last) - first };
+            search(reply, "range", &[("lastkey", last), ("keystep", step.into()), ("limit", 0)]);
+        }
+        Find::Counted => {
+            search(reply, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+        }
+    }
+}
+
+fn search(reply: &mut Reply<'_>, kind: &str, numbers: &[(&str, i64)]) {
     reply.map(2);
-    field(reply, "type", "range");
+    field(reply, "type", kind);
     reply.bulk(b"spec");
-    reply.map(3);
-    // Counted from the first key.
-    let last =
-        if keys.last < 0 { keys.last.into() } else { i64::from(keys.last) - i64::from(keys.first) };
-    number(reply, "lastkey", last);
-    number(reply, "keystep", i64::from(keys.step));
-    number(reply, "limit", 0);
+    reply.map(numbers.len());
+    numbers.iter().for_each(|(name, value)| number(reply, name, *value));
 }
 
 fn named_docs(reply: &mut Reply<'_>, rows: Vec<&Row>) {
@@ -334,25 +334,29 @@ fn doc(reply: &mut Reply<'_>, row: &Row) {
     field(reply, "since", about.since);
     field(reply, "group", about.group);
     field(reply, "complexity", about.complexity);
-    arguments(reply, about.arguments);
+    let last_spec = row.reported_keys(reply.cluster_version).len().saturating_sub(1);
+    arguments(reply, about.arguments, last_spec);
     if !subcommands.is_empty() {
         reply.bulk(b"subcommands");
         named_docs(reply, subcommands);
     }
 }
 
-fn arguments(reply: &mut Reply<'_>, arguments: &[Argument]) {
+/// Each key argument refers to the next key specification, up to `last_spec`.
+fn arguments(reply: &mut Reply<'_>, arguments: &[Argument], last_spec: usize) {
     if arguments.is_empty() {
         return;
     }
     reply.bulk(b"arguments");
     reply.array(arguments.len());
+    let mut spec = 0;
     for argument in arguments {
-        one_argument(reply, argument);
+        one_argument(reply, argument, spec.min(last_spec));
+        spec += usize::from(matches!(argument.kind, Kind::Key));
     }
 }
 
-fn one_argument(reply: &mut Reply<'_>, argument: &Argument) {
+fn one_argument(reply: &mut Reply<'_>, argument: &Argument, spec: usize) {
     let (kind, inner): (&str, &[Argument]) = match argument.kind {
         Kind::Key => ("key", &[]),
         Kind::String => ("string", &[]),
@@ -373,7 +377,8 @@ fn one_argument(reply: &mut Reply<'_>, argument: &Argument) {
     field(reply, "type", kind);
     field(reply, "display_text", argument.name);
     if is_key {
-        number(reply, "key_spec_index", 0);
+        reply.bulk(b"key_spec_index");
+        reply.unsigned(spec as u64);
     }
     if let Some(token) = argument.token {
         field(reply, "token", token);
@@ -382,7 +387,7 @@ fn one_argument(reply: &mut Reply<'_>, argument: &Argument) {
         reply.bulk(b"flags");
         words(reply, &flags);
     }
-    self::arguments(reply, inner);
+    self::arguments(reply, inner, 0);
 }
 
 fn field(reply: &mut Reply<'_>, name: &str, value: &str) {

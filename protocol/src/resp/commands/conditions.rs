@@ -1,11 +1,12 @@
 //! Changes that depend on what is there: by its value, its digest or its version.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::{
     Condition, EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Options, PX, PXAT, digest,
     lifetime,
 };
-use super::row::{ABOUT, About, Answered, KEY, Keys, Kind, Row, Run, argument, optional};
+use super::row::{ABOUT, About, Answered, KEY, Kind, Row, Run, argument, optional};
 use super::strings::store;
 use super::words::integer;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -17,7 +18,7 @@ use crate::resp::encode::Reply;
 const READ: About = About {
     flags: &["readonly", "fast"],
     categories: &["@read", "@string", "@fast"],
-    keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RO", "access"] }),
+    keys: &[KeySpec::one(1, KeyUse::Read)],
     since: "8.4.0",
     group: "string",
     arguments: &[KEY],
@@ -27,7 +28,7 @@ const READ: About = About {
 const DELETE: About = About {
     flags: &["write", "fast"],
     categories: &["@write", "@string", "@fast"],
-    keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RM", "delete"] }),
+    keys: &[KeySpec::one(1, KeyUse::Remove)],
     ..READ
 };
 
@@ -73,7 +74,7 @@ pub(super) const ROWS: &[Row] = &[
         summary: "Stores a value if the key has this version, or returns the one it has.",
         about: About {
             flags: &["write", "denyoom", "fast"],
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "access", "update"] }),
+            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
             arguments: &[
                 KEY,
                 argument("version", Kind::Integer),

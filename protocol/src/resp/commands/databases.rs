@@ -1,8 +1,9 @@
 //! All keys of a database at once, and what moves between databases.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::keys::{READ, copied};
 use super::options::word;
-use super::row::{About, Answered, Argument, KEY, Keys, Kind, Row, Run, argument, optional, token};
+use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, optional, token};
 use super::words::{database, integer, is, short_integer};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::DATABASES;
@@ -103,7 +104,7 @@ pub(super) const ROWS: &[Row] = &[
         about: About {
             flags: &["write", "fast"],
             categories: &["@keyspace", "@write", "@fast"],
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "access", "delete"] }),
+            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
             arguments: &[KEY, argument("db", Kind::Integer)],
             ..LOOK
         },

@@ -2,8 +2,9 @@
 //! which is refused.
 
 use super::command::help;
+use super::key_spec::{KeySpec, KeyUse};
 use super::row::{
-    ABOUT, About, Answered, KEY, Keys, Kind, Row, Run, Scene, argument, many, optional, token,
+    ABOUT, About, Answered, KEY, Kind, Row, Run, Scene, argument, many, optional, token,
 };
 use super::words::{integer, is};
 use crate::keyspace::Keyspace;
@@ -158,7 +159,7 @@ const MEMORY: &[Row] = &[
         about: About {
             flags: &["readonly"],
             categories: &["@read", "@slow"],
-            keys: Some(Keys { first: 2, last: 2, step: 1, access: &["RO"] }),
+            keys: &[KeySpec::one(2, KeyUse::Inspect)],
             since: "4.0.0",
             arguments: &[KEY, optional(token("SAMPLES", "count", Kind::Integer))],
             ..FAMILY

@@ -1,8 +1,9 @@
 //! Keys that end.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::row::{
-    ABOUT, About, Answered, Argument, KEY, Keys, Kind, Row, Run, argument, optional, token,
+    ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, optional, token,
 };
 use super::words::{Unit, integer, is};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
@@ -15,7 +16,7 @@ use crate::types::LogTimeMs;
 const WRITE: About = About {
     flags: &["write", "fast"],
     categories: &["@keyspace", "@write", "@fast"],
-    keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "update"] }),
+    keys: &[KeySpec::one(1, KeyUse::Update)],
     group: "generic",
     arguments: &[KEY],
     ..ABOUT
@@ -24,7 +25,7 @@ const WRITE: About = About {
 const READ: About = About {
     flags: &["readonly", "fast"],
     categories: &["@keyspace", "@read", "@fast"],
-    keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RO", "access"] }),
+    keys: &[KeySpec::one(1, KeyUse::Read)],
     ..WRITE
 };
 

@@ -1,9 +1,9 @@
 //! Keys, whatever their values are.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::requests::{key, keys, logged_keys, read, write};
 use super::row::{
-    ABOUT, About, Answered, KEY, Keys, Kind, Quick, Row, Run, State, argument, many, optional,
-    token,
+    ABOUT, About, Answered, KEY, Kind, Quick, Row, Run, State, argument, many, optional, token,
 };
 use super::words::{database, is};
 use crate::command::Op;
@@ -28,7 +28,7 @@ pub(super) const READ: About = About {
 const DELETE: About = About {
     flags: &["write"],
     categories: &["@keyspace", "@write", "@slow"],
-    keys: Some(Keys { first: 1, last: -1, step: 1, access: &["RM", "delete"] }),
+    keys: &[KeySpec::range(1, -1, 1, KeyUse::Remove)],
     group: "generic",
     complexity: "O(N) where N is the number of keys",
     arguments: &[many(KEY)],
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Quick(Quick { fits: is_read, request: exists_request }, State::Look(exists)),
         summary: "Counts how many of the keys exist.",
         about: About {
-            keys: Some(Keys { first: 1, last: -1, step: 1, access: &["RO"] }),
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
             complexity: "O(N) where N is the number of keys",
             arguments: &[many(KEY)],
             ..READ
@@ -72,11 +72,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         run: Run::Quick(Quick { fits: is_read, request: kind_request }, State::Look(kind)),
         summary: "Returns 'string', or 'none' for an absent key.",
-        about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RO"] }),
-            arguments: &[KEY],
-            ..READ
-        },
+        about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], arguments: &[KEY], ..READ },
     },
     Row {
         name: "touch",
@@ -84,7 +80,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Look(exists),
         summary: "Counts how many of the keys exist.",
         about: About {
-            keys: Some(Keys { first: 1, last: -1, step: 1, access: &["RO"] }),
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
             since: "3.2.1",
             complexity: "O(N) where N is the number of keys",
             arguments: &[many(KEY)],
@@ -98,7 +94,7 @@ pub(super) const ROWS: &[Row] = &[
         summary: "Copies a value and its deadline to another key.",
         about: About {
             flags: &["write", "denyoom"],
-            keys: Some(Keys { first: 1, last: 2, step: 1, access: &["OW", "update"] }),
+            keys: &[KeySpec::one(1, KeyUse::Read), KeySpec::one(2, KeyUse::Overwrite)],
             since: "6.2.0",
             complexity: "O(N) where N is the length of the value",
             arguments: &[
@@ -125,13 +121,14 @@ pub(super) const ROWS: &[Row] = &[
         about: About {
             flags: &["write", "fast"],
             categories: &["@keyspace", "@write", "@fast"],
+            keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Create)],
             ..RENAME
         },
     },
 ];
 
 const RENAME: About = About {
-    keys: Some(Keys { first: 1, last: 2, step: 1, access: &["RW", "access", "delete"] }),
+    keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Overwrite)],
     complexity: "O(N) where N is the length of the value",
     arguments: &[argument("key", Kind::Key), argument("newkey", Kind::Key)],
     ..DELETE

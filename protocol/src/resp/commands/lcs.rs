@@ -1,7 +1,8 @@
 //! `LCS`: what two strings have in common, in the same order.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
-use super::row::{About, Answered, KEY, Keys, Kind, Row, Run, argument, optional, token};
+use super::row::{About, Answered, KEY, Kind, Row, Run, argument, optional, token};
 use super::strings::READ;
 use super::words::{integer, is};
 use crate::keyspace::Keyspace;
@@ -18,7 +19,7 @@ pub(super) const ROWS: &[Row] = &[Row {
     about: About {
         flags: &["readonly"],
         categories: &["@read", "@string", "@slow"],
-        keys: Some(Keys { first: 1, last: 2, step: 1, access: &["RO", "access"] }),
+        keys: &[KeySpec::range(1, 2, 1, KeyUse::Read)],
         since: "7.0.0",
         complexity: "O(N*M) where N and M are the lengths of the values",
         arguments: &[

@@ -1,7 +1,8 @@
 //! Leases, and locks that wait for their turn. Redis has neither.
 
 use super::command::help;
-use super::row::{ABOUT, About, Answered, Argument, KEY, Keys, Kind, Row, Run, argument, many};
+use super::key_spec::{KeySpec, KeyUse};
+use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many};
 use super::strings::store;
 use super::words::integer;
 use crate::keyspace::{Keyspace, KeyspaceMut, LEASES, Leases};
@@ -45,7 +46,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(lock),
         summary: "Takes a lock, or waits for its turn. Returns a lease and a token; 0: it waits.",
         about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "insert"] }),
+            keys: &[KeySpec::one(1, KeyUse::Insert)],
             arguments: &[KEY, TTL, VALUE],
             ..GROW
         },
@@ -88,7 +89,7 @@ const LEASE: &[Row] = &[
         run: Run::Change(set),
         summary: "Stores values that end with a lease; none if it has ended.",
         about: About {
-            keys: Some(Keys { first: 3, last: -1, step: 2, access: &["OW", "update"] }),
+            keys: &[KeySpec::range(3, -1, 2, KeyUse::Overwrite)],
             complexity: "O(N) where N is the number of keys",
             arguments: &[ID, many(argument("data", Kind::Block(&[KEY, VALUE])))],
             ..GROW
@@ -100,7 +101,7 @@ const LEASE: &[Row] = &[
         run: Run::Change(attach),
         summary: "Lets keys end with a lease, until they are changed. Returns how many exist.",
         about: About {
-            keys: Some(Keys { first: 3, last: -1, step: 1, access: &["RW", "update"] }),
+            keys: &[KeySpec::range(3, -1, 1, KeyUse::Update)],
             complexity: "O(N) where N is the number of keys",
             arguments: &[ID, many(KEY)],
             ..WRITE

@@ -6,6 +6,7 @@
 //! A row that no release has yet names the next cluster version in `About::cluster_version`.
 //! The words that need explaining stand in `row`; `requests` makes requests of arguments.
 
+mod absent;
 mod acl;
 mod bitfield;
 mod bits;
@@ -19,6 +20,7 @@ mod databases;
 mod diagnosis;
 mod expiry;
 mod functions;
+pub(super) mod key_spec;
 mod keys;
 mod lcs;
 mod leases;
@@ -36,9 +38,10 @@ mod server;
 mod strings;
 mod tracking;
 mod transactions;
+mod version_3;
 pub(super) mod words;
 
-pub(super) use command::keys_in;
+pub(super) use absent::absent_rows;
 pub use connection::REDIS_VERSION;
 pub use connection::credentials;
 pub use keys::delete_one;

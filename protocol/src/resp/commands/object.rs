@@ -1,8 +1,9 @@
 //! `OBJECT`: what Redis tells of how a value is kept.
 
 use super::command::help;
+use super::key_spec::{KeySpec, KeyUse};
 use super::keys::READ;
-use super::row::{About, Answered, KEY, Keys, Row, Run};
+use super::row::{About, Answered, KEY, Row, Run};
 use super::words::integer;
 use crate::keyspace::Keyspace;
 use crate::resp::args::Arguments;
@@ -28,7 +29,7 @@ pub(super) const ROWS: &[Row] = &[Row {
 const ABOUT_KEY: About = About {
     flags: &["readonly"],
     categories: &["@keyspace", "@read", "@slow"],
-    keys: Some(Keys { first: 2, last: 2, step: 1, access: &["RO"] }),
+    keys: &[KeySpec::one(2, KeyUse::Inspect)],
     since: "2.2.3",
     arguments: &[KEY],
     ..READ
@@ -71,7 +72,7 @@ const SUBCOMMANDS: &[Row] = &[
         about: About {
             flags: &["loading", "stale"],
             categories: &["@keyspace", "@slow"],
-            keys: None,
+            keys: &[],
             since: "6.2.0",
             arguments: &[],
             ..ABOUT_KEY

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::command::help;
+use super::key_spec::{KeySpec, KeyUse};
 use super::row::{
-    ABOUT, About, Answered, Argument, Keys, Kind, Row, Run, Scene, argument, many, optional,
+    ABOUT, About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional,
 };
 use crate::error::DecodeError;
 use crate::keyspace::KeyspaceMut;
@@ -39,7 +40,7 @@ const LISTEN: About = About {
 };
 
 /// Redis Cluster finds the node of a shard channel as it finds that of a key.
-const SHARDED: Option<Keys> = Some(Keys { first: 1, last: -1, step: 1, access: &["not_key"] });
+const SHARDED: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyUse::NotKey)];
 
 const CHANNEL: Argument = argument("channel", Kind::String);
 const PATTERN: Argument = argument("pattern", Kind::Pattern);
@@ -59,7 +60,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Publish(spublish),
         summary: "Sends a message to the subscribers of a shard channel, on all nodes.",
         about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["not_key"] }),
+            keys: &[KeySpec::one(1, KeyUse::NotKey)],
             since: "7.0.0",
             arguments: &[SHARD_CHANNEL, argument("message", Kind::String)],
             ..PUBLISH

@@ -1,5 +1,6 @@
 //! What a row of the table is: all that is known of one command.
 
+use super::key_spec::{KeySpec, KeyUse};
 use crate::cluster_version::COMMANDS;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::Limits;
@@ -134,7 +135,7 @@ pub(in crate::resp) struct Scene<'s> {
 pub(in crate::resp) struct About {
     pub(super) flags: &'static [&'static str],
     pub(super) categories: &'static [&'static str],
-    pub(super) keys: Option<Keys>,
+    pub(super) keys: &'static [KeySpec],
     /// The version of Redis that brought the command.
     pub(super) since: &'static str,
     pub(super) group: &'static str,
@@ -161,18 +162,6 @@ pub(in crate::resp) enum Secrets {
     From(usize),
     /// This number of arguments behind this word.
     Behind { word: &'static [u8], count: usize },
-}
-
-/// Which arguments are keys.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Keys {
-    /// The number of the first one.
-    pub(super) first: u8,
-    /// The last one; -1: the last argument.
-    pub(super) last: i8,
-    pub(super) step: u8,
-    /// What happens to the keys, in the words of Redis's key specifications.
-    pub(super) access: &'static [&'static str],
 }
 
 /// One argument, as redis-cli shows it while a command is typed.
@@ -213,12 +202,21 @@ impl Row {
         if self.arity < 0 { count >= wanted } else { count == wanted }
     }
 
-    /// Whether the argument at `at` is a key, where there are `count`.
+    /// Whether the argument at `at` is a key at a fixed position, among `count` arguments.
     pub(in crate::resp) fn is_key(&self, at: usize, count: usize) -> bool {
-        let Some(Keys { first, last, step, .. }) = self.about.keys else { return false };
-        let last = usize::try_from(last).unwrap_or(count - 1);
-        let first = usize::from(first);
-        (first..=last).contains(&at) && (at - first).is_multiple_of(usize::from(step))
+        self.about.keys.iter().any(|spec| spec.has_position(at, count))
+    }
+
+    /// Returns the position and the use of each key. An invalid number of keys yields none, because
+    /// the command then fails. Shard channels are included.
+    pub(in crate::resp) fn keys<'a>(
+        &self,
+        args: Arguments<'a>,
+    ) -> impl Iterator<Item = (usize, KeyUse)> + use<'a> {
+        self.about.keys.iter().flat_map(move |spec| {
+            let usage = spec.usage_with(args);
+            spec.positions(args).into_iter().flatten().map(move |at| (at, usage))
+        })
     }
 
     /// Whether the command may make the data larger, so that it needs memory to be left.
@@ -229,23 +227,6 @@ impl Row {
     /// Whether the command says itself how many of its arguments are keys, as scripts do.
     pub(in crate::resp) fn has_movable_keys(&self) -> bool {
         self.about.flags.contains(&"movablekeys")
-    }
-
-    /// Whether any arguments are keys that users need a right to. (Redis Cluster finds the nodes of
-    /// shard channels as if these were keys.)
-    pub(in crate::resp) fn has_keys(&self) -> bool {
-        self.about.keys.is_some_and(|keys| !keys.access.contains(&"not_key"))
-    }
-
-    /// Whether it tells the values of its keys.
-    pub(in crate::resp) fn accesses_keys(&self) -> bool {
-        self.about.keys.is_some_and(|keys| keys.access.contains(&"access"))
-    }
-
-    /// Whether it changes them.
-    pub(in crate::resp) fn changes_keys(&self) -> bool {
-        let changes = |word: &&str| ["insert", "update", "delete"].contains(word);
-        self.about.keys.is_some_and(|keys| keys.access.iter().any(changes))
     }
 
     /// Whether everybody may send it, also before a login.
@@ -278,6 +259,11 @@ impl Row {
         !self.about.flags.contains(&"noscript")
     }
 
+    /// `client` of `client|id`.
+    pub(in crate::resp) fn parent_name(&self) -> Option<&'static str> {
+        self.name.split_once('|').map(|(parent, _)| parent)
+    }
+
     /// `id` of `client|id`.
     pub(super) fn last_word(&self) -> &'static str {
         self.name.rsplit_once('|').map_or(self.name, |(_, word)| word)
@@ -288,7 +274,7 @@ impl Row {
 pub(super) const ABOUT: About = About {
     flags: &[],
     categories: &[],
-    keys: None,
+    keys: &[],
     since: "1.0.0",
     group: "",
     complexity: "O(1)",

@@ -17,6 +17,7 @@ use sha1::{Digest, Sha1};
 
 use super::command::help;
 use super::functions::{fcall_as, fcall_ro_as};
+use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
 use super::resolve;
 use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many, optional};
@@ -34,6 +35,7 @@ const FAMILY: About =
 /// What a script will do is not known before it runs, so it needs memory to be left.
 pub(super) const EVAL: About = About {
     flags: &["denyoom", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    keys: &[KeySpec::counted(2, KeyUse::ReadUpdate)],
     complexity: "Depends on the script that is executed.",
     arguments: CALL,
     ..FAMILY
@@ -41,6 +43,7 @@ pub(super) const EVAL: About = About {
 
 pub(super) const EVAL_RO: About = About {
     flags: &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    keys: &[KeySpec::counted(2, KeyUse::Read)],
     since: "7.0.0",
     ..EVAL
 };

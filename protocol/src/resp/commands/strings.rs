@@ -1,15 +1,15 @@
 //! Strings.
 
+use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::{
     EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Lifetime, Options, PX, PXAT, lifetime, word,
 };
 use super::requests::{key, keys, logged_pairs, read, write};
 use super::row::{
-    ABOUT, About, Answered, Argument, KEY, Keys, Kind, Quick, Row, Run, State, argument, many,
-    optional,
+    ABOUT, About, Answered, Argument, KEY, Kind, Quick, Row, Run, State, argument, many, optional,
 };
-use super::words::{Unit, deadline, integer};
+use super::words::{Unit, deadline, integer, is};
 use crate::command::{Command, Op};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::limits::{KEYS_PER_READ_MAX, KEYS_PER_REQUEST_MAX, Limits, VALUE_BYTES_MAX};
@@ -25,7 +25,7 @@ use crate::types::LogTimeMs;
 pub(super) const READ: About = About {
     flags: &["readonly", "fast"],
     categories: &["@read", "@string", "@fast"],
-    keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RO", "access"] }),
+    keys: &[KeySpec::one(1, KeyUse::Read)],
     group: "string",
     arguments: &[KEY],
     ..ABOUT
@@ -34,7 +34,7 @@ pub(super) const READ: About = About {
 pub(super) const WRITE: About = About {
     flags: &["write", "denyoom"],
     categories: &["@write", "@string", "@slow"],
-    keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "access", "update"] }),
+    keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
     group: "string",
     arguments: &[KEY],
     ..ABOUT
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Row] = &[
         ),
         summary: "Stores a value under a key.",
         about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "access", "update"] }),
+            keys: &[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use_of_set)],
             arguments: &[
                 KEY,
                 VALUE,
@@ -84,7 +84,11 @@ pub(super) const ROWS: &[Row] = &[
         arity: 3,
         run: Run::Change(setnx),
         summary: "Stores a value if the key is absent.",
-        about: About { arguments: &[KEY, VALUE], ..COUNTER },
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::Create)],
+            arguments: &[KEY, VALUE],
+            ..COUNTER
+        },
     },
     Row {
         name: "setex",
@@ -92,6 +96,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(setex),
         summary: "Stores a value that ends after some seconds.",
         about: About {
+            keys: &[KeySpec::one(1, KeyUse::Overwrite)],
             since: "2.0.0",
             arguments: &[KEY, argument("seconds", Kind::Integer), VALUE],
             ..WRITE
@@ -103,6 +108,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(psetex),
         summary: "Stores a value that ends after some milliseconds.",
         about: About {
+            keys: &[KeySpec::one(1, KeyUse::Overwrite)],
             since: "2.6.0",
             arguments: &[KEY, argument("milliseconds", Kind::Integer), VALUE],
             ..WRITE
@@ -120,7 +126,12 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         run: Run::Change(getdel),
         summary: "Removes a key and returns its value.",
-        about: About { flags: &["write", "fast"], since: "6.2.0", ..COUNTER },
+        about: About {
+            flags: &["write", "fast"],
+            keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
+            since: "6.2.0",
+            ..COUNTER
+        },
     },
     Row {
         name: "getex",
@@ -143,7 +154,7 @@ pub(super) const ROWS: &[Row] = &[
         ),
         summary: "Returns the values of several keys at one point of the log.",
         about: About {
-            keys: Some(Keys { first: 1, last: -1, step: 1, access: &["RO", "access"] }),
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Read)],
             complexity: "O(N) where N is the number of keys",
             arguments: &[many(KEY)],
             ..READ
@@ -164,18 +175,14 @@ pub(super) const ROWS: &[Row] = &[
         arity: -3,
         run: Run::Change(msetnx),
         summary: "Stores several values if none of the keys exists.",
-        about: MSET,
+        about: About { keys: &[KeySpec::range(1, -1, 2, KeyUse::Create)], ..MSET },
     },
     Row {
         name: "strlen",
         arity: 2,
         run: Run::Quick(Quick { fits: |_| true, request: strlen_request }, State::Look(strlen)),
         summary: "Returns the length of a value in bytes.",
-        about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RO"] }),
-            since: "2.2.0",
-            ..READ
-        },
+        about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], since: "2.2.0", ..READ },
     },
     Row {
         name: "append",
@@ -183,7 +190,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(append),
         summary: "Lengthens a value, or makes it.",
         about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "insert"] }),
+            keys: &[KeySpec::one(1, KeyUse::Insert)],
             since: "2.0.0",
             arguments: &[KEY, VALUE],
             ..COUNTER
@@ -209,7 +216,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(setrange),
         summary: "Replaces a part of a value; it grows as far as it must.",
         about: About {
-            keys: Some(Keys { first: 1, last: 1, step: 1, access: &["RW", "update"] }),
+            keys: &[KeySpec::one(1, KeyUse::Update)],
             since: "2.2.0",
             arguments: &[KEY, argument("offset", Kind::Integer), VALUE],
             ..WRITE
@@ -217,8 +224,14 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
+/// `SET` reads its key only with the option `GET`.
+fn key_use_of_set(args: Arguments<'_>) -> KeyUse {
+    let returns_value = args.from(1).skip(2).any(|word| is(word, "GET"));
+    if returns_value { KeyUse::ReadUpdate } else { KeyUse::Overwrite }
+}
+
 const MSET: About = About {
-    keys: Some(Keys { first: 1, last: -1, step: 2, access: &["OW", "update"] }),
+    keys: &[KeySpec::range(1, -1, 2, KeyUse::Overwrite)],
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys",
     arguments: &[many(argument("data", Kind::Block(&[KEY, VALUE])))],

@@ -1,7 +1,8 @@
 //! Commands that take effect together, if the keys that were watched are as they were.
 
 use super::connection::CONNECTION;
-use super::row::{About, Answered, KEY, Keys, Row, Run, State, many};
+use super::key_spec::{KeySpec, KeyUse};
+use super::row::{About, Answered, KEY, Row, Run, State, many};
 use crate::command::{Call, Command, Op};
 use crate::keyspace::Keyspace;
 use crate::limits::Limits;
@@ -59,7 +60,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::SessionRequest(watch, Some(State::Look(versions))),
         summary: "Lets EXEC do nothing if one of the keys has changed by then.",
         about: About {
-            keys: Some(Keys { first: 1, last: -1, step: 1, access: &["RO"] }),
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
             since: "2.2.0",
             complexity: "O(1) for every key.",
             arguments: &[many(KEY)],

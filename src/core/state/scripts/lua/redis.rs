@@ -3,7 +3,8 @@
 
 use std::ffi::c_int;
 
-use kvorum_protocol::resp::{REDIS_VERSION, is_permitted, run_for_script};
+use kvorum_protocol::resp::acl::check_command;
+use kvorum_protocol::resp::{REDIS_VERSION, run_for_script};
 use sha1::{Digest, Sha1};
 
 use super::BYTES_PER_STEP;
@@ -264,7 +265,11 @@ extern "C-unwind" fn acl_check_cmd(mut lua: Lua) -> c_int {
     if !take_command(lua) {
         lua.raise();
     }
-    match lua.run(|run| is_permitted(run.script.user, run.args.of(&[]))) {
+    let is_permitted = lua.run(|run| {
+        let keys = run.keys.as_ref().expect("a script that runs has keys");
+        check_command(run.script.user, run.args.of(&[]), keys.cluster_version())
+    });
+    match is_permitted {
         Some(is_permitted) => lua.push_boolean(is_permitted),
         None => refuse(lua, b"ERR Invalid command passed to redis.acl_check_cmd()"),
     }

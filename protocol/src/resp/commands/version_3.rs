@@ -1,0 +1,32 @@
+//! Key specifications as they were up to cluster version 3, where they differed from Redis's.
+//! Entries of those versions must replay unchanged, and a script can observe the difference.
+
+use super::key_spec::{KeySpec, KeyUse};
+use super::row::Row;
+use crate::cluster_version::HARDENED;
+
+impl Row {
+    /// Returns the key specifications that `COMMAND` reports under a cluster version.
+    pub(super) fn reported_keys(&self, cluster_version: u16) -> &'static [KeySpec] {
+        if cluster_version >= HARDENED {
+            return self.about.keys;
+        }
+        match self.name {
+            "set" | "setnx" | "setex" | "psetex" | "getdel" | "bitfield" => {
+                const { &[KeySpec::one(1, KeyUse::ReadUpdate)] }
+            }
+            "msetnx" => const { &[KeySpec::range(1, -1, 2, KeyUse::Overwrite)] },
+            "bitop" => const { &[KeySpec::range(2, -1, 1, KeyUse::ReadUpdate)] },
+            "copy" => const { &[KeySpec::range(1, 2, 1, KeyUse::Overwrite)] },
+            "rename" | "renamenx" => const { &[KeySpec::range(1, 2, 1, KeyUse::ReadDelete)] },
+            "move" => const { &[KeySpec::one(1, KeyUse::ReadDelete)] },
+            _ if self.has_movable_keys() => &[],
+            _ => self.about.keys,
+        }
+    }
+
+    /// Whether the command needs read permission under a cluster version, although it only writes.
+    pub(in crate::resp) fn needed_read_permission_in(&self, cluster_version: u16) -> bool {
+        cluster_version < HARDENED && matches!(self.name, "setnx" | "setex" | "psetex")
+    }
+}
