@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::client::{Identity, Login, Options, Tls};
@@ -27,8 +28,8 @@ const PASSWORD_FILE: &str = "KVORUM_PASSWORD_FILE";
 /// Whom a password belongs to that comes without a name.
 const USER_DEFAULT: &str = "default";
 
-/// More is no password.
-const PASSWORD_BYTES_MAX: u64 = 4096;
+/// Line ends after a password are ignored, in files and variables alike.
+const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
 /// What a terminal sends for these keys.
 const CTRL_C: u8 = 3;
@@ -100,6 +101,8 @@ pub(super) enum PasswordError {
     File(PathBuf, io::Error),
     /// There is none in it.
     Empty(PathBuf),
+    /// The first line of the file is too long for a password.
+    Long(PathBuf),
     /// This user has named none, and there is no terminal to ask at.
     NoTerminal(String),
     /// The terminal was asked, and has refused.
@@ -113,6 +116,11 @@ impl fmt::Display for PasswordError {
                 write!(f, "{}: can not read the password: {error}", path.display())
             }
             PasswordError::Empty(path) => write!(f, "{}: there is no password", path.display()),
+            PasswordError::Long(path) => write!(
+                f,
+                "{}: the password is longer than {PASSWORD_BYTES_MAX} bytes; use a shorter one",
+                path.display()
+            ),
             PasswordError::NoTerminal(user) => write!(
                 f,
                 "there is no password for user {user}, and no terminal to ask at: give \
@@ -152,7 +160,9 @@ impl AccessFlags {
         let user = self.user.as_deref().filter(|user| !user.is_empty());
         let password = match (&self.password_file, variable(PASSWORD), variable(PASSWORD_FILE)) {
             (Some(file), ..) => Some(read_password(file)?),
-            (None, Some(password), _) => Some(password.to_string_lossy().into_owned()),
+            (None, Some(password), _) => {
+                Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned())
+            }
             (None, None, Some(file)) => Some(read_password(Path::new(&file))?),
             (None, None, None) => user.map(ask_for_password).transpose()?,
         };
@@ -211,10 +221,11 @@ fn given(word: Option<&OsStr>) -> Option<&OsStr> {
 /// The first line of the file.
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
     let mut text = String::new();
-    let read =
-        File::open(path).and_then(|file| file.take(PASSWORD_BYTES_MAX).read_to_string(&mut text));
+    let bytes_max = (PASSWORD_BYTES_MAX + LINE_ENDS.len()) as u64;
+    let read = File::open(path).and_then(|file| file.take(bytes_max).read_to_string(&mut text));
     read.map_err(|error| PasswordError::File(path.to_owned(), error))?;
-    match text.lines().next() {
+    match text.lines().next().map(|line| line.trim_end_matches(LINE_ENDS)) {
+        Some(line) if line.len() > PASSWORD_BYTES_MAX => Err(PasswordError::Long(path.to_owned())),
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(PasswordError::Empty(path.to_owned())),
     }

@@ -13,8 +13,8 @@ use super::access::{PasswordError, ask_for_password, read_password};
 use super::servers::{ClientError, ClientFlags};
 use crate::client::Value;
 
-/// What only concerns the whole server.
-const NOT_ADMIN: [&str; 3] = ["-@admin", "-@dangerous", "+info"];
+/// Denies administration. Clients need `INFO` and `ROLE` to find the leader.
+const NOT_ADMIN: [&str; 4] = ["-@admin", "-@dangerous", "+info", "+role"];
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {

@@ -511,6 +511,9 @@ impl Reactor {
         for reply in &self.out.replies {
             let id = reply.to.connection;
             let Some(connection) = connection_mut(&mut self.connections, id) else {
+                if reply.to == users::LOGINS {
+                    self.server.users.logins.end_catch_up();
+                }
                 self.hear_for_windows(reply);
                 continue;
             };

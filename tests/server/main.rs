@@ -11,6 +11,7 @@ mod field;
 mod hostile;
 mod http;
 mod large_values;
+mod logins;
 mod messages;
 mod operators;
 mod python_client;

@@ -18,7 +18,7 @@ use super::opening::TOO_MANY_OF_USER;
 use super::shares::Share;
 use super::status;
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
-use super::users::{Access, BeingHashed, Login, Lookup, refused};
+use super::users::{Access, Login, Lookup, Unhashed, refused};
 use crate::core::state::store::{Item, KeyHash};
 use crate::core::{
     Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
@@ -295,7 +295,10 @@ impl ClientState {
             match self.hash_passwords(turn, call, &mut scratch) {
                 Ok(None) => {}
                 Ok(Some(call)) => command.op = Op::Call(call),
-                Err(BeingHashed) => return Ok(Outcome::Password),
+                Err(Unhashed::Pending) => return Ok(Outcome::Password),
+                Err(Unhashed::Unusable(message)) => {
+                    return Err(Response::Error { code: ErrorCode::BadRequest, message });
+                }
             }
         }
         let outcome = self.write(turn, tag, &command, terms);

@@ -1,8 +1,14 @@
 //! The users' part of the turn: who may go on when they change, and passwords.
 
+use kvorum_protocol::{LogIndex, Quorum, Read};
+
 use super::Reactor;
 use super::connections::{connection_mut, enqueue};
-use crate::core::Now;
+use crate::core::{Asker, Now, Options, ReadOutcome, ReplyTo};
+
+/// Where the reply goes to the read by which logins catch up with the leader. No connection has
+/// this id.
+pub(super) const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
 
 impl Reactor {
     /// Says in the log, at each start, that anybody may come, or that nobody can.
@@ -29,7 +35,7 @@ impl Reactor {
             self.read_users();
         }
         let logins = &mut self.server.users.logins;
-        self.hash_thread.take_results().for_each(|done| logins.take_in(now.monotonic, done));
+        self.hash_thread.take_results().for_each(|done| logins.take_in(done));
         for (id, answer) in logins.take_answers(now.monotonic) {
             let Some(connection) = connection_mut(&mut self.connections, id) else { continue };
             connection.wake(answer);
@@ -52,13 +58,28 @@ impl Reactor {
         }
     }
 
-    /// Hands the passwords of this turn to the thread that hashes them.
+    /// Hands the passwords of this turn to the hash thread, and begins the read that precedes the
+    /// refusal of wrong ones.
     pub(super) fn hash_passwords(&mut self, now: &Now) {
         for job in self.server.users.logins.take_jobs() {
             if let Err(job) = self.hash_thread.submit(job) {
                 // Nobody is let in without.
-                self.server.users.logins.take_in(now.monotonic, job.fail());
+                self.server.users.logins.take_in(job.fail());
             }
+        }
+        if self.server.users.logins.begin_catch_up() {
+            self.catch_up_for_logins(now);
+        }
+    }
+
+    /// Begins a linearizable read. When it ends, this node has every user that was created before.
+    #[cold]
+    fn catch_up_for_logins(&mut self, now: &Now) {
+        let options = Options { quorum: Some(Quorum::Majority), timeout: None };
+        let asker = Asker { to: LOGINS, after: LogIndex(0), hash: None, options };
+        let outcome = self.node.read(now, &asker, &Read::Length(b""), &mut self.scratch);
+        if !matches!(outcome, Ok(ReadOutcome::Waiting { .. })) {
+            self.server.users.logins.end_catch_up();
         }
     }
 }

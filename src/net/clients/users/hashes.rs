@@ -8,6 +8,7 @@ use std::{io, thread};
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
+use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use mio::Waker;
 use sha2::{Digest as _, Sha256};
 
@@ -167,10 +168,38 @@ fn is_hash_of(password: &[u8], hash: &str) -> bool {
         let pairs = digest.bytes().zip(hash.bytes());
         return digest.len() == hash.len() && pairs.map(is_same).fold(0, |all, one| all | one) == 0;
     }
-    let Ok(hash) = PasswordHash::new(hash) else { return false };
+    let hash = parse_argon2(hash);
+    hash.is_some_and(|hash| Argon2::default().verify_password(password, &hash).is_ok())
+}
+
+/// Parses an argon2 hash, unless it is incomplete or too expensive to verify.
+fn parse_argon2(hash: &str) -> Option<PasswordHash> {
+    let hash = PasswordHash::new(hash).ok()?;
     let is_bounded = Params::try_from(&hash)
         .is_ok_and(|params| params.m_cost() <= MEMORY_KIB_MAX && params.t_cost() <= PASSES_MAX);
-    is_bounded && Argon2::default().verify_password(password, &hash).is_ok()
+    let has_version = hash.version.is_none_or(|version| Version::try_from(version).is_ok());
+    let is_complete = hash.salt.is_some() && hash.hash.is_some();
+    (is_bounded && has_version && is_complete).then_some(hash)
+}
+
+/// Checks that a modifier of `ACL SETUSER` sets no password that could never log in.
+///
+/// # Errors
+/// The message for the client.
+pub fn check_modifier(modifier: &[u8]) -> Result<(), &'static str> {
+    match modifier {
+        [b'>', password @ ..] if password.len() > PASSWORD_BYTES_MAX => {
+            Err("the password is longer than 4096 bytes and could not log in; use a shorter one")
+        }
+        [b'#', hash @ ..]
+            if hash.starts_with(b"$argon2id$")
+                && str::from_utf8(hash).ok().and_then(parse_argon2).is_none() =>
+        {
+            Err("the argon2id hash is malformed, or needs more than 128 MiB or 16 passes; set the \
+                 password itself with >password")
+        }
+        _ => Ok(()),
+    }
 }
 
 /// SHA-256 in hexadecimal, as Redis keeps passwords.

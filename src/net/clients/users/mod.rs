@@ -23,7 +23,7 @@ use crate::core::Node;
 pub use hashes::{HashThread, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
-pub use rights::{BeingHashed, Login, Lookup, refused};
+pub use rights::{Login, Lookup, Unhashed, refused};
 
 /// A user and its name.
 #[derive(Debug, PartialEq, Eq)]
@@ -138,6 +138,7 @@ impl Users {
             accounts.insert(name, Rc::new(account));
         });
         self.accounts = accounts;
+        self.logins.note_changed_users();
     }
 
     /// The password of `default` on this node is another one from now on.

@@ -8,8 +8,8 @@ use kvorum_protocol::resp::acl::{self, Context, Denial, Refusal};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
 use super::Access;
-use super::hashes::Job;
-use super::logins::{Answer, Digest, Ticket};
+use super::hashes::{Job, check_modifier};
+use super::logins::{Answer, Digest, Ticket, Verdict};
 use crate::core::Instant;
 use crate::net::clients::requests::ClientState;
 use crate::net::clients::settings::Server;
@@ -36,9 +36,14 @@ pub enum Login {
     TooMany,
 }
 
-/// The same command has to come again when its passwords are hashed.
+/// Why an `ACL SETUSER` cannot become a log entry now.
 #[derive(Clone, Copy, Debug)]
-pub struct BeingHashed;
+pub enum Unhashed {
+    /// Its passwords are being hashed; the command must be repeated when that is done.
+    Pending,
+    /// It sets a password that could never log in, for this reason.
+    Unusable(&'static str),
+}
 
 impl ClientState {
     /// The name of the user that has logged in, or `default`.
@@ -96,32 +101,34 @@ impl ClientState {
             let words = [name, password].into_iter();
             let digest = users.digest(words.chain(hashes.iter().map(|hash| hash.as_bytes())));
             let ticket = Ticket { connection: self.id, digest };
-            let is_right = match self.lookup.take().map(|lookup| *lookup) {
+            let verdict = match self.lookup.take().map(|lookup| *lookup) {
                 Some(Lookup::Asked(asked)) if asked == digest => None,
-                Some(Lookup::Answered(Answer::Checked(to, is_right))) if to == digest => {
-                    Some(is_right)
+                Some(Lookup::Answered(Answer::Checked(to, verdict))) if to == digest => {
+                    Some(verdict)
                 }
-                _ => users.logins.check(turn.now.monotonic, ticket, self.peer.ip(), name, || {
+                _ => {
+                    let (now, user) = (turn.now.monotonic, users.digest([name].into_iter()));
                     let password = &password[..password.len().min(PASSWORD_BYTES_MAX)];
-                    Job::Check { ticket, password: password.into(), hashes }
-                }),
+                    let job = || Job::Check { ticket, password: password.into(), hashes };
+                    let is_right = users.logins.check(now, ticket, self.peer.ip(), user, job);
+                    is_right.then_some(Verdict::Right)
+                }
             };
-            match is_right {
-                Some(true) => {}
-                Some(false) => {
-                    let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
+            let Some(verdict) = verdict else {
+                self.lookup = Some(Box::new(Lookup::Asked(digest)));
+                return None;
+            };
+            if verdict != Verdict::Right {
+                let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
+                // Repeats are not throttled, and would flood the log.
+                if verdict == Verdict::Wrong {
                     log::warn!(
-                        "{}: no login as {name:?}: another password, or no such user",
+                        "{}: no login as {name:?}: wrong password or unknown user",
                         self.peer
                     );
-                    let client = self.describe();
-                    users.denials.note_login(&name, &client, turn.now.wall_ms);
-                    return Some(Login::Denied);
                 }
-                None => {
-                    self.lookup = Some(Box::new(Lookup::Asked(digest)));
-                    return None;
-                }
+                users.denials.note_login(&name, &self.describe(), turn.now.wall_ms);
+                return Some(Login::Denied);
             }
         }
         let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
@@ -151,19 +158,22 @@ impl ClientState {
     /// none. The call is put together in `scratch`.
     ///
     /// # Errors
-    /// They are being hashed, and the same command has to come again.
+    /// The passwords are being hashed, or one of them is unusable.
     pub(in crate::net::clients) fn hash_passwords<'s>(
         &mut self,
         turn: &mut Turn<'_>,
         call: Call<'_>,
         scratch: &'s mut Vec<u8>,
-    ) -> Result<Option<Call<'s>>, BeingHashed> {
+    ) -> Result<Option<Call<'s>>, Unhashed> {
         let words: Vec<&[u8]> = call.iter().collect();
         let is = |at: usize, name: &[u8]| {
             words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name))
         };
         let is_password = |word: &&[u8]| word.starts_with(b">") || word.starts_with(b"<");
-        if !(is(0, b"acl") && is(1, b"setuser") && words.iter().skip(3).any(is_password)) {
+        let is_setuser = is(0, b"acl") && is(1, b"setuser");
+        let modifiers = words.get(3..).filter(|_| is_setuser).unwrap_or_default();
+        modifiers.iter().try_for_each(|word| check_modifier(word)).map_err(Unhashed::Unusable)?;
+        if !modifiers.iter().any(is_password) {
             return Ok(None);
         }
         let users = &mut turn.server.users;
@@ -186,12 +196,12 @@ impl ClientState {
                 let account = users.account(words[2]);
                 let hashes = account.iter().flat_map(|account| account.user.passwords());
                 let hashes = hashes.map(Into::into).collect();
-                let modifiers = words[3..].iter().map(|word| word.to_vec()).collect();
+                let modifiers = modifiers.iter().map(|word| word.to_vec()).collect();
                 users.logins.prepare(Job::Prepare { ticket, modifiers, hashes });
             }
         }
         self.lookup = Some(Box::new(Lookup::Asked(digest)));
-        Err(BeingHashed)
+        Err(Unhashed::Pending)
     }
 
     /// Whether a write may be about passwords.
