@@ -96,13 +96,14 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 12] = [
+const UNSAFE: [&str; 13] = [
     "src/allocator.rs",
     "src/core/state/scripts/lua/api.rs",
     "src/core/state/scripts/lua/arena.rs",
     "src/core/state/scripts/lua/libc.rs",
     "src/core/state/scripts/lua/mod.rs",
     "src/core/state/scripts/lua/places.rs",
+    "src/core/state/scripts/lua/poison.rs",
     "src/core/state/store/item.rs",
     "src/crash/mod.rs",
     "src/crash/signals.rs",

@@ -36,6 +36,10 @@ pub const DATABASES: u8 = 16;
 /// The most commands of one transaction: it is one entry of the log, applied at once.
 pub const TRANSACTION_CALLS_MAX: usize = 1 << 17;
 
+/// The memory of the script interpreter. Each buffer that a script fills outside of it, for a
+/// string, a command or the reply, has the same bound.
+pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
+
 /// The most checks of one transaction.
 pub const CHECKS_MAX: usize = 1 << 16;
 

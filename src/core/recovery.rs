@@ -139,6 +139,14 @@ impl Recovery {
         }
     }
 
+    /// Maps the memory of the script interpreter, which the node then keeps.
+    ///
+    /// # Errors
+    /// When the address space is too small.
+    pub fn reserve_script_memory(&mut self) -> Result<(), rustix::io::Errno> {
+        self.state.scripts.reserve()
+    }
+
     /// The records up to `lsn` are not told: this is what they add up to.
     ///
     /// # Panics

@@ -249,6 +249,7 @@ impl Node {
         let State { store, charter, .. } = &self.state;
         let mut rest = State::with_charter(*charter, store.secret(), SessionBounds::default());
         rest.history = self.state.history.restarted();
+        rest.scripts.inherit(&mut self.state.scripts);
         (self.applying.is_loading, self.applying.awaits_cut) = (true, false);
         let former = std::mem::replace(&mut self.state, rest);
         seeded!(self, HistorySurvivesInstall, former = self.with_history_of(former));
@@ -261,6 +262,7 @@ impl Node {
     /// When the node waits for none.
     pub fn loaded(&mut self, mut state: State) {
         assert!(std::mem::take(&mut self.applying.is_loading), "a snapshot was installed");
+        state.scripts.inherit(&mut self.state.scripts);
         state.history = std::mem::take(&mut self.state.history);
         // All nodes of a cluster order their keys alike, so that a SCAN can go on at any of them.
         state.store.rekey(self.state.store.secret());

@@ -62,7 +62,7 @@ pub struct State {
     /// Room for the arguments of a command.
     args: Args,
     /// What runs scripts.
-    scripts: Scripts,
+    pub(in crate::core) scripts: Scripts,
     /// For reads that ask for any key: the last random number.
     chance: Cell<u64>,
     /// The bug that it shall have.

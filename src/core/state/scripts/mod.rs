@@ -14,9 +14,9 @@ mod shebang;
 use std::cell::Cell;
 
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::cluster_version::COUNTED_LOOPS;
 use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_protocol::resp::{Args, ScriptKeys};
+use rustix::io::Errno;
 
 use draft::Draft;
 use lua::{Ended, Machine, Start};
@@ -34,14 +34,14 @@ const OVER: &[u8] = b"-ERR the script is over the limits of steps and memory; no
 /// Runs scripts. What it keeps between two of them has no part in what they do.
 #[derive(Default)]
 pub struct Scripts {
-    /// Made when the first script comes.
+    /// Made by [`reserve`](Scripts::reserve), or else for the first script.
     machine: Cell<Option<Box<Machine>>>,
     /// How many steps are left to the entry or the read.
     steps: Cell<i64>,
     /// How many all scripts have taken.
     steps_total: Cell<u64>,
-    /// Whether steps are those of cluster version 3; `machine` was made for that.
-    counts_loops: Cell<bool>,
+    /// The cluster version in force.
+    cluster_version: Cell<u16>,
 }
 
 impl Scripts {
@@ -49,10 +49,21 @@ impl Scripts {
     #[inline]
     pub fn begin(&self, cluster_version: u16) {
         self.steps.set(STEPS_MAX);
-        let counts_loops = cluster_version >= COUNTED_LOOPS;
-        if self.counts_loops.replace(counts_loops) != counts_loops {
-            self.machine.take();
-        }
+        self.cluster_version.set(cluster_version);
+    }
+
+    /// Maps the interpreter's memory now, so that no script can fail for lack of address space.
+    ///
+    /// # Errors
+    /// When the address space is too small.
+    pub fn reserve(&mut self) -> Result<(), Errno> {
+        self.machine.set(Some(Box::new(Machine::new()?)));
+        Ok(())
+    }
+
+    /// Takes over the interpreter of a state that is being replaced.
+    pub fn inherit(&mut self, former: &mut Scripts) {
+        self.machine.swap(&former.machine);
     }
 
     /// How many steps all scripts have taken.
@@ -135,10 +146,12 @@ impl Scripts {
         effort: &Cell<usize>,
         out: &mut Vec<u8>,
     ) -> Ended {
-        let mut machine =
-            self.machine.take().unwrap_or_else(|| Box::new(Machine::new(self.counts_loops.get())));
-        let steps = self.steps.get();
-        let start = Start { steps, random: mix(chance ^ PATTERN, steps.unsigned_abs() | 1) };
+        let mut machine = self.machine.take().unwrap_or_else(|| {
+            Box::new(Machine::new().expect("no address space is left for scripts (ulimit -v)"))
+        });
+        let (steps, cluster_version) = (self.steps.get(), self.cluster_version.get());
+        let random = mix(chance ^ PATTERN, steps.unsigned_abs() | 1);
+        let start = Start { cluster_version, steps, random };
         let (ended, left) = machine.run(script, source, keys, effort, start, out);
         self.machine.set(Some(machine));
         self.steps.set(left);

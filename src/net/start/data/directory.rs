@@ -93,10 +93,12 @@ fn read(
         snapshot_index,
         ..WalConfig::new(Identity::random(config.id, cluster))
     };
-    let recovery = match newest {
+    let mut recovery = match newest {
         Some((head, state)) => Recovery::from_snapshot(head, state),
         None => Recovery::new(secret),
     };
+    let reserved = recovery.reserve_script_memory().map_err(Into::into);
+    reserved.map_err(ServeError::system("map the memory for scripts (raise ulimit -v)"))?;
     let mut replay = Replay::new(recovery.of(config.id), snapshot_index);
     let opened = wal::open(Arc::clone(disk), wal_config, &mut replay);
     let (writer, recovered) = match (opened, &mut damaged) {

@@ -13,14 +13,13 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use kvorum_protocol::keyspace::Script;
+use kvorum_protocol::limits::SCRIPT_MEMORY_BYTES_MAX;
 use mlua_sys as sys;
 
 use super::Run;
-use super::arena::{Header, header_of};
+use super::arena::{Header, allocate, header_of, offset_of};
 
-pub use sys::{
-    LUA_ERRMEM as OUT_OF_MEMORY, LUA_GLOBALSINDEX as GLOBALS, LUA_REGISTRYINDEX as REGISTRY,
-};
+pub use sys::{LUA_GLOBALSINDEX as GLOBALS, LUA_REGISTRYINDEX as REGISTRY};
 
 /// A thread of the interpreter, as C has it.
 #[repr(transparent)]
@@ -61,18 +60,25 @@ macro_rules! call {
     };
 }
 
+// In `runtime.c`.
+unsafe extern "C-unwind" {
+    fn kvorum_lua_new(allocate: sys::lua_Alloc, arena: *mut c_void, hashes_all_bytes: bool) -> Lua;
+    fn kvorum_lua_protect(lua: Lua, function: Function) -> c_int;
+    fn kvorum_lua_abort() -> !;
+}
+
 impl Lua {
-    /// Begins an interpreter in an arena.
-    pub fn begin(arena: *mut c_void) -> Lua {
-        let state = call!(lua_newstate(super::arena::allocate, arena));
-        assert!(!state.is_null(), "an arena is larger than an interpreter");
-        Lua(state)
+    /// Creates an interpreter in an empty arena.
+    pub fn begin(arena: *mut c_void, hashes_all_bytes: bool) -> Lua {
+        // SAFETY: the allocator is given its arena, which is much larger than a new interpreter.
+        unsafe { kvorum_lua_new(allocate, arena, hashes_all_bytes) }
     }
 
-    /// Calls a function without arguments, and answers how that has ended: 0, or the kind of the
-    /// error. The one method that may be called from outside.
+    /// Calls a function without arguments, and returns 0 or the kind of the error. This is the only
+    /// method that may be called from outside the interpreter.
     pub fn protect(self, function: Function) -> c_int {
-        call!(lua_cpcall(self.0, as_c(function), std::ptr::null_mut()))
+        // SAFETY: the interpreter is new, or was restored after the last abort.
+        unsafe { kvorum_lua_protect(self, function) }
     }
 
     /// What stands at the start of the arena.
@@ -125,15 +131,18 @@ impl Lua {
         self.end_if_over();
     }
 
-    /// Ends a script that is over its limits: what it does from here on fails, also behind a
-    /// `pcall`.
+    /// Aborts a script that has exceeded its limits. No `pcall` catches that.
     pub fn end_if_over(mut self) {
         if self.header().is_over {
-            call!(lua_sethook(self.0, Some(look_at_steps), sys::LUA_MASKCOUNT, 1));
-            // The allocator refuses. Unlike other errors, that one calls no handler of `xpcall`,
-            // which could go on for ever: hooks do not reach into it.
-            call!(lua_newuserdata(self.0, 1));
+            // SAFETY: rules 1 and 2.
+            unsafe { kvorum_lua_abort() }
         }
+    }
+
+    /// Aborts the script if `bytes` are too many for a buffer outside the arena.
+    pub fn check_buffer(mut self, bytes: usize) {
+        self.header().is_over |= bytes > SCRIPT_MEMORY_BYTES_MAX;
+        self.end_if_over();
     }
 
     /// From now on the steps of this thread, and of those that it makes, are counted.
@@ -229,8 +238,7 @@ impl Lua {
 
     /// Where a table, function or thread stands in the arena: the same on every node.
     pub fn place(self, at: c_int) -> u32 {
-        let address = call!(lua_topointer(self.0, at)).addr();
-        u32::try_from(address & 0xffff_ffff).expect("32 bits")
+        offset_of(self.pointer(at))
     }
 
     /// Whether a value is what scripts have for their table of globals.
@@ -344,9 +352,9 @@ impl Lua {
         call!(lua_setmetatable(self.0, at));
     }
 
-    /// Pushes the metatable of a value that has one.
-    pub fn push_metatable(self, at: c_int) {
-        call!(lua_getmetatable(self.0, at));
+    /// Pushes the metatable of a value, or returns false if it has none.
+    pub fn push_metatable(self, at: c_int) -> bool {
+        call!(lua_getmetatable(self.0, at)) != 0
     }
 
     /// Pushes the field of a value's metatable, if it has both.
@@ -380,8 +388,8 @@ impl Lua {
     }
 
     /// Compiles a text, whose name is on top of the stack. Replaces that by the function and
-    /// answers true, or by an error and false. Compiled code, which could do anything, is taken for
-    /// text.
+    /// answers true, or by an error and false. Bytecode is parsed as text, and fails. The
+    /// parser alone would ensure that, but released cluster versions count the copy made here.
     pub fn compile(self, source: &[u8]) -> bool {
         self.charge(source.len());
         // Lua's strings end with a zero, as those of C.

@@ -1,41 +1,36 @@
-//! The memory of an interpreter: one piece, which looks the same to Lua wherever it is.
+//! The memory of an interpreter: one mapping, in which Lua sees only offsets.
 //!
-//! Lua orders what a table has for keys by the lower 32 bits of addresses, so the arena begins at a
-//! multiple of 4 GiB. Its allocator keeps all that it knows in the arena itself. So whoever copies
-//! the used part back ([`Arena::restore`]) has the interpreter of that moment again, and every node
-//! that runs the same script from there makes the same allocations, in the same order.
+//! The allocator keeps all of its state in the arena. So copying the used part back
+//! ([`Arena::restore`]) restores the interpreter, and every node that runs the same script from
+//! there makes the same allocations, in the same order.
 //!
 //! ```text
-//! base, a multiple of 4 GiB                     top                        base + BYTES
+//! base, a multiple of BYTES                     top                        base + BYTES
 //! +--------+------------------------------------+--------------------------+
 //! | Header | blocks, in use or free             | never used since restore |
 //! +--------+------------------------------------+--------------------------+
 //! ```
 //!
-//! Blocks come in sizes that grow by a quarter at most, and a free one waits for the next request
-//! of its size. What an allocation costs is counted as steps of the script.
+//! Block sizes grow by a quarter at most, and a free block is reused for the next request of its
+//! size. Allocations are counted as steps of the script.
 
 use std::ffi::{c_int, c_void};
 use std::ptr::{self, NonNull};
 
-use super::json::Settings;
-use super::libc::kvorum_lua_take_steps;
+use kvorum_protocol::limits::SCRIPT_MEMORY_BYTES_MAX;
+use rustix::io::Errno;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
-/// What an arena is aligned to.
-const ALIGN: usize = 1 << 32;
+use super::json::Settings;
+use super::libc::kvorum_lua_take_steps;
+use super::poison;
 
-/// How large it is. Pages that are never touched cost nothing.
-pub const BYTES: usize = 128 << 20;
+/// The size and the alignment of an arena. Pages that are never touched cost nothing.
+const BYTES: usize = SCRIPT_MEMORY_BYTES_MAX;
+const _: () = assert!(BYTES == 128 << 20, "replaced.h has the same number");
 
 /// So much stays in memory between two scripts.
 const KEPT_BYTES: usize = 1 << 20;
-
-/// Where the first arena is tried: far from what else a process has.
-const FIRST_PLACE: usize = 256 * ALIGN;
-
-/// How many places are tried.
-const PLACES: usize = 4096;
 
 /// Block sizes: multiples of `UNIT` up to `SMALL_MAX`, then four for each doubling.
 const UNIT: usize = 16;
@@ -60,9 +55,11 @@ pub struct Header {
     pub steps: i64,
     /// It has taken too many, or wanted too much memory: all that it does fails from now on.
     pub is_over: bool,
-    /// Whether steps are those of cluster version 3. Scripts of version 2 see where blocks are, so
-    /// no field may make the header larger.
+    /// Whether the rules of cluster version 3 apply: Lua's own loops count as steps.
     pub counts_loops: bool,
+    /// Whether the rules of cluster version 4 apply: libraries are read-only, and strings are
+    /// hashed over all their bytes.
+    pub is_hardened: bool,
     /// The state of `math.random`.
     pub random: u64,
     /// What `next` has answered last, for some tables: see [`Lua::is_next_key`](super::api::Lua).
@@ -75,10 +72,13 @@ pub struct Header {
     pub run: *mut c_void,
 }
 
+// Scripts can see the offsets of blocks, so the size of the header never changes.
+const _: () = assert!(size_of::<Header>() == 752);
+
 impl Header {
     /// Counts steps, and the loops of Lua since the last call; a script that has none left is over.
     pub fn charge(&mut self, steps: i64) {
-        let loops = if self.counts_loops { kvorum_lua_take_steps() } else { 0 };
+        let loops = kvorum_lua_take_steps() * u64::from(self.counts_loops);
         self.steps = self.steps.saturating_sub(steps).saturating_sub_unsigned(loops);
         self.is_over |= self.steps < 0;
     }
@@ -112,7 +112,7 @@ fn size_of_block(bytes: usize) -> (usize, usize) {
 
 /// A mapped arena.
 pub struct Arena {
-    /// Invariant: `BYTES` mapped bytes at a multiple of `ALIGN`, which nobody else has; a `Header`
+    /// Invariant: `BYTES` mapped bytes at a multiple of `BYTES`, which nobody else has; a `Header`
     /// stands at their start.
     base: NonNull<u8>,
 }
@@ -122,28 +122,41 @@ unsafe impl Send for Arena {}
 
 impl Arena {
     /// Maps an empty arena.
-    ///
-    /// # Panics
-    /// When there is no room for it: the node could not go on as the others do.
-    pub fn new() -> Arena {
-        let places = (0..PLACES).map(|place| FIRST_PLACE + place * ALIGN);
-        let base = places.into_iter().find_map(map_at);
-        let base = base.expect("no address space is left for scripts (ulimit -v)");
-        let header = Header {
+    pub fn map() -> Result<Arena, Errno> {
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+        // SAFETY: the kernel chooses an unused range, twice as large so that it contains an aligned
+        // one. The parts before and after that are unmapped before anything refers to them.
+        let base = unsafe {
+            let mapped = mmap_anonymous(ptr::null_mut(), 2 * BYTES, access, flags)?;
+            let before = mapped.addr().next_multiple_of(BYTES) - mapped.addr();
+            if before > 0 {
+                munmap(mapped, before)?;
+            }
+            munmap(mapped.byte_add(before + BYTES), BYTES - before)?;
+            mapped.byte_add(before)
+        };
+        let mut arena = Arena { base: NonNull::new(base.cast()).expect("nothing is mapped at 0") };
+        arena.clear();
+        Ok(arena)
+    }
+
+    /// Frees all blocks, and resets the header.
+    pub fn clear(&mut self) {
+        poison::lift(self.as_ptr(), self.used_bytes());
+        *self.header() = Header {
             top: size_of::<Header>(),
             free: [0; SIZES],
             steps: i64::MAX,
             is_over: false,
             counts_loops: false,
+            is_hardened: false,
             random: 0,
             next_keys: [0; 16],
             json: Settings::default(),
             globals: ptr::null(),
             run: ptr::null_mut(),
         };
-        // SAFETY: the mapping is larger than a header, and aligned.
-        unsafe { base.cast::<Header>().write(header) };
-        Arena { base }
     }
 
     /// What [`allocate`] is to be given.
@@ -166,8 +179,11 @@ impl Arena {
     /// A copy of all that is in use.
     pub fn image(&mut self) -> Box<[u8]> {
         let used = self.header().top;
+        poison::lift(self.as_ptr(), used);
         // SAFETY: the first `top` bytes are mapped; all of them were written or are zeros.
-        unsafe { std::slice::from_raw_parts(self.base.as_ptr(), used) }.into()
+        let image = unsafe { std::slice::from_raw_parts(self.base.as_ptr(), used) }.into();
+        poison::renew(self.as_ptr(), size_of::<Header>()..used);
+        image
     }
 
     /// Makes the arena what it was when `image` was taken from it.
@@ -182,30 +198,24 @@ impl Arena {
                 madvise(behind, BYTES - KEPT_BYTES, Advice::LinuxDontNeed)
             };
         }
+        poison::lift(self.as_ptr(), used);
         // SAFETY: the image fits, and comes from another allocation.
         unsafe { ptr::copy_nonoverlapping(image.as_ptr(), self.base.as_ptr(), image.len()) };
+        poison::renew(self.as_ptr(), size_of::<Header>()..image.len());
     }
 }
 
 impl Drop for Arena {
     fn drop(&mut self) {
+        poison::lift(self.as_ptr(), self.used_bytes());
         // SAFETY: nobody else has the mapping (invariant of `base`).
         let _ = unsafe { munmap(self.as_ptr(), BYTES) };
     }
 }
 
-fn map_at(place: usize) -> Option<NonNull<u8>> {
-    let (access, kind) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE);
-    let wanted = ptr::without_provenance_mut::<c_void>(place);
-    // SAFETY: a new mapping replaces none without `MAP_FIXED`: the address is a wish.
-    let found =
-        unsafe { mmap_anonymous(wanted, BYTES, access, kind | MapFlags::NORESERVE) }.ok()?;
-    if found.addr().is_multiple_of(ALIGN) {
-        return NonNull::new(found.cast());
-    }
-    // SAFETY: it was just mapped, and nobody has it.
-    let _ = unsafe { munmap(found, BYTES) };
-    None
+/// Returns the offset of an address in its arena, which is the same on every node.
+pub fn offset_of<T>(inside: *const T) -> u32 {
+    u32::try_from(inside.addr() % BYTES).expect("an arena is smaller than 4 GiB")
 }
 
 /// The header of the arena that an address is in.
@@ -213,12 +223,12 @@ fn map_at(place: usize) -> Option<NonNull<u8>> {
 /// # Safety
 /// `inside` must point into an arena, and no other reference to its header may be in use.
 pub unsafe fn header_of<'a, T>(inside: *const T) -> &'a mut Header {
-    let header = inside.map_addr(|address| address & !(ALIGN - 1)).cast::<Header>().cast_mut();
-    // SAFETY: an arena begins with its header, at a multiple of `ALIGN`, and is smaller than that.
+    let header = inside.map_addr(|address| address & !(BYTES - 1)).cast::<Header>().cast_mut();
+    // SAFETY: an arena begins with its header, at a multiple of its size.
     unsafe { &mut *header }
 }
 
-/// The allocator that Lua is given (`lua_Alloc`).
+/// The allocator that Lua is given (`lua_Alloc`). When it fails, the script is aborted.
 ///
 /// # Safety
 /// `arena` is what [`Arena::as_ptr`] has answered, and `block` null or a block of `old` bytes from
@@ -232,28 +242,32 @@ pub unsafe extern "C" fn allocate(
     // SAFETY: the arena is its own first address.
     let header = unsafe { header_of(arena) };
     let old = if block.is_null() { 0 } else { old };
-    let (old_size, new_size) = (size_of_block(old), size_of_block(new));
-    if old_size == new_size && old > 0 {
+    if new > BYTES {
+        header.charge_bytes(new);
+        header.is_over = true;
+        return ptr::null_mut();
+    }
+    let (old_size, new_size) = (size_of_block(old), size_of_block(new + poison::RED_ZONE));
+    if old_size == new_size && old > 0 && !poison::IS_ON {
         return block;
     }
     let mut place = ptr::null_mut();
     if new > 0 {
-        header.charge_bytes(new.saturating_add(ALLOCATION_STEPS * BYTES_PER_STEP));
-        place = match take(header, arena, new_size) {
-            Some(place) => place,
-            // Lua relies on it that a block can become smaller.
-            None if new <= old => return block,
-            None => return ptr::null_mut(),
-        };
+        header.charge_bytes(new + ALLOCATION_STEPS * BYTES_PER_STEP);
+        let Some(taken) = take(header, arena, new_size) else { return ptr::null_mut() };
+        poison::allocated(taken, new, new_size.1);
+        place = taken;
     }
     if old > 0 {
-        // SAFETY: both are blocks of the arena and have at least so many bytes, and `block` is free
-        // from now on: its first bytes name the next free one of its size.
-        unsafe {
-            ptr::copy_nonoverlapping(block.cast::<u8>(), place.cast::<u8>(), old.min(new));
-            block.cast::<u32>().write(header.free[old_size.0]);
+        // SAFETY: both are blocks of the arena, and have at least this many bytes.
+        unsafe { ptr::copy_nonoverlapping(block.cast::<u8>(), place.cast::<u8>(), old.min(new)) };
+        if poison::IS_ON {
+            poison::freed(block, size_of_block(old + poison::RED_ZONE).1);
+        } else {
+            // SAFETY: the block is free, so its first bytes can link it into the list of its size.
+            unsafe { block.cast::<u32>().write(header.free[old_size.0]) };
+            header.free[old_size.0] = offset_of(block);
         }
-        header.free[old_size.0] = u32::try_from(block.addr() - arena.addr()).expect("an offset");
     }
     place
 }
@@ -313,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_restored_arena_gives_the_same_blocks_again() {
-        let mut arena = Arena::new();
+        let mut arena = Arena::map().unwrap();
         let before = resized(&arena, (ptr::null_mut(), 0), 100);
         let image = arena.image();
         let mut round = || {
@@ -335,9 +349,11 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_refused() {
-        let mut arena = Arena::new();
-        // SAFETY: there is no block before.
-        let place = unsafe { allocate(arena.as_ptr(), ptr::null_mut(), 0, BYTES) };
-        assert!(place.is_null() && arena.header().is_over);
+        for bytes in [BYTES, 4 * BYTES, usize::MAX] {
+            let mut arena = Arena::map().unwrap();
+            // SAFETY: there is no block before.
+            let place = unsafe { allocate(arena.as_ptr(), ptr::null_mut(), 0, bytes) };
+            assert!(place.is_null() && arena.header().is_over);
+        }
     }
 }

@@ -159,12 +159,41 @@ extern "C-unwind" fn refuse_change(lua: Lua) -> c_int {
     lua.fail(READ_ONLY)
 }
 
-/// Refuses to change what scripts have for their globals.
+/// Pops a value. If it is a table, it becomes read-only, and so do its metatable and all tables
+/// that they contain.
+pub fn freeze(lua: Lua) {
+    lua.make_room(3);
+    if lua.kind(-1) == Kind::Table && !lua.is_read_only(-1) {
+        lua.set_read_only(-1);
+        lua.push_nil();
+        while lua.next(-2) {
+            freeze(lua);
+        }
+        if lua.push_metatable(-1) {
+            freeze(lua);
+        }
+    }
+    lua.pop(1);
+}
+
+/// Raises an error if the first argument is a read-only table.
+pub fn check_is_writable(lua: Lua) {
+    if lua.is_read_only(1) {
+        refuse_raw_change(lua);
+    }
+}
+
+/// The same for `rawset` and `setmetatable`, which protect the globals under every cluster version.
 fn check_is_open(lua: Lua) {
     if lua.is_globals(1) {
-        lua.push_text(READ_ONLY);
-        lua.raise();
+        refuse_raw_change(lua);
     }
+    check_is_writable(lua);
+}
+
+fn refuse_raw_change(lua: Lua) -> ! {
+    lua.push_text(READ_ONLY);
+    lua.raise()
 }
 
 /// Puts the real table of globals in the place of the first argument, if it is the other.
@@ -273,9 +302,12 @@ extern "C-unwind" fn pcall(lua: Lua) -> c_int {
     // Its place is taken before the results fill the stack.
     lua.push_boolean(true);
     lua.insert(1);
+    let built = lua.run(|run| run.text.len());
     if !lua.fails(lua.top() - 2, -1, 0) {
         return lua.top();
     }
+    // The function that failed may have left an unfinished string.
+    lua.run(|run| run.text.truncate(built));
     lua.end_if_over();
     if lua.kind(-1) == Kind::Table {
         lua.get_name(-1, b"err");

@@ -18,11 +18,12 @@ impl Built {
 
     pub fn add(&mut self, lua: Lua, text: &[u8]) {
         lua.charge(text.len() / BYTES_PER_STEP);
-        self.write(lua, |out| out.extend_from_slice(text));
+        self.write(lua, text.len(), |out| out.extend_from_slice(text));
     }
 
-    /// Lets `write` append a few bytes.
-    pub fn write(&mut self, lua: Lua, write: impl FnOnce(&mut Vec<u8>)) {
+    /// Lets `write` append at most `bytes`.
+    pub fn write(&mut self, lua: Lua, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        lua.check_buffer(self.end.saturating_add(bytes));
         self.end = lua.run(|run| {
             // What was left behind by a function that has failed.
             run.text.truncate(self.end);

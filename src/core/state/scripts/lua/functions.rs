@@ -111,6 +111,11 @@ extern "C-unwind" fn register(lua: Lua) -> c_int {
     lua.push(2);
     lua.set_name(-2, name);
     let description = is_text(lua.kind(3)).then(|| lua.text(3));
+    // Many functions can share one long description in Lua, but each gets a copy here.
+    lua.check_buffer(lua.run(|run| {
+        run.function_bytes += name.len() + description.map_or(0, <[u8]>::len);
+        run.function_bytes
+    }));
     lua.run(|run| {
         let flags = FLAGS.into_iter().zip(flags).filter(|(_, is_set)| *is_set);
         let flags: Vec<&'static str> = flags.map(|(flag, _)| flag).collect();

@@ -78,6 +78,9 @@ impl Default for Settings {
     }
 }
 
+/// An upper bound for the length of a printed number.
+const NUMBER_BYTES_MAX: usize = 32;
+
 /// However deep a script wants to go, the stack of the node ends somewhere.
 const DEPTH_MAX: i32 = 1000;
 
@@ -222,13 +225,17 @@ fn put_number(lua: Lua, built: &mut Built, number: f64, settings: &Settings) {
     }
     let precision = usize::try_from(settings.precision).expect("it was checked");
     lua.charge(print_steps(precision));
-    built.write(lua, |out| out.extend_from_slice(digits(number, precision).as_bytes()));
+    built.write(lua, NUMBER_BYTES_MAX, |out| {
+        out.extend_from_slice(digits(number, precision).as_bytes())
+    });
 }
 
 fn put_string(lua: Lua, built: &mut Built, text: &[u8]) {
     lua.charge(text.len() / 4);
-    lua.surcharge(8 * text.iter().filter(|byte| byte.is_ascii_control()).count());
-    built.write(lua, |out| {
+    let controls = text.iter().filter(|byte| byte.is_ascii_control()).count();
+    lua.surcharge(8 * controls);
+    // An escape has two bytes, or six for a control character.
+    built.write(lua, 2 + 2 * text.len() + 4 * controls, |out| {
         out.push(b'"');
         for &byte in text {
             let letter = match byte {
@@ -302,7 +309,7 @@ fn push_string(lua: Lua, text: &[u8]) {
         return lua.push_text(text);
     }
     let mut built = Built::begin(lua);
-    built.write(lua, |out| unescape(text, out));
+    built.write(lua, text.len(), |out| unescape(text, out));
     built.push(lua);
 }
 

@@ -1,12 +1,12 @@
-//! Functions of C that Lua gets from here: `build.rs` renames them while it builds Lua.
+//! The functions that `replaced.h` puts in the place of the C library's.
 //!
-//! Those of mathematics differ in their last digit between C libraries and processors, and all
-//! nodes must come to the same numbers. Those that pass over whole strings count what they do,
-//! because Lua calls them within a single instruction: two strings of megabytes are compared in
-//! one.
+//! The mathematical functions differ in their last digit between C libraries and processors, and
+//! all nodes must compute the same numbers. The functions that pass over whole strings count their
+//! work as steps, because one Lua instruction can compare megabytes.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
+use super::api::Lua;
 use super::arena::{BYTES_PER_STEP, header_of, order};
 
 macro_rules! functions {
@@ -37,12 +37,19 @@ functions! {
 }
 
 unsafe extern "C" {
-    /// The steps that the loops of Lua have taken on this thread since the last call: `replaced.h`.
+    /// Returns the steps that Lua's loops have taken on this thread since the last call.
     pub safe fn kvorum_lua_take_steps() -> u64;
-    /// The loops before count for nothing.
+    /// Discards the loop rounds that were counted so far.
     pub safe fn kvorum_lua_forget_rounds();
-    fn strtod(text: *const c_char, end: *mut *mut c_char) -> f64;
+    fn kvorum_lua_read_number(text: *const c_char, end: *mut *mut c_char) -> f64;
     fn memcmp(one: *const c_void, other: *const c_void, bytes: usize) -> c_int;
+}
+
+/// Aborts the script if a long loop in Lua's source has used up its steps.
+// SAFETY: no other symbol has this name.
+#[unsafe(no_mangle)]
+extern "C-unwind" fn kvorum_lua_check_steps(lua: Lua) {
+    lua.charge(0);
 }
 
 /// Compares two strings up to a zero, by their bytes: no locale has a say.
@@ -97,7 +104,7 @@ unsafe extern "C" fn kvorum_lua_strtod(text: *const c_char, end: *mut *mut c_cha
             *end = text.cast_mut();
             return 0.0;
         }
-        let number = strtod(text, end);
+        let number = kvorum_lua_read_number(text, end);
         header.charge_bytes((*end).addr() - text.addr());
         number
     }

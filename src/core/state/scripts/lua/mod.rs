@@ -18,6 +18,7 @@ mod json;
 mod libc;
 mod msgpack;
 mod places;
+mod poison;
 mod redis;
 mod strings;
 mod structs;
@@ -27,10 +28,12 @@ mod values;
 use std::cell::Cell;
 use std::ffi::c_int;
 
+use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST};
 use kvorum_protocol::keyspace::{Function, Script};
 use kvorum_protocol::resp::{Args, ScriptKeys};
+use rustix::io::Errno;
 
-use api::{GLOBALS, Lua, OUT_OF_MEMORY, REGISTRY};
+use api::{GLOBALS, Lua, REGISTRY};
 use arena::{Arena, BYTES_PER_STEP};
 pub use values::put_error;
 
@@ -62,11 +65,17 @@ pub struct Run<'a, 'k> {
     depth: u32,
     /// What a library has registered.
     functions: Vec<Function>,
+    /// The length of their names and descriptions.
+    function_bytes: usize,
     out: &'a mut Vec<u8>,
+    /// Where the script's reply starts in `out`.
+    reply_start: usize,
 }
 
 /// What differs between two runs of a script on the same state.
 pub struct Start {
+    /// The cluster version in force.
+    pub cluster_version: u16,
     /// How many steps it may take.
     pub steps: i64,
     /// Where `math.random` begins.
@@ -87,6 +96,8 @@ pub enum Ended {
 /// An interpreter, and its memory as it is before a script.
 pub struct Machine {
     arena: Arena,
+    /// The cluster version that `lua` and the images were made for.
+    cluster_version: u16,
     lua: Lua,
     image: Box<[u8]>,
     /// Scripts that ran lately, the last one first.
@@ -114,21 +125,19 @@ const COMPILED_BYTES_MAX: usize = 256 << 10;
 unsafe impl Send for Machine {}
 
 impl Machine {
-    /// Opens the libraries. `counts_loops`: steps are those of cluster version 3.
-    pub fn new(counts_loops: bool) -> Machine {
-        let mut arena = Arena::new();
-        arena.header().counts_loops = counts_loops;
-        let lua = Lua::begin(arena.as_ptr());
-        assert_eq!(lua.protect(open), 0, "the libraries of scripts can be opened");
-        let image = arena.image();
-        Machine {
+    /// Maps an arena, and creates an interpreter in it.
+    pub fn new() -> Result<Machine, Errno> {
+        let mut arena = Arena::map()?;
+        let lua = create(&mut arena, NEWEST);
+        Ok(Machine {
+            image: arena.image(),
             arena,
+            cluster_version: NEWEST,
             lua,
-            image,
             compiled: Vec::new(),
             room: Room::default(),
             functions: Vec::new(),
-        }
+        })
     }
 
     /// Runs a script, and appends its reply. Answers how it has ended, and how many steps are left.
@@ -142,6 +151,12 @@ impl Machine {
         start: Start,
         out: &mut Vec<u8>,
     ) -> (Ended, i64) {
+        if self.cluster_version != start.cluster_version {
+            self.cluster_version = start.cluster_version;
+            self.lua = create(&mut self.arena, start.cluster_version);
+            self.image = self.arena.image();
+            self.compiled.clear();
+        }
         let Room { args, reply, text } = std::mem::take(&mut self.room);
         let (before, has_keys, is_resp3, depth) = (out.len(), keys.is_some(), false, 0);
         let functions = Vec::new();
@@ -156,10 +171,14 @@ impl Machine {
             is_resp3,
             depth,
             functions,
+            function_bytes: 0,
             out,
+            reply_start: before,
         };
         let mut ended = self.compile(&mut run, start.steps);
         if ended == Ended::Answered && has_keys {
+            // A library may call `redis.setresp` while it loads, which a cached image skips.
+            run.is_resp3 = false;
             let header = self.arena.header();
             header.random = start.random;
             header.run = (&raw mut run).cast();
@@ -210,17 +229,27 @@ impl Machine {
 
     /// Calls a function that answers nothing, or fails with `failed`.
     fn call(&mut self, function: api::Function, failed: Ended) -> Ended {
-        libc::kvorum_lua_forget_rounds();
         let status = self.lua.protect(function);
         let header = self.arena.header();
         header.charge(0);
         header.run = std::ptr::null_mut();
         match status {
-            _ if header.is_over || status == OUT_OF_MEMORY => Ended::Over,
+            _ if header.is_over => Ended::Over,
             0 => Ended::Answered,
             _ => failed,
         }
     }
+}
+
+/// Replaces the contents of an arena with a new interpreter and its libraries.
+fn create(arena: &mut Arena, cluster_version: u16) -> Lua {
+    arena.clear();
+    let is_hardened = cluster_version >= HARDENED;
+    let header = arena.header();
+    (header.counts_loops, header.is_hardened) = (cluster_version >= COUNTED_LOOPS, is_hardened);
+    let lua = Lua::begin(arena.as_ptr(), is_hardened);
+    assert_eq!(lua.protect(open), 0, "the libraries of scripts can be opened");
+    lua
 }
 
 /// A buffer that was larger gives the rest back.
@@ -255,6 +284,13 @@ extern "C-unwind" fn open(mut lua: Lua) -> c_int {
     msgpack::open(lua);
     base::seal(lua);
     lua.header().globals = lua.pointer(GLOBALS);
+    if lua.header().is_hardened {
+        lua.push_text(b"");
+        lua.push_metatable(-1);
+        lua.get_at(REGISTRY, LOADING_PLACE);
+        lua.push(GLOBALS);
+        (0..4).for_each(|_| base::freeze(lua));
+    }
     lua.count_steps();
     lua.collect();
     0

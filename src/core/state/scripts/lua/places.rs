@@ -1,9 +1,10 @@
-//! How large tables are, and how far `next` has come in them. A table that was large keeps its
-//! places when it is emptied, and `next` passes over them.
+//! Properties of tables that Lua's API does not expose: their capacity, the position of `next`, and
+//! the read-only flag. An emptied table keeps its capacity, and `next` passes over the empty slots.
 
 use std::ffi::{c_int, c_void};
 
 use super::api::{Kind, Lua};
+use super::arena::offset_of;
 use crate::core::state::digest::mix;
 
 impl Lua {
@@ -15,13 +16,27 @@ impl Lua {
         (1 << nodes_log2) + usize::try_from(*list).expect("a size")
     }
 
+    /// Whether a value is a table that scripts must not change.
+    pub fn is_read_only(self, at: c_int) -> bool {
+        // SAFETY: the pointer is read only if it refers to a table.
+        self.kind(at) == Kind::Table
+            && unsafe { (*self.pointer(at).cast::<TableHead>()).is_read_only }
+    }
+
+    /// Makes assignments to a table fail. The methods of [`Lua`] can still change it.
+    pub fn set_read_only(self, table: c_int) {
+        assert_eq!(self.kind(table), Kind::Table);
+        // SAFETY: it is a table, and Lua is not running.
+        unsafe { (*self.pointer(table).cast::<TableHead>().cast_mut()).is_read_only = true };
+    }
+
     /// Where the place of `next`'s last key is kept for the table at 1, and what stands for the key
     /// at `key` there.
     fn next_key(self, key: c_int) -> (usize, u64) {
         let table = u64::from(self.place(1));
         let key = match self.kind(key) {
             Kind::Number => self.number(key).to_bits(),
-            Kind::String => self.text(key).as_ptr().addr() as u64 & 0xffff_ffff,
+            Kind::String => offset_of(self.text(key).as_ptr()).into(),
             Kind::Boolean => u64::from(self.boolean(key)),
             _ => self.place(key).into(),
         };
@@ -53,6 +68,8 @@ struct TableHead {
     marked: u8,
     flags: u8,
     nodes_log2: u8,
+    /// Added by a patch.
+    is_read_only: bool,
     metatable: *const c_void,
     array: *const c_void,
     nodes: *const c_void,

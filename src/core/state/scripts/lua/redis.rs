@@ -131,6 +131,7 @@ fn take_command(lua: Lua) -> bool {
         } else {
             let word = lua.text(at);
             bytes += word.len();
+            lua.check_buffer(bytes);
             lua.run(|run| run.args.add(word));
         }
     }

@@ -12,9 +12,14 @@ const FUNCTIONS: &[(&[u8], Function)] =
     &[(b"find", find), (b"match", match_once), (b"gmatch", gmatch), (b"gsub", gsub), (b"rep", rep)];
 
 /// Puts them into `string`.
-pub fn open(lua: Lua) {
+pub fn open(mut lua: Lua) {
     lua.get_name(GLOBALS, b"string");
     put_functions(lua, FUNCTIONS);
+    if lua.header().is_hardened {
+        // The name that `gmatch` had in Lua 5.0.
+        lua.get_name(-1, b"gmatch");
+        lua.set_name(-2, b"gfind");
+    }
     count_by_length(lua, &[b"format", b"lower", b"reverse", b"upper"]);
     lua.pop(1);
 }
@@ -34,7 +39,7 @@ extern "C-unwind" fn rep(lua: Lua) -> c_int {
     lua.charge(bytes / BYTES_PER_STEP + if bytes > 0 { count / 8 } else { 0 });
     let mut built = Built::begin(lua);
     if bytes > 0 {
-        built.write(lua, |out| {
+        built.write(lua, bytes, |out| {
             out.reserve(bytes);
             let (start, end) = (out.len(), out.len() + bytes);
             out.extend_from_slice(text);

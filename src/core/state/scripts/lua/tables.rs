@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::ffi::c_int;
 
 use super::api::{Function, GLOBALS, Kind, Lua, upvalue};
-use super::base::{count_by_length, put_functions};
+use super::base::{check_is_writable, count_by_length, put_functions};
 
 /// Puts them into `table`.
 pub fn open(lua: Lua) {
@@ -29,6 +29,7 @@ extern "C-unwind" fn remove(lua: Lua) -> c_int {
 
 /// `insert` and `remove` with a place move all that is behind it.
 fn shift(mut lua: Lua, has_place: bool) -> c_int {
+    check_is_writable(lua);
     if lua.header().counts_loops {
         if has_place && lua.kind(1) == Kind::Table {
             #[expect(clippy::cast_possible_truncation, reason = "Lua takes as many bits")]
@@ -46,6 +47,7 @@ fn shift(mut lua: Lua, has_place: bool) -> c_int {
 /// elements comes first is the same.
 extern "C-unwind" fn sort(lua: Lua) -> c_int {
     lua.check_table(1);
+    check_is_writable(lua);
     let count = c_int::try_from(lua.length(1)).expect("below the arena");
     lua.make_room(40);
     if !matches!(lua.kind(2), Kind::None | Kind::Nil) {

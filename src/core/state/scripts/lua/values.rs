@@ -91,6 +91,7 @@ pub fn put(lua: Lua) {
         }
         _ => lua.run(|run| run.out.extend_from_slice(b"_\r\n")),
     }
+    lua.check_buffer(lua.run(|run| run.out.len() - run.reply_start));
     lua.pop(1);
 }
 
