@@ -218,6 +218,10 @@ pub fn offset_of<T>(inside: *const T) -> u32 {
     u32::try_from(inside.addr() % BYTES).expect("an arena is smaller than 4 GiB")
 }
 
+pub fn are_in_one_arena(one: *const c_void, other: *const c_void) -> bool {
+    one.addr() / BYTES == other.addr() / BYTES
+}
+
 /// The header of the arena that an address is in.
 ///
 /// # Safety

@@ -30,6 +30,7 @@ use std::ffi::c_int;
 
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST};
 use kvorum_protocol::keyspace::{Function, Script};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, ScriptKeys};
 use rustix::io::Errno;
 
@@ -68,8 +69,6 @@ pub struct Run<'a, 'k> {
     /// The length of their names and descriptions.
     function_bytes: usize,
     out: &'a mut Vec<u8>,
-    /// Where the script's reply starts in `out`.
-    reply_start: usize,
 }
 
 /// What differs between two runs of a script on the same state.
@@ -173,7 +172,6 @@ impl Machine {
             functions,
             function_bytes: 0,
             out,
-            reply_start: before,
         };
         let mut ended = self.compile(&mut run, start.steps);
         if ended == Ended::Answered && has_keys {
@@ -192,6 +190,10 @@ impl Machine {
         }
         self.room = Room { args, reply, text };
         self.room.args.trim();
+        // The earlier replies of a transaction count too.
+        if self.arena.header().is_hardened && out.len() > REPLY_BYTES_MAX {
+            ended = Ended::Over;
+        }
         if ended == Ended::Over {
             out.truncate(before);
         }
@@ -298,13 +300,18 @@ extern "C-unwind" fn open(mut lua: Lua) -> c_int {
 
 /// Compiles the script that goes on, and puts it into the registry; or writes why it cannot, and
 /// fails.
-extern "C-unwind" fn prepare(lua: Lua) -> c_int {
+extern "C-unwind" fn prepare(mut lua: Lua) -> c_int {
     lua.set_top(0);
     let (script, source) = lua.script();
     let (name, words): (&[u8], &[u8]) = match script.is_function {
         true => (b"@user_function", b"ERR Error compiling function: "),
         false => (b"@user_script", b"ERR Error compiling script (new function): "),
     };
+    if lua.header().is_hardened && !script.is_function {
+        // The real table of globals is read-only, so the script can use it without the proxy.
+        lua.get_at(REGISTRY, GLOBALS_PLACE);
+        lua.replace(GLOBALS);
+    }
     lua.push_text(name);
     if !lua.compile(source) {
         refuse(lua, words);

@@ -4,7 +4,7 @@
 use std::ffi::{c_int, c_void};
 
 use super::api::{Kind, Lua};
-use super::arena::offset_of;
+use super::arena::{are_in_one_arena, offset_of};
 use crate::core::state::digest::mix;
 
 impl Lua {
@@ -14,6 +14,15 @@ impl Lua {
         // SAFETY: the caller has checked that it is a table, and this is what one begins with.
         let TableHead { nodes_log2, list, .. } = unsafe { &*table };
         (1 << nodes_log2) + usize::try_from(*list).expect("a size")
+    }
+
+    /// Whether a table has any slots for keys outside its array part.
+    pub fn has_hash_part(self, table: c_int) -> bool {
+        let table = self.pointer(table).cast::<TableHead>();
+        // SAFETY: the caller has checked that it is a table.
+        let nodes = unsafe { (*table).nodes };
+        // All other tables share one static node.
+        are_in_one_arena(table.cast(), nodes)
     }
 
     /// Whether a value is a table that scripts must not change.

@@ -93,6 +93,10 @@ fn call_command(mut lua: Lua) {
         (work.saturating_add(run.reply.len() + run.effort.get()), run.is_resp3)
     });
     lua.charge(bytes / BYTES_PER_STEP);
+    if lua.header().is_hardened {
+        // Thousands of arguments would leave no stack space for the reply.
+        lua.set_top(0);
+    }
     push(lua, lua.reply(), is_resp3);
 }
 

@@ -52,7 +52,7 @@ pub fn put_failure(lua: Lua, name: &str) {
 const DEPTH_MAX: u32 = 1000;
 
 /// Appends the reply for the value on top of the stack, and takes the value away.
-pub fn put(lua: Lua) {
+pub fn put(mut lua: Lua) {
     lua.charge(2);
     match lua.kind(-1) {
         Kind::String => {
@@ -91,12 +91,17 @@ pub fn put(lua: Lua) {
         }
         _ => lua.run(|run| run.out.extend_from_slice(b"_\r\n")),
     }
-    lua.check_buffer(lua.run(|run| run.out.len() - run.reply_start));
+    if lua.header().is_hardened {
+        lua.check_buffer(lua.run(|run| run.out.len()));
+    }
     lua.pop(1);
 }
 
 /// A table with one of these fields is that kind of reply, and otherwise a list.
-fn put_table(lua: Lua) {
+fn put_table(mut lua: Lua) {
+    if lua.header().is_hardened && !lua.has_hash_part(-1) {
+        return put_list(lua);
+    }
     lua.surcharge(16);
     if let Some(words) = field(lua, b"err", Kind::String) {
         lua.run(|run| put_error(run.out, &[words]));
