@@ -16,6 +16,7 @@ mod messages;
 mod operators;
 mod python_client;
 mod resp_compat;
+mod scripts;
 mod sessions;
 mod tls;
 mod users;

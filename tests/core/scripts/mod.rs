@@ -4,9 +4,11 @@
 
 mod advisories;
 mod beside;
+mod bounds;
 mod draw;
 mod functions;
 mod hostile;
+mod machines;
 mod node;
 mod redis;
 mod steps;
