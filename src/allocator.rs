@@ -10,10 +10,12 @@
 //! To give back what a million keys have left takes 3 ms, which mimalloc would spend in whichever
 //! thread frees something a second later. The same other thread does it instead; rarely while the
 //! process is busy, because much of what is free then is about to be used, and touched, again.
+//!
+//! All of this trades memory for time. In a small container [`save_memory`] turns it off.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -50,6 +52,11 @@ const QUIET_CPU_TIME: Duration = Duration::from_millis(50);
 
 /// `mi_option_purge_delay` of mimalloc.h, in milliseconds; the crate has no name for it.
 const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
+
+/// How long freed memory is kept after [`save_memory`]: long enough for the next batch to reuse it.
+const SAVING_PURGE_DELAY_MS: std::ffi::c_long = 10;
+
+static IS_SAVING: AtomicBool = AtomicBool::new(false);
 
 /// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
@@ -129,8 +136,28 @@ fn note_fresh(page: usize, block_bytes: usize) {
     }
 }
 
+/// Keeps the process small: no huge pages, no pages touched ahead, and freed memory goes back to
+/// the kernel almost at once. Must be called before [`start`].
+pub fn save_memory() {
+    IS_SAVING.store(true, Relaxed);
+    // SAFETY: it stores one number, and any that another thread reads meanwhile will do.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, SAVING_PURGE_DELAY_MS) };
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        log::warn!("cannot turn off huge pages: {error}; the node needs about 50 MiB more");
+    }
+}
+
 /// Starts the thread. Without it nothing is touched ahead, and mimalloc purges each minute.
 pub fn start() {
+    if IS_SAVING.load(Relaxed) {
+        // mimalloc purges only when it is called, which an idle node does not do.
+        let purge = || loop {
+            release_free_memory();
+            thread::park_timeout(PURGE_INTERVAL);
+        };
+        spawn(purge);
+        return;
+    }
     let delay_ms = (2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute");
     // SAFETY: it stores one number, and any that another thread reads meanwhile will do.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) };
@@ -139,10 +166,16 @@ pub fn start() {
     touch(TOP.load(Relaxed) + 1);
     // The first call may allocate.
     CORE.store(sched_getcpu(), Relaxed);
-    match thread::Builder::new().name("kvorum-memory".into()).spawn(tend) {
-        Ok(handle) => drop(TENDER.set(handle.thread().clone())),
-        Err(error) => log::warn!("memory is not touched ahead of its use: no thread: {error}"),
+    if let Some(thread) = spawn(tend) {
+        drop(TENDER.set(thread));
     }
+}
+
+fn spawn(run: fn()) -> Option<Thread> {
+    let spawned = thread::Builder::new().name("kvorum-memory".into()).spawn(run);
+    let spawned =
+        spawned.inspect_err(|error| log::warn!("cannot start the memory thread: {error}"));
+    Some(spawned.ok()?.thread().clone())
 }
 
 fn tend() {

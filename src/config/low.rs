@@ -152,7 +152,8 @@ pub struct ServeFlags {
     pub fsync: Option<String>,
 
     /// While small writes follow each other closely, two threads look for work up to this long
-    /// before they sleep: quicker writes for more CPU time [default: 500, on one core 0]
+    /// before they sleep: quicker writes for more CPU time
+    /// [default: 500; 0 on one core or under a CPU quota]
     #[arg(long, value_name = "US")]
     pub busy_poll_us: Option<String>,
 
@@ -178,7 +179,7 @@ pub struct ServeFlags {
     pub connections_max: Option<String>,
 
     /// Memory for replies that clients have not read yet, all together, such as 512mb or 4GiB
-    /// [default: 1gb]
+    /// [default: 1gb; less in a small container]
     #[arg(long, value_name = "SIZE")]
     pub client_output_max: Option<String>,
 
@@ -198,7 +199,7 @@ pub struct ServeFlags {
     pub notify_keyspace_events: Option<String>,
 
     /// Memory for what the last writes did, for clients that watch keys and were away
-    /// [default: 32mb]
+    /// [default: 32mb; less in a small container]
     #[arg(long, value_name = "SIZE")]
     pub history_bytes: Option<String>,
 

@@ -3,6 +3,8 @@
 //! server uses: typed, checked against itself, units in the names. Nothing behind it has to check
 //! again.
 
+mod cgroup;
+mod container;
 mod error;
 mod low;
 mod relaxed;
@@ -15,6 +17,7 @@ use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MAX;
 use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role, limits};
 use log::LevelFilter;
 
+pub use cgroup::CgroupLimits;
 pub use error::{ConfigError, Origin};
 pub use low::{LowConfig, ServeFlags};
 pub use relaxed::Relaxed;
@@ -33,6 +36,9 @@ const LOG_PERCENT_MAX: u64 = 10_000;
 
 /// What the unread replies of all clients together may take, unless something else is said.
 const CLIENT_OUTPUT_BYTES_MAX_DEFAULT: usize = 1 << 30;
+
+/// What the incomplete requests of all clients together may take.
+const CLIENT_INPUT_BYTES_MAX: usize = 2 << 30;
 
 /// As much as the log keeps in memory for members that are a little behind: they share it.
 const HISTORY_BYTES_DEFAULT: usize = 32 << 20;
@@ -125,6 +131,12 @@ pub struct Config {
     pub connections_max: usize,
     /// How many bytes the replies that clients have not read may take, all together.
     pub client_output_bytes_max: usize,
+    /// What the incomplete requests of all clients together may take; beyond it they are closed.
+    pub client_input_bytes_max: usize,
+    /// Bytes of applied entries that stay in memory for members that lag a little.
+    pub log_cache_bytes: usize,
+    /// The memory limit of the container, if there is one; see [`Config::within`].
+    pub container_bytes: Option<u64>,
     /// How many bytes keys and values may take before writes are refused; `None`: no limit.
     pub memory_bytes_max: Option<u64>,
     /// Which keys make room instead.
@@ -276,6 +288,9 @@ impl Config {
             connections_max: usize::try_from(connections_max).expect("CONNECTIONS_MAX fits"),
             client_output_bytes_max: size(low, "client_output_max", usize::MAX)?
                 .unwrap_or(CLIENT_OUTPUT_BYTES_MAX_DEFAULT),
+            client_input_bytes_max: CLIENT_INPUT_BYTES_MAX,
+            log_cache_bytes: HISTORY_BYTES_DEFAULT,
+            container_bytes: None,
             memory_bytes_max: given(low, "memory_max", |word| value::size(word, u64::MAX))?,
             evict: given(low, "evict", value::evict)?.unwrap_or_default(),
             notices: given(low, "notify_keyspace_events", value::notices)?.unwrap_or_default(),

@@ -46,6 +46,8 @@ pub struct NodeConfig {
     pub history_bytes: usize,
     /// What is older than this, by log time, is not kept for them.
     pub history_ms: Option<u64>,
+    /// Bytes of applied batches that stay in memory for members that lag a little.
+    pub log_cache_bytes: usize,
     /// How often a leader shows that it is alive.
     pub heartbeat: Duration,
     /// A follower that hears nothing stands for election after a random time of one to two of
@@ -83,6 +85,7 @@ impl NodeConfig {
             evict: Evict::None,
             history_bytes: HISTORY_BYTES_DEFAULT,
             history_ms: None,
+            log_cache_bytes: HISTORY_BYTES_DEFAULT,
             heartbeat: Duration::from_millis(50),
             election_timeout: Duration::from_millis(300),
             resend_timeout: Duration::from_secs(10),

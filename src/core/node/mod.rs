@@ -44,9 +44,6 @@ pub use status::{MemberProgress, NodeStatus, Writers};
 /// One `poll` stops when its answers hold this many bytes of values; the shell polls again.
 pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
 
-/// Bytes of applied batches that stay in memory for members that are a little behind.
-pub(super) const KEPT_BYTES_MAX: usize = 32 << 20;
-
 /// Messages that may wait for the record of a term, on a disk that takes long for it. Beyond it
 /// the oldest are lost, as any message may be.
 const GATED_MAX: usize = 1024;
@@ -175,7 +172,7 @@ impl Node {
         let voters: Vec<NodeId> = membership.list().voters().map(|member| member.id).collect();
         let is_alone = membership.is_alone();
         let mut rng = SmallRng::seed_from_u64(config.seed);
-        let kept_bytes_max = if is_alone { 0 } else { KEPT_BYTES_MAX };
+        let kept_bytes_max = if is_alone { 0 } else { config.log_cache_bytes };
         let mut node = Node {
             now: Instant::default(),
             writes: PendingWrites::new(majority(voters.len())),

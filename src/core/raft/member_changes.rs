@@ -7,7 +7,7 @@ use kvorum_protocol::{
     Change, ChangeError, Command, ErrorCode, LogIndex, MemberList, NodeId, Op, Role,
 };
 
-use crate::core::node::{KEPT_BYTES_MAX, Node, refuse};
+use crate::core::node::{Node, refuse};
 use crate::core::output::{Refusal, ReplyTo};
 use crate::core::raft::RaftRole;
 use crate::core::raft::progress::Progress;
@@ -294,7 +294,9 @@ impl Node {
         let voters: Vec<NodeId> = list.voters().map(|member| member.id).collect();
         self.writes.set_majority(majority(voters.len()));
         self.raft.set_voters(voters, self.membership.may_be_voter());
-        self.log.set_kept_bytes_max(if self.membership.is_alone() { 0 } else { KEPT_BYTES_MAX });
+        let kept_bytes_max =
+            if self.membership.is_alone() { 0 } else { self.config.log_cache_bytes };
+        self.log.set_kept_bytes_max(kept_bytes_max);
         if let Some(leading) = &mut self.leading {
             let next = self.log.end().index.next();
             let own = self.config.id;

@@ -22,9 +22,6 @@ use crate::core::{Instant, Refusal};
 use crate::net::logs::AuditLog;
 use crate::wal::Identity;
 
-/// Beyond this, unfinished large requests are given up.
-const INBOX_BYTES_MAX: usize = 2 << 30;
-
 /// Settings and counters.
 #[derive(Debug)]
 pub struct Server {
@@ -183,7 +180,7 @@ impl Server {
     /// How large the inbox of this client may grow, which takes `inbox_bytes` now.
     pub fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
         let others = self.buffer_bytes.saturating_sub(self.unread_bytes);
-        let left = INBOX_BYTES_MAX.saturating_sub(others);
+        let left = self.config.client_input_bytes_max.saturating_sub(others);
         inbox_bytes + client.memory_left().map_or(left, |own| own.min(left))
     }
 

@@ -39,6 +39,12 @@ const ANNOUNCE_MAX: Duration = Duration::from_millis(250);
 /// # Errors
 /// One line for a person: what could not be done, where, and what to do.
 pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
+    if config.is_memory_tight() {
+        crate::allocator::save_memory();
+    }
+    if let Some((level, plan)) = config.memory_plan() {
+        log::log!(level, "{plan}");
+    }
     let (signals, orders) = signals::register().map_err(ServeError::system("await signals"))?;
     let (secret_file, password_file) =
         (config.cluster_secret_file.clone(), config.password_file.clone());

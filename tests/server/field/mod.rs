@@ -3,6 +3,7 @@
 
 mod addresses;
 mod clusters;
+mod containers;
 mod disks;
 mod ports;
 mod stops;

@@ -1,0 +1,70 @@
+//! A node under the memory limit of a control group, as in a container.
+
+use std::fs;
+use std::path::PathBuf;
+
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+use crate::support::skipped;
+
+/// A child of this process's control group, with a memory limit.
+struct Cgroup(PathBuf);
+
+impl Cgroup {
+    fn new(limit_bytes: u64) -> std::io::Result<Cgroup> {
+        let groups = fs::read_to_string("/proc/self/cgroup")?;
+        let own = |hierarchy| groups.lines().find_map(|line| Some(line.split_once(hierarchy)?.1));
+        let (parent, limit, swap) = match own(":memory:") {
+            Some(own) => (format!("memory{own}"), "limit_in_bytes", "swappiness"),
+            None => (own("0::").unwrap_or_default().to_owned(), "max", "swap.max"),
+        };
+        let path = format!("/sys/fs/cgroup/{parent}/kvorum-test-{}", std::process::id());
+        fs::create_dir(&path)?;
+        let cgroup = Cgroup(path.into());
+        let set = |name, value: &str| {
+            let path = cgroup.0.join(format!("memory.{name}"));
+            // A directory that is no control group has no such file.
+            fs::metadata(&path).and_then(|_| fs::write(path, value))
+        };
+        set(limit, &limit_bytes.to_string())?;
+        // A kernel without swap may not have this one.
+        let _ = set(swap, "0");
+        Ok(cgroup)
+    }
+
+    /// A prefix for a command line that runs the command in this group.
+    fn enter(&self) -> Vec<String> {
+        let script = r#"echo $$ >"$0/cgroup.procs" && exec "$@""#;
+        ["sh", "-c", script, self.0.to_str().expect("UTF-8")].map(str::to_owned).into()
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[test]
+fn a_cache_that_fills_most_of_its_container_survives_a_snapshot_and_a_restart() {
+    let cgroup = match Cgroup::new(256 << 20) {
+        Ok(cgroup) => cgroup,
+        Err(error) => return skipped("a memory limit", &error.to_string()),
+    };
+    let data = tempfile::tempdir().unwrap();
+    let flags = ["--memory-max", "204mb", "--evict", "lru"];
+    for (round, value_bytes) in [10_000, 10_000].into_iter().enumerate() {
+        let mut server = Server::try_start_under(&cgroup.enter(), data.path(), &flags).unwrap();
+        let (mut client, value) = (Resp::connect(server.address()), "x".repeat(value_bytes));
+        for batch in 0..300 {
+            (0..100).for_each(|n| client.send(&["SET", &format!("{round}:{batch}:{n}"), &value]));
+            (0..100).for_each(|_| assert_eq!(client.next(), "+OK "));
+            if batch == 250 {
+                assert!(server.text().ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+            }
+        }
+        let exit = server.terminate();
+        assert_eq!(exit.code, Some(0), "{exit:?}");
+        assert!(exit.stderr.contains("memory limit (cgroup) is 256 MiB"), "{exit:?}");
+    }
+}
