@@ -178,6 +178,12 @@ pub const STRAY_BYTES_MAX: usize = 256 << 20;
 /// How much of a snapshot one message carries.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 256 << 10;
 
+/// Exports in progress on one node. Each has a thread and keeps a snapshot open.
+pub const EXPORTS_MAX: usize = 8;
+
+/// An export ends when its client has not read from it for this long.
+pub const EXPORT_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(10 * 60);
+
 /// The longest message, with its channel, that a client can publish at a node that does not lead.
 pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
 

@@ -8,19 +8,20 @@ use std::time::{Duration, Instant};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use kvorum_protocol::{LogIndex, Quorum, Read, Request, SnapshotRead};
+use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
 use super::Error;
 use super::partial::{PartialFile, refuse_existing};
 use super::progress::Progress;
 use super::servers::{ClientError, ClientFlags};
 use super::snapshot::{print_summary, verify_file};
-use crate::client::{Connection, ConnectionError, Reply, RequestId};
+use crate::client::{Connection, Reply, RequestId};
 use crate::disk::advice;
 
 /// How long a node may take to write a snapshot: it goes easy on its clients.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30 * 60);
+pub(super) const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30 * 60);
 
 /// Parts on their way: enough that the network is never idle.
 const PARTS_UNDER_WAY: usize = 4;
@@ -64,6 +65,8 @@ pub(super) enum BackupError {
     },
     /// The servers are of several clusters.
     Clusters(ClientError),
+    /// The user lacks a permission: the server's message and the remedy.
+    Denied(String),
     /// No server has given its snapshot: what each has said.
     Servers(Vec<String>),
     /// Newer snapshots have taken the place of those that this server has begun to give.
@@ -95,6 +98,7 @@ impl fmt::Display for BackupError {
                 write!(f, "can not {action} {}: {source}: {}", path.display(), advice(source))
             }
             BackupError::Clusters(error) => error.fmt(f),
+            BackupError::Denied(message) => write!(f, "DENIED {message}"),
             BackupError::Servers(said) => {
                 write!(
                     f,
@@ -109,7 +113,7 @@ impl fmt::Display for BackupError {
                  other, while they were read; there is no backup: try again, or another server"
             ),
             BackupError::Lost { server, what } => {
-                write!(f, "{server}: {what}; there is no backup: try again, or another server")
+                write!(f, "{server}: {what}; the copy is incomplete: try again, or another server")
             }
         }
     }
@@ -151,6 +155,41 @@ pub(super) fn fetch(
     }
 }
 
+/// Returns the first success of `begin`, which gets a connection to each server in turn. That
+/// server has applied every write that was acknowledged before this call.
+pub(super) fn first_of_servers<T>(
+    flags: &ClientFlags,
+    begin: impl Fn(Connection) -> Result<T, String>,
+) -> Result<T, BackupError> {
+    let mut failures = Vec::new();
+    for server in &flags.servers() {
+        match connect_caught_up(server, flags).and_then(&begin) {
+            Ok(begun) => return Ok(begun),
+            Err(what) => failures.push(format!("{server}: {what}")),
+        }
+    }
+    // The advice for unreachable servers would mislead a user who only lacks a permission.
+    let denied = format!(": {} ", ErrorCode::Denied.word());
+    match failures.iter().find_map(|failure| failure.split_once(&denied)) {
+        Some((_, message)) => Err(BackupError::Denied(message.to_owned())),
+        None => Err(BackupError::Servers(failures)),
+    }
+}
+
+fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, String> {
+    let mut connection = flags.open(server)?;
+    // An empty transaction is a linearizable read that needs no permission. It also moves the log
+    // time past every key that has expired.
+    let mut empty = Vec::new();
+    TransactionBuilder::default().encode(&mut empty);
+    let read = Read::Transaction(Transaction::decode(&empty).expect("it was just encoded"));
+    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+    let reply = connection.call(head, &Request::Read(read), flags.deadline());
+    let is_value = |reply: &Reply| matches!(reply, Reply::Value { .. }).then_some(());
+    refusal(reply.map_err(|error| error.to_string())?, is_value)?;
+    Ok(connection)
+}
+
 /// A running node with a fresh snapshot.
 struct Source {
     connection: Connection,
@@ -163,28 +202,10 @@ impl Source {
     /// Has the first of the servers that can take a snapshot: of a state that holds everything that
     /// was acknowledged before this call.
     fn open(flags: &ClientFlags) -> Result<Source, BackupError> {
-        let mut said = Vec::new();
-        for server in &flags.servers() {
-            match Source::open_at(server, flags) {
-                Ok(source) => return Ok(source),
-                Err(what) => said.push(format!("{server}: {what}")),
-            }
-        }
-        Err(BackupError::Servers(said))
-    }
-
-    fn open_at(server: &str, flags: &ClientFlags) -> Result<Source, String> {
-        let timeout = Duration::from_millis(flags.timeout_ms);
-        let words = |error: ConnectionError| error.to_string();
-        let mut connection = flags.open(server)?;
-        // A read waits until the node has applied what was acknowledged before: then its snapshot
-        // has it too, whoever leads.
-        let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
-        let read = Request::Read(Read::Length(b"kvorum"));
-        let reply = connection.call(head, &read, flags.deadline()).map_err(words)?;
-        refusal(reply, |reply| matches!(reply, Reply::Number(_)).then_some(()))?;
-        let index = take_snapshot(&mut connection)?;
-        Ok(Source { connection, index, timeout })
+        first_of_servers(flags, |mut connection| {
+            let index = take_snapshot(&mut connection)?;
+            Ok(Source { connection, index, timeout: Duration::from_millis(flags.timeout_ms) })
+        })
     }
 
     /// Hands all bytes to `write`, in order.
@@ -263,7 +284,7 @@ fn part(reply: Reply, expected: LogIndex) -> Result<Option<(u64, Vec<u8>)>, Stri
 }
 
 /// What was wanted of a reply, or why it is not there.
-fn refusal<T>(reply: Reply, wanted: impl Fn(&Reply) -> Option<T>) -> Result<T, String> {
+pub(super) fn refusal<T>(reply: Reply, wanted: impl Fn(&Reply) -> Option<T>) -> Result<T, String> {
     match wanted(&reply) {
         Some(found) => Ok(found),
         None => Err(match reply {

@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use kvorum_protocol::text::Escaped;
 
 use super::Error;
-use super::pair::write_pair;
 use super::servers::{ClientError, ClientFlags};
+use crate::snapshot::Line;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListFlags {
@@ -17,7 +17,7 @@ pub(super) struct ListFlags {
     /// Print so many at most
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
-    /// Print keys and values as JSON lines, as export does
+    /// Print keys and values as JSON lines, like export but without expiry times
     #[arg(long)]
     values: bool,
     /// What the keys begin with; without it all keys are printed
@@ -32,7 +32,7 @@ pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     if flags.values {
         for found in connected.calls().list(prefix).take(limit) {
             let (key, found) = found.map_err(ClientError::Call)?;
-            write_pair(0, &key, &found.value, &mut out)?;
+            Line { key: &key, value: &found.value, ..Line::default() }.write(&mut out)?;
         }
     } else {
         for key in connected.calls().list_keys(prefix).take(limit) {

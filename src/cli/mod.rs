@@ -190,14 +190,14 @@ enum Command {
     Restore(restore::RestoreFlags),
     /// Write all keys and values of one moment as JSON lines
     ///
-    /// One object a line: {"key":"k","value":"v"}. What is not UTF-8 stands in base64, under
-    /// key_base64 or value_base64. A database other than 0 is named: "database":3. Deadlines are
-    /// left out; a backup has them.
+    /// One object a line: {"key":"k","value":"v"}. Bytes that are not UTF-8 are in base64, under
+    /// key_base64 or value_base64. A database other than 0 is in "database", and an expiry time in
+    /// "expires_at_ms". Locks and other leased keys are left out unless --include-leased is given.
     Export(pairs::ExportFlags),
     /// Store the keys and values of JSON lines, as export writes them, or of a JSON array
     ///
-    /// The text is UTF-8 or UTF-16. Keys that are there are overwritten, others stay. At the first
-    /// line that is no pair it stops, with exit code 1; what came before is stored.
+    /// The text is UTF-8 or UTF-16. A key expires by ttl, ttl_ms, expires_at or expires_at_ms.
+    /// Existing keys are overwritten. An invalid line stops the import, with exit code 1.
     Import(pairs::ImportFlags),
     /// Print what a shell needs to complete the words of this program
     ///

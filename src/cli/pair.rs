@@ -1,53 +1,24 @@
-//! One pair as a line of JSON: an object with exactly two names, and a third one for a key that is
-//! not in database 0. What is UTF-8 stands as it is, under `key` and `value`; what is not stands in
-//! base64 (RFC 4648, with padding), under `key_base64` and `value_base64`:
-//!
-//! ```text
-//! {"key":"greeting","value":"hello"}
-//! {"key":"picture","value_base64":"iVBORw0KGgo="}
-//! {"key":"greeting","value":"hello from another database","database":3}
-//! ```
+//! Parses one JSON object of an import: a [line of an export](crate::snapshot::Line), whose key may
+//! also expire by `ttl`, `ttl_ms` or `expires_at`.
 
 use std::fmt;
-use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
+use serde_json::Value;
+
+use super::client::time;
 
 /// The longest text that can be a pair: each byte of it as `\u0000`.
-pub(super) const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 64;
+pub(super) const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;
 
 /// Of a name that is none of ours, so much is told.
 const NAME_CHARS_SHOWN: usize = 40;
 
-/// Writes a line, with its end.
-pub(super) fn write_pair(
-    database: u8,
-    key: &[u8],
-    value: &[u8],
-    out: &mut impl Write,
-) -> io::Result<()> {
-    out.write_all(b"{")?;
-    write_bytes("key", key, out)?;
-    out.write_all(b",")?;
-    write_bytes("value", value, out)?;
-    if database != 0 {
-        write!(out, ",\"database\":{database}")?;
-    }
-    out.write_all(b"}\n")
-}
-
-fn write_bytes(name: &str, bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
-    match str::from_utf8(bytes) {
-        Ok(text) => {
-            write!(out, "\"{name}\":")?;
-            serde_json::to_writer(out, text).map_err(io::Error::from)
-        }
-        Err(_) => write!(out, "\"{name}_base64\":\"{}\"", BASE64_STANDARD.encode(bytes)),
-    }
-}
+/// A later `expires_at` is past the year 5000, so it is a time in milliseconds by mistake.
+const UNIX_SECONDS_MAX: f64 = 1e11;
 
 /// Reads a line, with or without its end; what is wrong with it in words.
 pub(super) fn parse_pair(line: &[u8]) -> Result<Pair, String> {
@@ -70,6 +41,47 @@ pub(super) struct Pair {
     pub(super) database: u8,
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
+    pub(super) expiry: Option<Expiry>,
+}
+
+/// When a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// This many milliseconds after it is stored.
+    After(i64),
+    /// At this Unix time in milliseconds.
+    At(i64),
+}
+
+impl Expiry {
+    /// Parses the field `name`. Null and -1, which is Redis's TTL of a persistent key, give `None`.
+    fn parse(name: &str, value: &Value) -> Result<Option<Expiry>, String> {
+        if value.is_null() || value.as_f64() == Some(-1.0) {
+            return Ok(None);
+        }
+        #[allow(clippy::cast_possible_truncation, reason = "the server refuses a saturated time")]
+        let scaled = |unit_ms: f64| {
+            let number = value.as_f64().filter(|number| *number > 0.0)?;
+            let exact = value.as_i64().filter(|_| unit_ms == 1.0);
+            Some(exact.unwrap_or((number * unit_ms).round() as i64).max(1))
+        };
+        let (expiry, expected) = match name {
+            "ttl" => {
+                let with_unit = || i64::try_from(time(value.as_str()?).ok()?.as_millis()).ok();
+                let expected = r#"a positive number of seconds, or a duration such as "10m""#;
+                (scaled(1000.0).or_else(with_unit).map(Expiry::After), expected)
+            }
+            "ttl_ms" => (scaled(1.0).map(Expiry::After), "a positive number of milliseconds"),
+            "expires_at" => {
+                let seconds = scaled(1000.0).filter(|_| value.as_f64() < Some(UNIX_SECONDS_MAX));
+                let date = || value.as_str()?.parse::<jiff::Timestamp>().ok();
+                let ms = seconds.or_else(|| Some(date()?.as_millisecond().max(1)));
+                (ms.map(Expiry::At), r#"a Unix time in seconds, or "2030-01-31T12:00:00Z""#)
+            }
+            _ => (scaled(1.0).map(Expiry::At), "a Unix time in milliseconds"),
+        };
+        expiry.map(Some).ok_or_else(|| format!("{name} must be {expected}"))
+    }
 }
 
 impl<'de> Deserialize<'de> for Pair {
@@ -89,7 +101,7 @@ impl<'de> Visitor<'de> for PairVisitor {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
-        let (mut key, mut value, mut database) = (None, None, None);
+        let (mut key, mut value, mut database, mut expiry) = (None, None, None, None);
         while let Some(name) = map.next_key::<String>()? {
             let (place, is_encoded) = match name.as_str() {
                 "key" => (&mut key, false),
@@ -105,6 +117,15 @@ impl<'de> Visitor<'de> for PairVisitor {
                     }
                     if database.replace(number).is_some() {
                         return Err(M::Error::custom("it names its database twice"));
+                    }
+                    continue;
+                }
+                "ttl" | "ttl_ms" | "expires_at" | "expires_at_ms" => {
+                    let parsed = Expiry::parse(&name, &map.next_value()?);
+                    if let Some(parsed) = parsed.map_err(M::Error::custom)?
+                        && expiry.replace(parsed).is_some()
+                    {
+                        return Err(M::Error::custom("it has more than one expiry"));
                     }
                     continue;
                 }
@@ -135,21 +156,24 @@ impl<'de> Visitor<'de> for PairVisitor {
             database: database.unwrap_or(0),
             key: key.ok_or_else(|| missing("key"))?,
             value: value.ok_or_else(|| missing("value"))?,
+            expiry,
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::LogTimeMs;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::snapshot::Line;
 
     #[test]
     fn text_stands_as_it_is_and_other_bytes_in_base64() {
         let line = |key: &[u8], value: &[u8]| {
             let mut out = Vec::new();
-            write_pair(0, key, value, &mut out).unwrap();
+            Line { key, value, ..Line::default() }.write(&mut out).unwrap();
             String::from_utf8(out).unwrap()
         };
         assert_eq!(
@@ -161,11 +185,44 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_pair_comes_back(database in 0..DATABASES, key: Vec<u8>, value: Vec<u8>) {
-            let mut line = Vec::new();
-            write_pair(database, &key, &value, &mut line).unwrap();
+        fn every_pair_comes_back(
+            database in 0..DATABASES,
+            key: Vec<u8>,
+            value: Vec<u8>,
+            at in proptest::option::of(1..i64::MAX),
+        ) {
+            let (mut line, expires_at) = (Vec::new(), at.map(|at| LogTimeMs(at.unsigned_abs())));
+            Line { database, key: &key, value: &value, expires_at }.write(&mut line).unwrap();
             prop_assert!(line.len() <= PAIR_BYTES_MAX);
-            prop_assert_eq!(parse_pair(&line), Ok(Pair { database, key, value }));
+            let expiry = at.map(Expiry::At);
+            prop_assert_eq!(parse_pair(&line), Ok(Pair { database, key, value, expiry }));
+        }
+    }
+
+    #[test]
+    fn an_expiry_is_relative_or_absolute() {
+        let parse =
+            |fields: &str| parse_pair(format!(r#"{{"key":"k","value":"v",{fields}}}"#).as_bytes());
+        for (fields, expected) in [
+            (r#""ttl":60"#, Some(Expiry::After(60_000))),
+            (r#""ttl":0.25"#, Some(Expiry::After(250))),
+            (r#""ttl":"10m""#, Some(Expiry::After(600_000))),
+            (r#""ttl_ms":7"#, Some(Expiry::After(7))),
+            (r#""expires_at":1800000000"#, Some(Expiry::At(1_800_000_000_000))),
+            (r#""expires_at":"1970-01-01T01:00:02+01:00""#, Some(Expiry::At(2000))),
+            (r#""ttl":-1,"expires_at":null"#, None),
+        ] {
+            assert_eq!(parse(fields).unwrap().expiry, expected, "{fields}");
+        }
+        for (fields, expected) in [
+            (r#""ttl":0"#, "ttl must be a positive number"),
+            (r#""ttl":-2"#, "ttl must be a positive number"),
+            (r#""ttl_ms":"1s""#, "ttl_ms must be"),
+            (r#""expires_at":1800000000000"#, "a Unix time in seconds"),
+            (r#""expires_at":"2030-01-31 12:00""#, "a Unix time in seconds"),
+            (r#""ttl":1,"expires_at_ms":1"#, "more than one expiry"),
+        ] {
+            assert!(parse(fields).unwrap_err().contains(expected), "{fields}");
         }
     }
 
@@ -206,7 +263,7 @@ mod tests {
         }
         // Escaped, any character may stand in a pair.
         let nul = br#" {"value":"\ud83d\ude00","key":"\u0000"} "#;
-        let pair = Pair { database: 0, key: vec![0], value: "\u{1f600}".into() };
+        let pair = Pair { database: 0, key: vec![0], value: "\u{1f600}".into(), expiry: None };
         assert_eq!(parse_pair(nul), Ok(pair));
     }
 }

@@ -59,11 +59,6 @@ impl PartialFile {
         &self.partial
     }
 
-    /// To be written to.
-    pub(super) fn file(&mut self) -> &mut File {
-        &mut self.file
-    }
-
     /// Appends these bytes.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.file.write_all(bytes).map_err(|source| self.fail("write", source))

@@ -264,9 +264,14 @@ impl<'a> Calls<'a> {
         self.run(words)?.1.as_integer().ok_or_else(|| wrong_answer(UNKNOWN))
     }
 
-    /// Stores `value` under `key` in one of the databases that Redis clients select.
-    pub(crate) fn set_in(&self, database: u8, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.run_in(database, &[b"SET", key, value]).map(|_| ())
+    /// Runs writes, which may be in different databases, as one entry of the log. Returns whether
+    /// all of them succeeded.
+    pub(crate) fn write_all(&self, writes: &TransactionBuilder) -> Result<bool, Error> {
+        let mut encoded = Vec::new();
+        writes.encode(&mut encoded);
+        let written = self.write(Op::Transaction(Transaction::decode(&encoded)?))?;
+        let Value::Array(answers) = answer(written, UNKNOWN)?.1 else { return Ok(false) };
+        Ok(!answers.iter().any(|answer| matches!(answer, Value::Error(_))))
     }
 
     /// What a command has answered, and the entry that it was.
@@ -274,7 +279,8 @@ impl<'a> Calls<'a> {
         self.run_in(0, words)
     }
 
-    fn run_in<W: AsRef<[u8]>>(
+    /// The same in one of the databases that Redis clients select.
+    pub(crate) fn run_in<W: AsRef<[u8]>>(
         &self,
         database: u8,
         words: &[W],

@@ -42,7 +42,7 @@ use crate::disk::Disk;
 use crate::net::clients::{Audience, HashThread, OutboxPool, Server, reason_of, sha256};
 use crate::net::http::Informant;
 use crate::net::log_io::{Fetched, LogReader, LogThread};
-use crate::net::snapshots::{SnapshotReads, SnapshotThread, Wish};
+use crate::net::snapshots::{SnapshotReads, SnapshotThread, Streams, Wish};
 use crate::storage::{GROUP_BYTES_MAX, LogQueue, Pacing, SnapshotWork, Snapshots, SnapshotsConfig};
 use crate::wal::Writer;
 
@@ -118,6 +118,7 @@ pub struct Reactor {
     /// What clients want of the snapshots, since the last turn, and who reads them.
     wishes: Vec<Wish>,
     snapshot_reads: SnapshotReads,
+    streams: Streams,
     hash_thread: HashThread,
     server: Server,
     /// Tells what others want to know through windows; `None`: there are none.
@@ -175,6 +176,7 @@ impl Reactor {
         let (cluster, sessions) = (server.cluster_id, SessionBounds::default());
         let work = SnapshotWork::new(Arc::clone(&disk), cluster, sessions);
         let snapshot_thread = SnapshotThread::start(work, Arc::clone(&waker))?;
+        let streams = Streams::new(Arc::clone(&disk), Arc::clone(&waker));
         let snapshot_reads = SnapshotReads::new(disk, Arc::clone(&waker));
         let hash_thread = HashThread::new(Arc::clone(&waker));
         let read =
@@ -216,6 +218,7 @@ impl Reactor {
             snapshot_thread,
             wishes: Vec::new(),
             snapshot_reads,
+            streams,
             hash_thread,
             server,
             informant: None,

@@ -16,7 +16,9 @@
 
 mod arrivals;
 mod copy;
+mod downgrade;
 mod error;
+mod export;
 mod incoming;
 mod layout;
 mod load;
@@ -33,7 +35,9 @@ use kvorum_protocol::LogIndex;
 
 pub use arrivals::Arrivals;
 pub use copy::copy;
+pub use downgrade::Downgrade;
 pub use error::SnapshotError;
+pub use export::{Export, Line};
 pub use incoming::Incoming;
 pub use layout::{Fault, snapshot_name};
 pub use load::load;

@@ -219,6 +219,21 @@ impl Chunk {
     }
 }
 
+/// Appends one chunk that follows the header with checksum `prev`, and returns its own checksum.
+pub(super) fn append_chunk(
+    kind: Kind,
+    count: u32,
+    body: &[u8],
+    prev: u32,
+    out: &mut Vec<u8>,
+) -> u32 {
+    let mut chunk = Chunk::new(kind);
+    chunk.append(body, count);
+    let crc = chunk.seal(prev);
+    out.extend_from_slice(chunk.buffer.as_slice());
+    crc
+}
+
 /// A file that is written from its start to its end, and is gone when it is dropped before it got
 /// its name.
 pub(super) struct TemporaryFile {

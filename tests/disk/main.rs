@@ -6,6 +6,7 @@ mod support;
 mod backup;
 mod compaction;
 mod crash_images;
+mod export;
 mod formats;
 mod log_fetch;
 mod log_files;

@@ -60,7 +60,9 @@ mod tracking;
 pub use args::{Args, Arguments};
 pub use command_error::code_of_refusal;
 pub(crate) use commands::cluster_version_of;
-pub use commands::{REDIS_VERSION, credentials, data_commands, delete_one, lists_keys};
+pub use commands::{
+    ExportCommand, ExportOptions, REDIS_VERSION, credentials, data_commands, delete_one, lists_keys,
+};
 pub use connection_state::ConnectionState;
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};

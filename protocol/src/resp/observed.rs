@@ -187,7 +187,10 @@ impl<'a> Observed<'a> {
             Is::Verb(_, deed) => return deed,
             Is::Unknown => return Deed::Other,
         };
-        if row.is_for_administrators() {
+        // An export copies all keys, so the audit log records its start, like that of a backup.
+        let is_begin = |word: &[u8]| word.eq_ignore_ascii_case(b"BEGIN");
+        let starts_export = row.name == "export" && self.args.from(1).any(is_begin);
+        if row.is_for_administrators() || starts_export {
             Deed::Administration
         } else if self.first_secret().is_some() {
             Deed::Login
@@ -345,6 +348,7 @@ mod tests {
             (&[b"PUBLISH", b"c", b"m"], Deed::Change, 0),
             (&[b"EVAL", b"return 1", b"1", b"k", b"x"], Deed::Change, 1),
             (&[b"CONFIG", b"GET", b"*"], Deed::Administration, 0),
+            (&[b"EXPORT", b"BEGIN"], Deed::Administration, 0),
             (&[b"AUTH", b"pw"], Deed::Login, 0),
             (&[b"HELLO", b"3", b"AUTH", b"u", b"pw"], Deed::Login, 0),
             (&[b"HELLO", b"3"], Deed::Other, 0),

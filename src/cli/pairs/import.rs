@@ -6,11 +6,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
+use kvorum_protocol::command::TransactionBuilder;
+
 use super::documents::{self, Stop};
 use super::encoding::utf8;
 use super::{STANDARD, forms};
 use crate::cli::Error;
-use crate::cli::pair::{PAIR_BYTES_MAX, Pair, parse_pair};
+use crate::cli::pair::{Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
 use crate::cli::progress::Progress;
 use crate::cli::servers::{ClientError, ClientFlags};
 use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
@@ -19,8 +21,11 @@ use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket
 const WRITES_UNDER_WAY: usize = 4096;
 
 /// Larger values go one by one: a server that finds one too long closes the connection, and only of
-/// one that is alone on it everything is known then. A pipeline knows only the first database.
+/// one that is alone on it everything is known then.
 const PIPELINED_BYTES_MAX: usize = 1 << 20;
+
+/// A batch is sent when its keys and values have this many bytes, or [`WRITES_UNDER_WAY`] pairs.
+const BATCH_BYTES: usize = 256 << 10;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
@@ -81,8 +86,16 @@ pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
     let client = flags.client.client()?;
     let pipeline = client.pipeline(PipelineOptions::default()).map_err(ClientError::Call)?;
     let progress = Progress::new("import", "pairs");
-    let lines = HashMap::new();
-    let mut import = Import { path, client: &client, pipeline, lines, stored: 0, progress };
+    let mut import = Import {
+        path,
+        client: &client,
+        pipeline,
+        lines: HashMap::new(),
+        batch: Vec::new(),
+        batch_bytes: 0,
+        stored: 0,
+        progress,
+    };
     import.run(input)?;
     import.progress.end();
     writeln!(io::stdout(), "imported {} pairs", import.stored)?;
@@ -105,12 +118,31 @@ fn skip_space(input: &mut impl BufRead) -> io::Result<(u64, Option<u8>)> {
     }
 }
 
+/// Whether the binary protocol's SET request can store the pair.
+fn is_plain(pair: &Pair) -> bool {
+    pair.database == 0 && pair.expiry.is_none()
+}
+
+/// Calls `take` with the `SET` command that stores a pair.
+fn with_set_command<T>(pair: &Pair, take: impl FnOnce(&[&[u8]]) -> T) -> T {
+    let (option, ms) = match pair.expiry {
+        None => return take(&[b"SET", &pair.key, &pair.value]),
+        Some(Expiry::After(ms)) => ("PX", ms),
+        Some(Expiry::At(ms)) => ("PXAT", ms),
+    };
+    take(&[b"SET", &pair.key, &pair.value, option.as_bytes(), ms.to_string().as_bytes()])
+}
+
 struct Import<'a> {
     path: &'a Path,
     client: &'a Client,
     pipeline: Pipeline,
     /// Where the pairs that are on their way stand.
     lines: HashMap<Ticket, u64>,
+    /// Pairs with their lines, to be stored in one transaction after those in the pipeline. The
+    /// pipeline supports neither expiry times nor databases other than 0.
+    batch: Vec<(u64, Pair)>,
+    batch_bytes: usize,
     stored: u64,
     progress: Progress,
 }
@@ -146,28 +178,32 @@ impl Import<'_> {
                 _ => what,
             });
             match pair {
-                Ok(pair) => self.store(number, &pair)?,
+                Ok(pair) => self.store(number, pair)?,
                 Err(what) => return Err(self.stop_at(number, what)),
             }
         }
-        self.take_answers(0)
+        self.flush()
     }
 
     /// The same for arrays, and for objects over several lines.
     fn run_documents(&mut self, input: impl io::Read, line: u64) -> Result<(), ImportError> {
-        let read = documents::read(input, line, |line, pair| self.store(line, &pair));
+        let read = documents::read(input, line, |line, pair| self.store(line, pair));
         match read {
-            Ok(()) => self.take_answers(0),
+            Ok(()) => self.flush(),
             Err(Stop::Input(error)) => Err(self.unreadable(None, error)),
             Err(Stop::NoPair { line, what }) => Err(self.stop_at(line, what)),
             Err(Stop::Taker(error)) => Err(error),
         }
     }
 
-    fn store(&mut self, line: u64, pair: &Pair) -> Result<(), ImportError> {
-        let Pair { database, key, value } = pair;
-        if *database == 0 && value.len() <= PIPELINED_BYTES_MAX {
-            return match self.pipeline.set(key, value) {
+    fn store(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
+        if pair.value.len() > PIPELINED_BYTES_MAX {
+            // An earlier line may have the same key.
+            self.flush()?;
+            return self.store_alone(line, &pair);
+        }
+        if is_plain(&pair) && self.batch.is_empty() {
+            return match self.pipeline.set(&pair.key, &pair.value) {
                 Ok(ticket) => {
                     self.lines.insert(ticket, line);
                     self.take_answers(WRITES_UNDER_WAY)
@@ -175,21 +211,45 @@ impl Import<'_> {
                 Err(error) => Err(self.stop_at(line, error.to_string())),
             };
         }
-        let stored = if *database == 0 {
-            // An earlier line may be about the same key.
-            self.take_answers(0)?;
-            self.client.set(key, value).map(|_| ())
-        } else {
-            self.client.with(CallOptions::default()).set_in(*database, key, value)
-        };
-        match stored {
-            Ok(()) => {
-                self.stored += 1;
-                self.progress.at(self.stored, None);
-                Ok(())
-            }
-            Err(error) => Err(self.stop_at(line, error.to_string())),
+        self.batch_bytes += pair.key.len() + pair.value.len();
+        self.batch.push((line, pair));
+        let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= WRITES_UNDER_WAY;
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
+    /// Stores all pairs that were read so far.
+    fn flush(&mut self) -> Result<(), ImportError> {
+        self.take_answers(0)?;
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        let mut writes = TransactionBuilder::default();
+        for (_, pair) in &batch {
+            with_set_command(pair, |words| writes.call(pair.database, words.iter().copied()));
         }
+        if batch.len() > 1
+            && self.client.with(CallOptions::default()).write_all(&writes).unwrap_or(false)
+        {
+            self.count(batch.len());
+            return Ok(());
+        }
+        // After a failure this finds the line to report. Storing a pair again is harmless.
+        batch.iter().try_for_each(|(line, pair)| self.store_alone(*line, pair))
+    }
+
+    fn store_alone(&mut self, line: u64, pair: &Pair) -> Result<(), ImportError> {
+        let calls = self.client.with(CallOptions::default());
+        let stored = match is_plain(pair) {
+            true => calls.set(&pair.key, &pair.value).map(drop),
+            false => with_set_command(pair, |words| calls.run_in(pair.database, words).map(drop)),
+        };
+        stored.map_err(|error| self.stop(Some(line), error.to_string()))?;
+        self.count(1);
+        Ok(())
+    }
+
+    fn count(&mut self, stored: usize) {
+        self.stored += stored as u64;
+        self.progress.at(self.stored, None);
     }
 
     /// Waits until at most `under_way` pairs are on their way; when one has failed, until none is,
@@ -219,7 +279,7 @@ impl Import<'_> {
         if error.kind() != ErrorKind::InvalidData {
             return ImportError::File { path: self.path.to_owned(), source: error };
         }
-        match self.take_answers(0) {
+        match self.flush() {
             Ok(()) => self.stop(line, error.to_string()),
             Err(earlier) => earlier,
         }
@@ -227,7 +287,7 @@ impl Import<'_> {
 
     /// Stops at a line when what came before it, and is on its way, is stored.
     fn stop_at(&mut self, line: u64, what: String) -> ImportError {
-        match self.take_answers(0) {
+        match self.flush() {
             Ok(()) => self.stop(Some(line), what),
             Err(earlier) => earlier,
         }

@@ -14,6 +14,7 @@
 
 mod ahead;
 mod audience;
+mod backups;
 mod binary;
 mod connection;
 mod control;

@@ -5,14 +5,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use kvorum_protocol::resp::ExportCommand;
 use kvorum_protocol::resp::acl::in_name_of;
 use kvorum_protocol::{
-    Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response,
-    SnapshotRead, Watch, resp,
+    Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch, resp,
 };
 
 use super::audience::{Target, TooMany};
+use super::backups::{OLD_BACKUP_KEY, SnapshotForm};
 use super::latencies::{Group, reason_of};
 use super::opening::TOO_MANY_OF_USER;
 use super::shares::Share;
@@ -24,7 +24,6 @@ use crate::core::{
     Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
     WriteOutcome,
 };
-use crate::net::snapshots::Wish;
 
 /// What a client is told whose login has failed: not why, so that nobody learns who exists.
 const NO_LOGIN: &str = "there is no such user with this password, or it is switched off";
@@ -94,6 +93,8 @@ pub struct ClientState {
     pub address_share: Option<Share>,
     /// What it has asked about passwords; mostly nothing.
     pub lookup: Option<Box<Lookup>>,
+    /// The form in which it receives snapshots.
+    pub(super) snapshot_form: SnapshotForm,
 }
 
 impl ClientState {
@@ -122,6 +123,7 @@ impl ClientState {
             access,
             address_share: None,
             lookup: None,
+            snapshot_form: SnapshotForm::Stored,
         }
     }
 
@@ -205,6 +207,12 @@ impl ClientState {
     ) -> Outcome {
         let response = match request {
             Request::Read(Read::Call(call)) if terms.asks_node => status::answer(self, turn, *call),
+            Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
+                match self.export(turn, tag, *call) {
+                    Ok(()) => return waits(turn),
+                    Err(response) => response,
+                }
+            }
             Request::Read(read) => match self.read(turn, tag, read, terms) {
                 Ok(ReadOutcome::Ready(response, item)) => {
                     // Most requests end here: the answer goes straight to the protocol.
@@ -235,7 +243,7 @@ impl ClientState {
                 }
             }
             Request::Snapshot => {
-                turn.wishes.push(Wish::Take(self.reply_to(turn, tag, Group::Other)));
+                self.take_snapshot(turn, tag);
                 return waits(turn);
             }
             Request::SnapshotRead(read) => {
@@ -334,7 +342,7 @@ impl ClientState {
 
     /// Where the answer of a request goes that comes now.
     #[inline]
-    fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
+    pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
         ReplyTo { connection: self.id, tag, stamp: turn.server.latencies.stamp(group) }
     }
 
@@ -403,6 +411,9 @@ impl ClientState {
         read: &Read<'_>,
         terms: &Terms,
     ) -> Result<ReadOutcome<'t>, Refusal> {
+        if matches!(read, Read::Length(OLD_BACKUP_KEY)) && terms.level == Some(Quorum::Majority) {
+            self.snapshot_form = SnapshotForm::Old;
+        }
         let asker = Asker {
             to: self.reply_to(turn, tag, Group::of_read(read)),
             after: self.last_write.max(terms.min_version),
@@ -441,13 +452,6 @@ impl ClientState {
         log::info!("the members change at index {index}: {change}");
         self.last_write = index;
         Ok(())
-    }
-
-    /// Has a part of a snapshot read; the answer comes under `tag`.
-    fn read_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32, read: SnapshotRead) {
-        let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
-        self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
-        turn.wishes.push(Wish::Read(self.reply_to(turn, tag, Group::Other), read));
     }
 
     /// Begins a watch, whose further answers come under `tag`.

@@ -30,6 +30,12 @@ impl Reactor {
                 Wish::Take(to) => self.snapshots.demand(to),
                 Wish::Save => self.snapshots.save(),
                 Wish::Read(to, read) => self.snapshot_reads.submit(to, read),
+                Wish::BeginStream(to, format) => {
+                    if self.streams.begin(to, format, self.node.applied()) {
+                        self.snapshots.save();
+                    }
+                }
+                Wish::ReadStream(to, read) => self.streams.next(to, read, now.monotonic),
             }
         }
         for (to, found) in self.snapshot_reads.take_results() {
@@ -39,6 +45,10 @@ impl Reactor {
         let upto = self.snapshots.step(now, clock::monotonic, is_idle, node, replies);
         self.snapshots.take_jobs().for_each(|job| self.snapshot_thread.submit(job));
         self.server.snapshots = self.snapshots.facts();
+        let is_connected = |id| connection_mut(&mut self.connections, id).is_some();
+        for (to, reply) in self.streams.step(now.monotonic, &self.server.snapshots, is_connected) {
+            self.complete(to, &reply.response(self.node.applied()));
+        }
         if let Some(upto) = upto {
             self.log_thread.release(upto);
         }

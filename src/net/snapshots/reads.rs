@@ -15,6 +15,7 @@ use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
 use mio::Waker;
 
+use super::Format;
 use crate::core::{ReplyTo, SnapshotPart};
 use crate::disk::Disk;
 use crate::snapshot::{PartReader, SnapshotError};
@@ -37,6 +38,10 @@ pub enum Wish {
     Save,
     /// A part of one.
     Read(ReplyTo, SnapshotRead),
+    /// A converted one, of at least the present state.
+    BeginStream(ReplyTo, Format),
+    /// The next part of that: a `SNAPSHOT_READ`, or `None` for `EXPORT NEXT`.
+    ReadStream(ReplyTo, Option<SnapshotRead>),
 }
 
 /// What has become of a read.
@@ -130,10 +135,7 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
     let (jobs, waiting) = channel::<Job>();
     let (done, results) = channel();
     let run = move || {
-        // Of this thread only, on Linux. Where it is not allowed the work is done all the same.
-        if let Err(error) = rustix::process::nice(NICENESS) {
-            log::debug!("snapshots are read at the usual priority: {error}");
-        }
+        lower_priority();
         let mut reader = PartReader::new(disk, SNAPSHOT_CHUNK_BYTES_MAX);
         loop {
             let (to, read) = match waiting.recv_timeout(REST_AFTER) {
@@ -154,6 +156,13 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
     };
     thread::Builder::new().name("kvorum-backup".into()).spawn(run)?;
     Ok((jobs, results))
+}
+
+/// Lowers the priority of the calling thread, if the system allows it.
+pub(super) fn lower_priority() {
+    if let Err(error) = rustix::process::nice(NICENESS) {
+        log::debug!("snapshots are read at the usual priority: {error}");
+    }
 }
 
 fn find(reader: &mut PartReader, read: SnapshotRead) -> Found {

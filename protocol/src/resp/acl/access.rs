@@ -20,5 +20,9 @@ pub(super) fn each_channel<'a, E>(
 
 /// What all keys begin with that a command reads, if it takes them by that.
 pub(super) fn prefix<'a>(row: &Row, args: Arguments<'a>) -> Option<&'a [u8]> {
-    (row.name == "list").then(|| args.from(1).next().unwrap_or_default())
+    match row.name {
+        "list" => Some(args.from(1).next().unwrap_or_default()),
+        "export" | "backup" => Some(b""),
+        _ => None,
+    }
 }

@@ -10,7 +10,7 @@ use crate::resp::spelled::Spelled;
 
 impl User {
     /// Whether it may change users. Who may can give itself any right; so what concerns the whole
-    /// cluster, or shows all of it, needs this one.
+    /// cluster needs this one.
     pub(in crate::resp) fn permits_administration(&self) -> Result<(), Denial> {
         let mut args = Args::new();
         [&b"ACL"[..], b"SETUSER", b"*"].iter().for_each(|word| args.add(word));
@@ -42,10 +42,17 @@ impl User {
             Request::Watch(watch) if watch.is_whole_key => permits(b"GET", Some(watch.prefix)),
             Request::Watch(watch) => permits(b"LIST", Some(watch.prefix)),
             Request::Status => permits(b"INFO", None),
-            Request::Transfer { .. }
-            | Request::ChangeMembers { .. }
-            | Request::Snapshot
-            | Request::SnapshotRead(_) => self.permits_administration(),
+            Request::Transfer { .. } | Request::ChangeMembers { .. } => {
+                self.permits_administration()
+            }
+            Request::Snapshot | Request::SnapshotRead(_) => {
+                // Backups needed `acl|setuser` before `backup` existed, and those users keep them.
+                let is_refused = || self.rules().split(|b| *b == b' ').any(|it| it == b"-backup");
+                permits(b"BACKUP", None).or_else(|denial| match is_refused() {
+                    true => Err(denial),
+                    false => self.permits_administration().or(Err(denial)),
+                })
+            }
             // Whoever has logged in has to find the leader, and may say what it waits for.
             Request::WhoIsLeader
             | Request::Members

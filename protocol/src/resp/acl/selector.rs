@@ -151,6 +151,10 @@ impl Selector {
         if !self.permits_command(row, args) {
             return Err((Reason::Command, 0, row.name.as_bytes()));
         }
+        // `+backup` suffices alone. A category such as `+@admin` must not reveal further keys.
+        if row.name == "backup" && self.rules.iter().any(|rule| &**rule == "+backup") {
+            return Ok(());
+        }
         if !self.all_keys {
             let needs_read = row.needed_read_permission_in(cluster_version);
             for (at, usage) in row.keys(args).filter(|(_, usage)| *usage != KeyUse::NotKey) {

@@ -19,6 +19,7 @@ mod control;
 mod databases;
 mod diagnosis;
 mod expiry;
+mod export;
 mod functions;
 pub(super) mod key_spec;
 mod keys;
@@ -44,6 +45,7 @@ pub(super) mod words;
 pub(super) use absent::absent_rows;
 pub use connection::REDIS_VERSION;
 pub use connection::credentials;
+pub use export::{ExportCommand, ExportOptions};
 pub use keys::delete_one;
 pub use lists::lists_keys;
 pub(super) use publish::check_channel;
@@ -56,7 +58,7 @@ use crate::cluster_version::{COMMANDS, NEWEST};
 use crate::command::Call;
 use row::{Row, Run};
 
-const FAMILIES: [&[Row]; 25] = [
+const FAMILIES: [&[Row]; 26] = [
     strings::ROWS,
     numbers::ROWS,
     conditions::ROWS,
@@ -82,6 +84,7 @@ const FAMILIES: [&[Row]; 25] = [
     diagnosis::ROWS,
     observation::ROWS,
     command::ROWS,
+    export::ROWS,
 ];
 
 /// How many numbers commands have: each one and each subcommand has its own, from 1 on.

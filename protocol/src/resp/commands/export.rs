@@ -1,0 +1,139 @@
+//! `EXPORT` and `BACKUP`, which copy all data of one moment.
+
+use super::row::{ABOUT, About, Kind, Row, Run, argument, optional, token};
+use super::words::is;
+use crate::cluster_version::HARDENED;
+use crate::command::Call;
+use crate::limits::Limits;
+use crate::request::{Read, Request};
+use crate::resp::args::Arguments;
+use crate::resp::command_error::CommandError;
+use crate::resp::dispatch::Action;
+use crate::resp::run::check_arguments;
+use crate::resp::shape::Shape;
+
+const FAMILY: About = About {
+    since: "8.4.0",
+    group: "server",
+    complexity: "O(N) where N is the number of keys",
+    cluster_version: HARDENED,
+    ..ABOUT
+};
+
+pub(super) const ROWS: &[Row] = &[
+    Row {
+        name: "export",
+        arity: -2,
+        run: Run::Request(export),
+        summary: "Starts a point-in-time export of all keys as JSON lines, or returns its next part.",
+        about: About {
+            flags: &["readonly", "noscript", "no_multi"],
+            categories: &["@read", "@slow"],
+            arguments: &[
+                argument(
+                    "step",
+                    Kind::OneOf(&[
+                        token("BEGIN", "begin", Kind::PureToken),
+                        token("NEXT", "next", Kind::PureToken),
+                    ]),
+                ),
+                optional(token("LEASED", "leased", Kind::PureToken)),
+                optional(token("NOEXPIRY", "noexpiry", Kind::PureToken)),
+            ],
+            ..FAMILY
+        },
+    },
+    Row {
+        name: "backup",
+        arity: 1,
+        run: Run::Request(backup),
+        summary: "Takes a snapshot and returns its index; its permission also allows the download.",
+        about: About {
+            flags: &["admin", "noscript", "no_multi"],
+            categories: &["@admin", "@slow", "@dangerous"],
+            ..FAMILY
+        },
+    },
+];
+
+/// What an export contains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExportOptions {
+    /// `LEASED`: include the keys of leases and locks, with the expiry time of their lease.
+    pub includes_leased: bool,
+    /// `NOEXPIRY`: write no expiry times.
+    pub omits_expiry: bool,
+}
+
+/// An `EXPORT` command. The node executes it outside the state machine, on a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportCommand {
+    /// Starts an export on this connection.
+    Begin(ExportOptions),
+    /// Returns its next part.
+    Next,
+}
+
+impl ExportCommand {
+    /// Whether a call is an `EXPORT`.
+    #[inline]
+    #[must_use]
+    pub fn is_named_by(call: Call<'_>) -> bool {
+        call.iter().next().is_some_and(|name| is(name, "EXPORT"))
+    }
+
+    /// Parses the arguments of an `EXPORT`; `None` for a syntax error.
+    #[must_use]
+    pub fn parse(call: Call<'_>) -> Option<ExportCommand> {
+        let mut words = call.iter().skip(1);
+        let step = words.next()?;
+        if is(step, "NEXT") {
+            return words.next().is_none().then_some(ExportCommand::Next);
+        }
+        let mut options = ExportOptions::default();
+        for word in words {
+            match word {
+                _ if is(word, "LEASED") => options.includes_leased = true,
+                _ if is(word, "NOEXPIRY") => options.omits_expiry = true,
+                _ => return None,
+            }
+        }
+        is(step, "BEGIN").then_some(ExportCommand::Begin(options))
+    }
+
+    /// Encodes the command into `scratch` and returns its request.
+    pub fn request(self, scratch: &mut Vec<u8>) -> Request<'_> {
+        let mut words: Vec<&[u8]> = vec![b"EXPORT"];
+        match self {
+            ExportCommand::Begin(options) => {
+                words.push(b"BEGIN");
+                words.extend(options.includes_leased.then_some(&b"LEASED"[..]));
+                words.extend(options.omits_expiry.then_some(&b"NOEXPIRY"[..]));
+            }
+            ExportCommand::Next => words.push(b"NEXT"),
+        }
+        scratch.clear();
+        Call::encode(0, words.into_iter(), scratch);
+        Request::Read(Read::Call(Call::written(scratch)))
+    }
+}
+
+fn export<'a>(
+    args: Arguments<'a>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    check_arguments(None, args, limits).map_err(CommandError::OverLimit)?;
+    scratch.clear();
+    Call::encode(0, args.from(0), scratch);
+    let command = ExportCommand::parse(Call::trusted(scratch)).ok_or(CommandError::Syntax)?;
+    Ok(Action::Request { request: command.request(scratch), shape: Shape::Read })
+}
+
+fn backup<'a>(
+    _: Arguments<'a>,
+    _: &Limits,
+    _: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    Ok(Action::Request { request: Request::Snapshot, shape: Shape::Number })
+}

@@ -1,0 +1,175 @@
+//! `kvorum export`: all keys of one moment as JSON lines.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime};
+
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::resp::{ExportCommand, ExportOptions, code_of_refusal};
+use kvorum_protocol::{ErrorCode, LogTimeMs};
+
+use super::STANDARD;
+use crate::cli::Error;
+use crate::cli::backup::{self, BackupError, SNAPSHOT_PATIENCE, refusal};
+use crate::cli::partial::{PartialFile, refuse_existing};
+use crate::cli::progress::Progress;
+use crate::cli::servers::ClientFlags;
+use crate::cli::snapshot::FileOfDisk;
+use crate::client::{Connection, Reply, RequestId, Value};
+use crate::snapshot::{Export, verify};
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct ExportFlags {
+    #[command(flatten)]
+    client: ClientFlags,
+    /// Read the keys from this backup or snapshot instead of a server
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<PathBuf>,
+    /// Also export locks and other leased keys, with the expiry time of their lease
+    #[arg(long)]
+    include_leased: bool,
+    /// Write no expires_at_ms, for programs that reject this field
+    #[arg(long)]
+    no_expiry: bool,
+    /// The file to write, which must not exist; - for standard output
+    file: PathBuf,
+}
+
+pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
+    let options =
+        ExportOptions { includes_leased: flags.include_leased, omits_expiry: flags.no_expiry };
+    let mut output = Output::create(&flags.file)?;
+    if let Some(from) = &flags.from {
+        convert(from, None, options, &mut output)?;
+        return output.finish();
+    }
+    flags.client.check().map_err(BackupError::Clusters)?;
+    match backup::first_of_servers(&flags.client, |connection| begin(connection, options))? {
+        Source::Server(connection) => download(connection, &flags.client, &mut output)?,
+        Source::Snapshot { refusal } => {
+            let beside = match output.file {
+                Some(_) => flags.file.with_added_extension("snapshot"),
+                None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
+            };
+            let mut fetched = PartialFile::create(&beside)?;
+            let result = backup::fetch(&flags.client, &mut fetched, "export: reading");
+            result.map_err(|error| refusal.map_or(error, BackupError::Denied))?;
+            let path = fetched.partial_path().to_owned();
+            convert(&path, Some(fetched), options, &mut output)?;
+        }
+    }
+    output.finish()
+}
+
+enum Source {
+    /// The server has begun an export on this connection.
+    Server(Box<Connection>),
+    /// The server has no `EXPORT` or denies it. A user who may make a backup can export from that.
+    Snapshot { refusal: Option<String> },
+}
+
+fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, String> {
+    let deadline = Instant::now() + SNAPSHOT_PATIENCE;
+    let mut scratch = Vec::new();
+    let request = ExportCommand::Begin(options).request(&mut scratch);
+    let reply = connection.call(RequestHead::default(), &request, deadline);
+    match reply.map_err(|error| error.to_string())? {
+        Reply::Value { value, .. }
+            if code_of_refusal(&value) == Some(ErrorCode::UnknownCommand) =>
+        {
+            Ok(Source::Snapshot { refusal: None })
+        }
+        Reply::Error { code: ErrorCode::Denied, message } => {
+            let remedy = "an export needs read permission on all keys: %R~* +export";
+            Ok(Source::Snapshot { refusal: Some(format!("{message}; {remedy}")) })
+        }
+        reply => refusal(reply, |reply| matches!(reply, Reply::Number(_)).then_some(()))
+            .map(|()| Source::Server(Box::new(connection))),
+    }
+}
+
+fn download(
+    mut connection: Box<Connection>,
+    flags: &ClientFlags,
+    output: &mut Output,
+) -> Result<(), Error> {
+    let server = connection.address().to_owned();
+    let lost = |what: String| BackupError::Lost { server: server.clone(), what };
+    let mut scratch = Vec::new();
+    let next = ExportCommand::Next.request(&mut scratch);
+    let send = |connection: &mut Connection| -> Result<RequestId, BackupError> {
+        let sent = connection.send(RequestHead::default(), &next, flags.deadline());
+        sent.map_err(|error| lost(error.to_string()))
+    };
+    let mut pending = send(&mut connection)?;
+    loop {
+        // The server converts the following part while this one is transferred and written.
+        let id = std::mem::replace(&mut pending, send(&mut connection)?);
+        let reply = connection.receive_for(id, flags.deadline());
+        let part = refusal(reply.map_err(|error| lost(error.to_string()))?, |reply| {
+            let Reply::Value { value, .. } = reply else { return None };
+            Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
+        });
+        let Value::Bytes(lines) = part.map_err(lost)? else { return Ok(()) };
+        output.write(&lines)?;
+    }
+}
+
+/// Exports a snapshot file. `fetched` is that file if it is temporary.
+fn convert(
+    path: &Path,
+    fetched: Option<PartialFile>,
+    options: ExportOptions,
+    output: &mut Output,
+) -> Result<(), Error> {
+    let file = FileOfDisk::find(path)?;
+    // A damaged file produces no output.
+    verify(&file.disk, &file.name, None)?;
+    // Keys of an old backup may have expired since. A fresh snapshot has the cluster's own time.
+    let now = fetched.is_none().then(|| {
+        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+    });
+    let mut export = Export::open(&file.disk, &file.name, options, now)?;
+    // The file is open, so it can be removed now and is not left behind if this process is killed.
+    drop(fetched);
+    let mut lines = Vec::new();
+    while export.append_next(&mut lines)? {
+        output.write(&lines)?;
+        lines.clear();
+    }
+    Ok(())
+}
+
+/// A file that gets its name when it is complete, or standard output.
+struct Output {
+    file: Option<PartialFile>,
+    lines: u64,
+    progress: Progress,
+}
+
+impl Output {
+    fn create(path: &Path) -> Result<Output, BackupError> {
+        let create = || refuse_existing(path).and_then(|()| PartialFile::create(path));
+        let file = (path != Path::new(STANDARD)).then(create).transpose()?;
+        Ok(Output { file, lines: 0, progress: Progress::new("export", "pairs") })
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        match &mut self.file {
+            Some(file) => file.write(bytes)?,
+            None => io::stdout().write_all(bytes)?,
+        }
+        self.lines += memchr::memchr_iter(b'\n', bytes).count() as u64;
+        self.progress.at(self.lines, None);
+        Ok(())
+    }
+
+    fn finish(self) -> Result<(), Error> {
+        self.progress.end();
+        match self.file {
+            Some(file) => Ok(file.publish()?),
+            None => Ok(io::stdout().flush()?),
+        }
+    }
+}

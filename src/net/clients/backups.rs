@@ -1,0 +1,82 @@
+//! Passes requests for snapshots and exports on to the reactor, which replies later.
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use kvorum_protocol::resp::ExportCommand;
+use kvorum_protocol::{ErrorCode, Response, SnapshotRead};
+
+use super::latencies::Group;
+use super::requests::ClientState;
+use super::turn::Turn;
+use crate::net::snapshots::{Format, Wish};
+use crate::snapshot::Downgrade;
+
+/// The command line of the release with cluster version 3 sends no version of its own. But before
+/// a backup or export, and only then, it reads the length of this key from a majority.
+pub const OLD_BACKUP_KEY: &[u8] = b"kvorum";
+
+/// The form in which a connection receives snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotForm {
+    /// The file as it is on disk.
+    Stored,
+    /// The same, unless the client cannot parse it: the client has read [`OLD_BACKUP_KEY`].
+    Old,
+    /// A [`Downgrade`] of the file.
+    Downgraded,
+}
+
+impl ClientState {
+    /// `SNAPSHOT` and `BACKUP`.
+    pub(super) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
+        let to = self.reply_to(turn, tag, Group::Other);
+        if self.snapshot_form == SnapshotForm::Stored
+            || turn.node.state().charter.version <= Downgrade::CLUSTER_VERSION
+        {
+            return turn.wishes.push(Wish::Take(to));
+        }
+        log::warn!(
+            "{}: an older kvorum makes a backup or export, which will lack leases, leased keys and \
+             replicated settings; upgrade it",
+            self.peer
+        );
+        self.snapshot_form = SnapshotForm::Downgraded;
+        turn.wishes.push(Wish::BeginStream(to, Format::Downgrade));
+    }
+
+    /// `SNAPSHOT_READ`.
+    pub(super) fn read_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32, read: SnapshotRead) {
+        let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
+        self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
+        let to = self.reply_to(turn, tag, Group::Other);
+        turn.wishes.push(match self.snapshot_form {
+            SnapshotForm::Downgraded => Wish::ReadStream(to, Some(read)),
+            SnapshotForm::Stored | SnapshotForm::Old => Wish::Read(to, read),
+        });
+    }
+
+    /// `EXPORT`.
+    ///
+    /// # Errors
+    /// The response to a syntax error.
+    #[cold]
+    pub(super) fn export(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        call: Call<'_>,
+    ) -> Result<(), Response<'static>> {
+        let message = "expected EXPORT BEGIN [LEASED] [NOEXPIRY] or EXPORT NEXT";
+        let refusal = Response::Error { code: ErrorCode::BadRequest, message };
+        let command = ExportCommand::parse(call).ok_or(refusal)?;
+        let to = self.reply_to(turn, tag, Group::Other);
+        turn.wishes.push(match command {
+            ExportCommand::Begin(options) => Wish::BeginStream(to, Format::Export(options)),
+            ExportCommand::Next => {
+                self.waiting_bytes += SNAPSHOT_CHUNK_BYTES_MAX;
+                Wish::ReadStream(to, None)
+            }
+        });
+        Ok(())
+    }
+}

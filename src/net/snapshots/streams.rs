@@ -1,0 +1,296 @@
+//! Sends converted snapshots to clients: exports, and backups for the previous release.
+//!
+//! A stream belongs to one connection. It waits for a snapshot of at least the state at its start,
+//! which makes it a point-in-time view. A thread of its own then converts the file, one part per
+//! request, so the reactor only passes finished parts on.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+
+use kvorum_protocol::facts::SnapshotFacts;
+use kvorum_protocol::limits::{EXPORT_IDLE_MAX, EXPORTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use kvorum_protocol::resp::{ExportOptions, encode_bulk};
+use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
+use mio::Waker;
+
+use super::reads::lower_priority;
+use crate::core::{Instant, ReplyTo};
+use crate::disk::Disk;
+use crate::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
+
+/// What a stream converts its snapshot to.
+#[derive(Clone, Copy, Debug)]
+pub enum Format {
+    /// JSON lines, read with `EXPORT NEXT`.
+    Export(ExportOptions),
+    /// A snapshot of an older cluster version, read in order with `SNAPSHOT_READ`.
+    Downgrade,
+}
+
+/// The reply to a request about a stream.
+#[derive(Clone, Debug)]
+pub enum StreamReply {
+    /// The stream is ready, with the snapshot of this index.
+    Begun(LogIndex),
+    /// A part of an export, as a RESP bulk string.
+    Lines(Vec<u8>),
+    /// A part of a downgraded snapshot.
+    Part {
+        /// The snapshot's index.
+        index: LogIndex,
+        /// The length of the whole file.
+        total_bytes: u64,
+        /// The part.
+        bytes: Vec<u8>,
+    },
+    /// The export is complete.
+    End,
+    /// The request failed.
+    Failed(ErrorCode, String),
+}
+
+impl StreamReply {
+    /// Returns the response for the client.
+    pub fn response(&self, version: LogIndex) -> Response<'_> {
+        match self {
+            StreamReply::Begun(index) => Response::Number(index.0),
+            StreamReply::Lines(reply) => Response::Reply { version, reply },
+            StreamReply::Part { index, total_bytes, bytes } => {
+                Response::SnapshotPart { index: *index, total_bytes: *total_bytes, bytes }
+            }
+            StreamReply::End => Response::Reply { version, reply: b"_\r\n" },
+            StreamReply::Failed(code, message) => Response::Error { code: *code, message },
+        }
+    }
+}
+
+/// A request for the next part: the `SNAPSHOT_READ`, or `None` for `EXPORT NEXT`.
+type Job = (ReplyTo, Option<SnapshotRead>);
+type Done = (ReplyTo, StreamReply);
+
+enum Stream {
+    /// The snapshot must cover `applied`.
+    AwaitsSnapshot { to: ReplyTo, format: Format, applied: LogIndex },
+    /// Dropping `jobs` ends the thread after it has answered them all.
+    Running { jobs: Sender<Job>, used_at: Instant },
+}
+
+/// The streams of a node, by connection.
+pub struct Streams {
+    disk: Arc<dyn Disk>,
+    waker: Arc<Waker>,
+    streams: HashMap<u64, Stream>,
+    /// Each thread holds a clone, so the count includes threads whose connection has closed.
+    done: Arc<Sender<Done>>,
+    results: Receiver<Done>,
+    /// Replies that need no thread.
+    refusals: Vec<Done>,
+}
+
+impl Streams {
+    /// Reads from this disk; `waker` interrupts the reactor's poll when there are results.
+    pub fn new(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> Streams {
+        let (done, results) = channel();
+        let (streams, refusals) = (HashMap::new(), Vec::new());
+        Streams { disk, waker, streams, done: Arc::new(done), results, refusals }
+    }
+
+    /// Begins a stream of at least the state at `applied`. Returns whether it needs a snapshot.
+    pub fn begin(&mut self, to: ReplyTo, format: Format, applied: LogIndex) -> bool {
+        let is_waiting = |stream: &&Stream| matches!(stream, Stream::AwaitsSnapshot { .. });
+        let threads = Arc::strong_count(&self.done) - 1;
+        if self.streams.contains_key(&to.connection) {
+            self.refuse(to, ErrorCode::BadRequest, "this connection has an export in progress");
+        } else if threads + self.streams.values().filter(is_waiting).count() >= EXPORTS_MAX {
+            let message = format!("{EXPORTS_MAX} exports are in progress; try again later");
+            self.refuse(to, ErrorCode::Busy, &message);
+        } else {
+            self.streams.insert(to.connection, Stream::AwaitsSnapshot { to, format, applied });
+            return true;
+        }
+        false
+    }
+
+    /// Requests the next part of a connection's stream.
+    pub fn next(&mut self, to: ReplyTo, read: Option<SnapshotRead>, now: Instant) {
+        let Some(Stream::Running { jobs, used_at }) = self.streams.get_mut(&to.connection) else {
+            let minutes = EXPORT_IDLE_MAX.as_secs() / 60;
+            let message = format!(
+                "this connection has no export, or did not read it for {minutes} minutes; send \
+                 EXPORT BEGIN and wait for its reply"
+            );
+            return self.refuse(to, ErrorCode::BadRequest, &message);
+        };
+        *used_at = now;
+        jobs.send((to, read)).expect("the thread runs until the stream is dropped");
+    }
+
+    /// Starts the streams whose snapshot is durable, drops those that are finished or abandoned,
+    /// and returns the replies that are ready.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        snapshots: &SnapshotFacts,
+        mut is_connected: impl FnMut(u64) -> bool,
+    ) -> Vec<Done> {
+        let mut done: Vec<Done> = self.results.try_iter().collect();
+        for (to, reply) in &done {
+            if matches!(reply, StreamReply::End | StreamReply::Failed(..)) {
+                // A late reply of an earlier stream must not drop an unanswered request.
+                if matches!(self.streams.get(&to.connection), Some(Stream::Running { .. })) {
+                    self.streams.remove(&to.connection);
+                }
+            }
+        }
+        for (connection, stream) in std::mem::take(&mut self.streams) {
+            let stream = match stream {
+                Stream::AwaitsSnapshot { to, format, applied } if applied <= snapshots.index => {
+                    self.start(to, format, snapshots.index, now)
+                }
+                Stream::AwaitsSnapshot { to, .. } if !snapshots.in_progress => {
+                    let message = "this node cannot write a snapshot; see its log, or ask another";
+                    self.refuse(to, ErrorCode::Busy, message);
+                    None
+                }
+                Stream::Running { used_at, .. } if now.since(used_at) > EXPORT_IDLE_MAX => None,
+                Stream::Running { .. } if !is_connected(connection) => None,
+                stream => Some(stream),
+            };
+            self.streams.extend(stream.map(|stream| (connection, stream)));
+        }
+        done.append(&mut self.refusals);
+        done
+    }
+
+    fn start(
+        &mut self,
+        to: ReplyTo,
+        format: Format,
+        index: LogIndex,
+        now: Instant,
+    ) -> Option<Stream> {
+        let (jobs, received) = channel();
+        let (disk, waker) = (Arc::clone(&self.disk), Arc::clone(&self.waker));
+        let done = Arc::clone(&self.done);
+        let run = move || {
+            lower_priority();
+            let reply = |to, reply| {
+                // The reactor is gone when the process exits.
+                let _ = done.send((to, reply));
+                if let Err(error) = waker.wake() {
+                    log::error!("cannot wake the reactor: {error}");
+                }
+            };
+            let name = snapshot_name(index);
+            let mut converter = Converter::open(&*disk, &name, format, index).map_err(failed);
+            reply(to, converter.as_ref().map_or_else(Clone::clone, |_| StreamReply::Begun(index)));
+            for (to, read) in received {
+                let part = converter.as_mut().map_err(|failure| failure.clone());
+                let part = part.and_then(|converter| converter.next(read));
+                // After a failure, no later part may look like the continuation of the stream.
+                reply(
+                    to,
+                    part.unwrap_or_else(|failure| {
+                        converter = Err(failure.clone());
+                        failure
+                    }),
+                );
+            }
+        };
+        match thread::Builder::new().name("kvorum-export".into()).spawn(run) {
+            Ok(_) => Some(Stream::Running { jobs, used_at: now }),
+            Err(error) => {
+                let message = format!("cannot start a thread: {error}; try again later");
+                self.refuse(to, ErrorCode::Busy, &message);
+                None
+            }
+        }
+    }
+
+    fn refuse(&mut self, to: ReplyTo, code: ErrorCode, message: &str) {
+        self.refusals.push((to, StreamReply::Failed(code, message.to_owned())));
+    }
+}
+
+fn failed(error: SnapshotError) -> StreamReply {
+    log::error!("cannot read a snapshot for a client: {error}");
+    StreamReply::Failed(ErrorCode::Busy, format!("{error}; ask another node"))
+}
+
+enum Source<'a> {
+    Export(Export<'a>),
+    Downgrade(Downgrade<'a>),
+}
+
+/// Cuts the output of a source into parts.
+struct Converter<'a> {
+    source: Source<'a>,
+    index: LogIndex,
+    /// Output, of which the first `taken` bytes are sent.
+    buffer: Vec<u8>,
+    taken: usize,
+    /// The number of bytes sent in all.
+    offset: u64,
+}
+
+impl<'a> Converter<'a> {
+    fn open(
+        disk: &'a dyn Disk,
+        name: &'a str,
+        format: Format,
+        index: LogIndex,
+    ) -> Result<Converter<'a>, SnapshotError> {
+        let source = match format {
+            Format::Export(options) => Source::Export(Export::open(disk, name, options, None)?),
+            Format::Downgrade => Source::Downgrade(Downgrade::open(disk, name)?),
+        };
+        Ok(Converter { source, index, buffer: Vec::new(), taken: 0, offset: 0 })
+    }
+
+    fn next(&mut self, read: Option<SnapshotRead>) -> Result<StreamReply, StreamReply> {
+        let index = self.index;
+        match (&self.source, read) {
+            (Source::Export(_), None) => Ok(match self.take(usize::MAX).map_err(failed)? {
+                [] => StreamReply::End,
+                lines => {
+                    let mut reply = Vec::new();
+                    encode_bulk(&mut reply, lines);
+                    StreamReply::Lines(reply)
+                }
+            }),
+            (Source::Downgrade(source), Some(read))
+                if read.offset == self.offset && read.offset < source.total_bytes() =>
+            {
+                let total_bytes = source.total_bytes();
+                let bytes = self.take(read.bytes_max as usize).map_err(failed)?.to_vec();
+                Ok(StreamReply::Part { index, total_bytes, bytes })
+            }
+            _ => {
+                let message = "this is not the next part of the connection's stream".to_owned();
+                Err(StreamReply::Failed(ErrorCode::BadRequest, message))
+            }
+        }
+    }
+
+    /// Returns the next bytes. Only the last part is shorter than the limits allow.
+    fn take(&mut self, bytes_max: usize) -> Result<&[u8], SnapshotError> {
+        let bytes_max = bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
+        while self.buffer.len() - self.taken < bytes_max {
+            self.buffer.drain(..std::mem::take(&mut self.taken));
+            let has_more = match &mut self.source {
+                Source::Export(source) => source.append_next(&mut self.buffer)?,
+                Source::Downgrade(source) => source.append_next(&mut self.buffer)?,
+            };
+            if !has_more {
+                break;
+            }
+        }
+        let rest = &self.buffer[self.taken..];
+        let part = &rest[..rest.len().min(bytes_max)];
+        self.taken += part.len();
+        self.offset += part.len() as u64;
+        Ok(part)
+    }
+}

@@ -1,0 +1,220 @@
+//! What an export contains, who may make one, and what an import restores.
+
+use std::fs;
+use std::process::{Output, Stdio};
+
+use kvorum::client::{Client, Options, Reply};
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::limits::EXPORTS_MAX;
+use kvorum_protocol::{LogIndex, Quorum, Read, Request, SnapshotRead};
+
+use crate::support::child::Ends as _;
+use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
+use crate::support::server::{Server, kvorum};
+use crate::support::{deadline, until};
+
+/// The year 2100.
+const LATER: &str = "4102444800000";
+
+/// Runs a command line, whose words are separated by spaces, against a server.
+fn run(server: &Server, line: &str) -> Output {
+    let mut command = kvorum();
+    command.env("KVORUM_SERVERS", server.address()).stdin(Stdio::null());
+    if line.contains("--user") {
+        command.env("KVORUM_PASSWORD", "any");
+    }
+    command.args(line.split(' ')).output_in_time().unwrap()
+}
+
+/// Returns the sorted lines of a command that succeeds.
+#[track_caller]
+fn lines(server: &Server, line: &str) -> Vec<String> {
+    let output = run(server, line);
+    assert!(output.status.success(), "{line}: {output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+/// Sends commands, separated by semicolons, and returns the last reply.
+#[track_caller]
+fn ask(redis: &mut Resp, commands: &str) -> String {
+    let replies = commands.split("; ").map(|command| {
+        let reply = redis.ask(&command.split(' ').collect::<Vec<_>>()).concat();
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        reply
+    });
+    replies.reduce(|_, last| last).unwrap()
+}
+
+fn file(directory: &tempfile::TempDir, name: &str) -> String {
+    directory.path().join(name).to_str().unwrap().to_owned()
+}
+
+#[test]
+fn an_export_equals_the_state_and_an_import_restores_it() {
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let mut redis = Resp::connect(server.address());
+    ask(&mut redis, &format!("SET moved 0 PXAT {LATER}; SELECT 3; SET plain 3; SWAPDB 0 3"));
+    ask(&mut redis, "LOCK job 3600000 me; SCRIPT LOAD return; ACL SETUSER ada on nopass");
+    ask(&mut redis, "SET expired 1 PX 1");
+    until("the key expires", || (ask(&mut redis, "EXISTS expired") == ":0 ").then_some(()));
+    let moved = format!(r#"{{"key":"moved","value":"0","database":3,"expires_at_ms":{LATER}}}"#);
+    let expected = [&moved, r#"{"key":"plain","value":"3"}"#];
+
+    let backup = file(&directory, "backup");
+    lines(&server, &format!("backup {backup}"));
+    for export in ["export".to_owned(), format!("export --from {backup}")] {
+        assert_eq!(lines(&server, &format!("{export} -")), expected);
+        let without = lines(&server, &format!("{export} --no-expiry -"));
+        assert_eq!(without[0], r#"{"key":"moved","value":"0","database":3}"#);
+        let leased = lines(&server, &format!("{export} --include-leased -"));
+        let lock = r#"{"key":"job","value":"me","database":3,"expires_at_ms":"#;
+        assert!(leased[0].starts_with(lock) && leased[1..] == expected, "{leased:?}");
+    }
+
+    let (other, exported) = (Server::start(&[]), file(&directory, "export"));
+    lines(&server, &format!("export {exported}"));
+    assert_eq!(lines(&other, &format!("import {exported}")), ["imported 2 pairs"]);
+    assert_eq!(lines(&other, "export -"), expected);
+}
+
+#[test]
+fn keys_that_expired_after_a_backup_are_not_exported_from_it() {
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let (mut redis, backup) = (Resp::connect(server.address()), file(&directory, "backup"));
+    ask(&mut redis, "SET short 1 PX 500");
+    lines(&server, &format!("backup {backup}"));
+    until("the key expires", || (ask(&mut redis, "EXISTS short") == ":0 ").then_some(()));
+    assert_eq!(lines(&server, &format!("export --from {backup} -")), [""; 0]);
+}
+
+#[test]
+fn an_import_sets_expiry_times_in_the_order_of_its_lines() {
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let (mut redis, path) = (Resp::connect(server.address()), file(&directory, "import"));
+    let text = r#"{"key":"past","value":"first"}
+        {"key":"past","value":"second","expires_at":"2001-01-01T00:00:00Z"}
+        {"key":"relative","value":"v","ttl":3600}
+        {"key":"persistent","value":"first","ttl":3600}
+        {"key":"persistent","value":"second"}
+        {"key":"too late","value":"v","ttl":1e30}"#;
+    fs::write(&path, text).unwrap();
+    let error = String::from_utf8(run(&server, &format!("import {path}")).stderr).unwrap();
+    assert!(error.contains("import:6: ") && error.contains("5 pairs are stored"), "{error}");
+    assert_eq!(ask(&mut redis, "EXISTS past"), ":0 ");
+    assert_eq!(ask(&mut redis, "TTL persistent"), ":-1 ");
+    let ttl: u32 = ask(&mut redis, "TTL relative").trim_matches([':', ' ']).parse().unwrap();
+    assert!((1..=3600).contains(&ttl));
+}
+
+#[test]
+fn an_export_is_one_moment_in_parts_while_other_clients_write() {
+    let server = Server::start(&[]);
+    let (mut writer, mut reader) =
+        (Resp::connect(server.address()), Resp::connect(server.address()));
+    let value = "v".repeat(200_000);
+    (0..20).for_each(|n| drop(ask(&mut writer, &format!("SET key{n} {value}"))));
+    assert!(reader.ask(&["EXPORT", "NEXT"])[0].contains("has no export"));
+    assert!(reader.ask(&["EXPORT", "BEGIN", "NOW"])[0].starts_with("-ERR syntax"));
+    ask(&mut reader, "EXPORT BEGIN");
+    // Only the two newest snapshots are kept.
+    ask(&mut writer, "FLUSHALL; BACKUP; SET new 1; BACKUP; SET new 2; BACKUP");
+    let parts = std::iter::from_fn(|| {
+        let part = ask(&mut reader, "EXPORT NEXT");
+        Some(part.split_once(' ')?.1.strip_suffix(' ')?.to_owned())
+    });
+    let text: String = parts.collect();
+    assert_eq!(text.lines().filter(|line| line.contains(&value)).count(), 20);
+    assert_eq!(text.lines().count(), 20);
+    ask(&mut reader, "EXPORT BEGIN");
+}
+
+#[test]
+fn exports_are_limited_and_end_with_their_connection() {
+    let server = Server::start(&[]);
+    let mut readers: Vec<Resp> =
+        (0..EXPORTS_MAX).map(|_| Resp::connect(server.address())).collect();
+    readers.iter_mut().for_each(|reader| drop(ask(reader, "SET k v; EXPORT BEGIN")));
+    let mut late = Resp::connect(server.address());
+    assert!(late.ask(&["EXPORT", "BEGIN"])[0].contains("exports are in progress"));
+    readers.pop();
+    until("an export ends", || late.ask(&["EXPORT", "BEGIN"])[0].starts_with(':').then_some(()));
+}
+
+#[test]
+fn every_member_exports_all_acknowledged_writes() {
+    let cluster = Cluster::start(3);
+    let servers = cluster.servers();
+    let client = Client::connect(servers.split(','), Options::default()).unwrap();
+    for (count, address) in servers.split(',').enumerate() {
+        client.set(address, "v").unwrap();
+        let output = kvorum().args(["export", "--servers", address, "-"]).output_in_time().unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).lines().count(),
+            count + 1,
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn exports_and_backups_have_their_own_permissions() {
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let mut redis = Resp::connect(server.address());
+    ask(&mut redis, "SET k v");
+    let cases = [
+        ("%R~* +@read", true, false),
+        ("~* +@all -@admin -@dangerous", true, false),
+        ("~app:* +@all -acl|setuser", false, false),
+        ("%W~* +@all -@admin", false, false),
+        ("~* +@all -@admin -export", false, false),
+        ("~* +@all -backup", true, false),
+        ("~* +@all -acl|setuser", true, true),
+        // These two export from a backup, as from a server without EXPORT.
+        ("+backup", true, true),
+        ("+acl|setuser", true, true),
+    ];
+    for (n, (rules, may_export, may_back_up)) in cases.into_iter().enumerate() {
+        ask(&mut redis, &format!("ACL SETUSER u{n} on nopass {rules}"));
+        let export = run(&server, &format!("export --user u{n} -"));
+        let expected = if may_export { "{\"key\":\"k\",\"value\":\"v\"}\n" } else { "" };
+        assert_eq!(String::from_utf8_lossy(&export.stdout), expected, "{rules}: {export:?}");
+        let backup =
+            run(&server, &format!("backup --user u{n} {}", file(&directory, &n.to_string())));
+        for (output, is_allowed) in [(export, may_export), (backup, may_back_up)] {
+            assert_eq!(output.status.success(), is_allowed, "{rules}: {output:?}");
+            assert!(is_allowed || output.stderr.starts_with(b"kvorum: DENIED "), "{output:?}");
+        }
+    }
+}
+
+/// Sends the requests of the command line whose newest cluster version is 3.
+#[test]
+fn the_previous_command_line_receives_a_snapshot_that_it_can_parse() {
+    /// After the chunk header, the format version and the cluster id.
+    const CLUSTER_VERSION_AT: usize = 32 + 4 + 8;
+    let (server, directory) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let value = "v".repeat(1_500_000);
+    let commands = format!("SET a {value}; SET b 1 PXAT {LATER}; SWAPDB 0 1; LOCK job 3600000 me");
+    ask(&mut Resp::connect(server.address()), &commands);
+    let mut connection = server.binary();
+    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+    let mut call = |request: Request<'_>| connection.call(head, &request, deadline()).unwrap();
+    call(Request::Read(Read::Length(b"kvorum")));
+    let Reply::Number(index) = call(Request::Snapshot) else { panic!("no snapshot") };
+    let (mut snapshot, mut total) = (Vec::new(), u64::MAX);
+    while (snapshot.len() as u64) < total {
+        let (index, offset) = (LogIndex(index), snapshot.len() as u64);
+        let reply = call(Request::SnapshotRead(SnapshotRead { index, offset, bytes_max: 1 << 18 }));
+        let Reply::SnapshotPart { total_bytes, bytes, .. } = reply else { panic!("{reply:?}") };
+        snapshot.extend(bytes);
+        total = total_bytes;
+    }
+    assert_eq!(snapshot[CLUSTER_VERSION_AT..][..2], [3, 0]);
+    let path = file(&directory, "backup");
+    fs::write(&path, snapshot).unwrap();
+    assert!(lines(&server, &format!("export --from {path} -")) == lines(&server, "export -"));
+}
