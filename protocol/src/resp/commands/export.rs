@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Row] = &[
         name: "export",
         arity: -2,
         run: Run::Request(export),
-        summary: "Starts a point-in-time export of all keys as JSON lines, or returns its next part.",
+        summary: "Starts an export of all keys as JSON lines, or returns its next part.",
         about: About {
             flags: &["readonly", "noscript", "no_multi"],
             categories: &["@read", "@slow"],
