@@ -3,19 +3,24 @@
 //! and each place checks the same checksum.
 //!
 //! ```text
-//!  0     4        8       12      16            24     32            40         44   48
-//! +-----+--------+-------+-------+-------------+------+-------------+----------+----+---------
-//! | crc | length | magic | count | first_index | term | log_time_ms | prev_crc | 0  | entries
-//! +-----+--------+-------+-------+-------------+------+-------------+----------+----+---------
+//!  0     4        8       12      16            24     32            40         44       48
+//! +-----+--------+-------+-------+-------------+------+-------------+----------+--------+--------
+//! | crc | length | magic | count | first_index | term | log_time_ms | prev_crc | memory | entries
+//! +-----+--------+-------+-------+-------------+------+-------------+----------+--------+--------
 //! entry: u32 length, then that many bytes of one `crate::command`
 //! ```
 //!
 //! Little-endian. `crc` is the CRC-32 (IEEE 802.3) of everything behind it; `length` counts the
 //! whole batch. `prev_crc` is the `crc` of the batch before, so that two logs that agree on one
 //! batch agree on all before it (Raft paper, log matching), and a stale batch in a recycled
-//! segment can not pass for the next one.
+//! segment can not pass for the next one. `memory` is a [`MemoryLimit`], and 0 before cluster
+//! version 4.
+
+mod memory_limit;
 
 use bytes::{Bytes, BytesMut};
+
+pub use memory_limit::{MemoryLimit, WhenFull};
 
 use crate::command::Command;
 use crate::error::DecodeError;
@@ -287,6 +292,13 @@ impl BatchBuilder {
     #[must_use]
     pub fn next_index(&self) -> LogIndex {
         LogIndex(self.first_index.0 + u64::from(self.count))
+    }
+
+    /// Records the memory limit for the entries of this batch, if it has any.
+    pub fn set_memory_limit(&mut self, limit: MemoryLimit) {
+        if let Some(field) = self.bytes.get_mut(memory_limit::OFFSET..BATCH_HEADER_BYTES) {
+            field.copy_from_slice(&limit.0.to_le_bytes());
+        }
     }
 
     /// Seals the entries into a batch and starts the next one; `None` when there are none.

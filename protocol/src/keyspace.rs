@@ -224,6 +224,11 @@ pub trait KeyspaceMut: Keyspace {
         let _ = (channel, message, is_sharded);
     }
 
+    /// Returns whether the memory was full when this entry began, by the limit in the log.
+    fn is_memory_full(&self) -> bool {
+        false
+    }
+
     /// Leases, to change; `None` where there are none, as for scripts.
     fn leases(&mut self) -> Option<&mut dyn Leases> {
         None

@@ -47,6 +47,12 @@ pub const CHECKS_MAX: usize = 1 << 16;
 /// goes. `SCRIPT LOAD` keeps as many as one likes.
 pub const EVALUATED_SCRIPTS_MAX: u64 = 500;
 
+/// The longest script that `EVAL` and `SCRIPT LOAD` cache while the memory is full.
+pub const SCRIPT_BYTES_MAX_WHEN_FULL: usize = 16 << 10;
+
+/// Reads that a follower reports to the leader in one message, for LRU and LFU eviction.
+pub const REPORTED_READS_MAX: usize = 8192;
+
 /// The most leases that a cluster keeps.
 pub const LEASES_MAX: usize = 1 << 20;
 

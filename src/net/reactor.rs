@@ -450,6 +450,7 @@ impl Reactor {
         let began = (waiting > 0).then(clock::monotonic);
         let is_full_of_reads = |node: &Node| node.is_full_of_reads(LogIndex(0));
         let reads_lack_room = !self.await_backlog.is_empty() && is_full_of_reads(&self.node);
+        let applied_before = self.node.applied();
         while self.node.poll(&mut self.out) {
             self.deliver(now);
         }
@@ -461,6 +462,10 @@ impl Reactor {
         }
         if reads_lack_room && !is_full_of_reads(&self.node) {
             self.end_backlog(RETRIED_BYTES_MIN);
+        }
+        // Writers that wait for memory can go on when entries are applied.
+        if self.node.config().memory_max.is_some() && self.node.applied() > applied_before {
+            self.end_backlog(self.node.write_room_bytes());
         }
     }
 

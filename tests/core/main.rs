@@ -6,6 +6,7 @@ mod support;
 mod golden;
 mod leases;
 mod linearizability;
+mod memory;
 mod model;
 mod one_state;
 mod raft_rs;

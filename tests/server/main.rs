@@ -12,6 +12,7 @@ mod hostile;
 mod http;
 mod large_values;
 mod logins;
+mod memory;
 mod messages;
 mod operators;
 mod python_client;

@@ -118,6 +118,7 @@ pub fn words(message: &Message) -> String {
         Message::PublishRequest { term, id, call } => {
             format!("PUBLISH_REQUEST term={term} id={id} {} bytes", call.len())
         }
+        Message::KeysRead { term, hashes } => format!("KEYS_READ term={term} {}", hashes.len() / 4),
         Message::PublishReply { term, id, index } => {
             format!("PUBLISH_REPLY term={term} id={id} index={index}")
         }

@@ -14,7 +14,8 @@
 
 use crate::error::DecodeError;
 use crate::limits::{
-    FORWARDED_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX,
+    FORWARDED_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX, REPORTED_READS_MAX,
+    SNAPSHOT_CHUNK_BYTES_MAX,
 };
 
 /// Bytes before the body.
@@ -46,6 +47,9 @@ pub const SNAPSHOT_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 6 * 8;
 
 /// Bytes of a message of a client before the message itself.
 pub const PUBLISH_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 2 * 8;
+
+/// Bytes of a report of reads before its hashes.
+pub const KEYS_READ_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 8;
 
 /// The most bytes of a message that carries neither entries nor a snapshot.
 pub const SMALL_FRAME_BYTES_MAX: usize = FRAME_HEAD_BYTES + 4 * 8;
@@ -80,6 +84,7 @@ pub mod kind {
     pub const CLOCK: u8 = 0x23;
     pub const PUBLISH_REQUEST: u8 = 0x24;
     pub const PUBLISH_REPLY: u8 = 0x25;
+    pub const KEYS_READ: u8 = 0x26;
 
     pub const DURABLE: u8 = 0x20;
 }
@@ -109,6 +114,7 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Open, kind::APPEND) => PEER_FRAME_BYTES_MAX,
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
         (Phase::Open, kind::PUBLISH_REQUEST) => PUBLISH_HEAD_BYTES + FORWARDED_BYTES_MAX,
+        (Phase::Open, kind::KEYS_READ) => KEYS_READ_HEAD_BYTES + 4 * REPORTED_READS_MAX,
         (Phase::Open, kind::PRE_VOTE_REQUEST..=kind::PUBLISH_REPLY) => SMALL_FRAME_BYTES_MAX,
         _ => return Err(DecodeError::UnknownOpcode(kind)),
     };

@@ -183,6 +183,14 @@ pub enum Message {
         /// The entry that the message is; 0: it is none, and never will be.
         index: LogIndex,
     },
+    /// Keys that clients have read at a member, for the leader's LRU or LFU eviction. Sent only to
+    /// a leader that supports cluster version 4.
+    KeysRead {
+        /// The member's term.
+        term: Term,
+        /// For each read, the low 32 bits of the key's hash, little-endian.
+        hashes: Bytes,
+    },
     /// A part of a snapshot, for a member that lacks entries which the leader's log has given up.
     SnapshotChunk(SnapshotChunk),
     /// How much of a snapshot a member has; the leader goes on there.
@@ -268,6 +276,7 @@ impl Message {
             | Message::StateHashReply { term, .. }
             | Message::PublishRequest { term, .. }
             | Message::PublishReply { term, .. }
+            | Message::KeysRead { term, .. }
             | Message::StateDiffers { term, .. } => term,
         }
     }
@@ -277,7 +286,7 @@ impl Message {
     pub fn lane(&self) -> Lane {
         match self {
             Message::Append(_) | Message::SnapshotChunk(_) => Lane::Bulk,
-            Message::PublishRequest { .. } => Lane::Bulk,
+            Message::PublishRequest { .. } | Message::KeysRead { .. } => Lane::Bulk,
             _ => Lane::Control,
         }
     }

@@ -68,6 +68,9 @@ impl fmt::Display for Trace<'_> {
             Message::PublishRequest { term, id, ref call } => {
                 write!(f, "PUBLISH_REQUEST term={term} from={from} id={id} bytes={}", call.len())
             }
+            Message::KeysRead { term, ref hashes } => {
+                write!(f, "KEYS_READ term={term} from={from} reads={}", hashes.len() / 4)
+            }
             Message::PublishReply { term, id, index } => {
                 write!(f, "PUBLISH_REPLY term={term} leader={from} id={id} index={index}")
             }

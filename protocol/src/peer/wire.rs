@@ -4,7 +4,8 @@
 use bytes::Bytes;
 
 use super::frame::{
-    self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, PUBLISH_HEAD_BYTES, SNAPSHOT_HEAD_BYTES, kind,
+    self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, PUBLISH_HEAD_BYTES,
+    SNAPSHOT_HEAD_BYTES, kind,
 };
 use super::message::{Append, Message, SnapshotChunk};
 use crate::batch::{BATCH_HEADER_BYTES, Batch};
@@ -74,6 +75,12 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
             out.extend_from_slice(&term.0.to_le_bytes());
             out.extend_from_slice(&id.to_le_bytes());
             out.extend_from_slice(call);
+            frame::finish(out, start, 0);
+        }
+        Message::KeysRead { term, ref hashes } => {
+            let start = frame::begin(out, kind::KEYS_READ, 0);
+            out.extend_from_slice(&term.0.to_le_bytes());
+            out.extend_from_slice(hashes);
             frame::finish(out, start, 0);
         }
         Message::PublishReply { term, id, index } => {
@@ -214,6 +221,11 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             let [own, id] = fields(head.ok_or(DecodeError::Truncated)?)?;
             let call = bytes.slice(PUBLISH_HEAD_BYTES..);
             Message::PublishRequest { term: term(own)?, id, call }
+        }
+        kind::KEYS_READ => {
+            let head = bytes.get(FRAME_HEAD_BYTES..KEYS_READ_HEAD_BYTES);
+            let [own] = fields(head.ok_or(DecodeError::Truncated)?)?;
+            Message::KeysRead { term: term(own)?, hashes: bytes.slice(KEYS_READ_HEAD_BYTES..) }
         }
         kind::PUBLISH_REPLY => {
             let [leader, id, entry] = fields(body)?;

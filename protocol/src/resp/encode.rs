@@ -277,10 +277,7 @@ impl<'o> Reply<'o> {
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged if shape.is_write() => "INDOUBT",
             // Nothing of a read can be in doubt.
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged => "TRYAGAIN",
-            ErrorCode::MemoryLimit => {
-                let text = b"OOM command not allowed when used memory > 'maxmemory'.";
-                return self.error(text);
-            }
+            ErrorCode::MemoryLimit => return self.error(super::OUT_OF_MEMORY.as_bytes()),
             ErrorCode::DiskFull => "MISCONF",
         };
         self.error(format!("{word} {message}").as_bytes());

@@ -43,6 +43,7 @@ mod glob;
 mod hot_keys;
 mod info;
 mod inline;
+mod memory;
 mod neutral;
 mod observed;
 mod orders;
@@ -74,6 +75,7 @@ pub use facts::{
 };
 pub use glob::matches;
 pub use hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
+pub use memory::{MemoryNeed, OUT_OF_MEMORY};
 pub use observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work};
 pub use orders::{LogLevel, Order, Setting};
 pub use push::Push;
@@ -81,7 +83,7 @@ pub use run::{
     check_call, grows_data, is_alone, is_message, is_read, look, look_at_all, run, run_slice,
     run_transaction,
 };
-pub use script::{ScriptKeys, run_for_script};
+pub use script::{ScriptKeys, Writes, run_for_script};
 pub use shape::Shape;
 pub use slice::Slice;
 pub use slow_log::SlowLog;

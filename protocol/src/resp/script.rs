@@ -17,8 +17,20 @@ use crate::types::LogTimeMs;
 pub enum ScriptKeys<'k> {
     /// It may only read, in this database.
     Look(&'k dyn Keyspace, u8),
-    /// It may change what it sees; false: it has promised not to.
-    Change(&'k mut dyn KeyspaceMut, bool),
+    /// It runs in a log entry, and may make these writes.
+    Change(&'k mut dyn KeyspaceMut, Writes),
+}
+
+/// Which write commands a script may call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writes {
+    /// None: it has the flag `no-writes`.
+    None,
+    /// Only those that need no memory, because the memory is full. After its first write the script
+    /// may call all, as in Redis: an error would leave its work half done.
+    WithoutMemory,
+    /// All.
+    All,
 }
 
 impl ScriptKeys<'_> {
@@ -169,7 +181,16 @@ fn run_on_state<'a>(
         (State::Answer(run), _) => run(args, reply),
         (State::Look(run), ScriptKeys::Look(keys, number)) => run(args, &*keys.of(*number), reply),
         (State::Look(run), ScriptKeys::Change(keys, _)) => run(args, *keys, reply),
-        (State::Change(run), ScriptKeys::Change(keys, true)) => run(args, *keys, reply),
+        (State::Change(run), ScriptKeys::Change(keys, Writes::All)) => run(args, *keys, reply),
+        (State::Change(run), ScriptKeys::Change(keys, writes @ Writes::WithoutMemory)) => {
+            if row.grows_data() {
+                return Err(super::memory::OOM);
+            }
+            if row.is_in("@write") {
+                *writes = Writes::All;
+            }
+            run(args, *keys, reply)
+        }
         (State::Change(_), _) => {
             Err(CommandError::Words("ERR Write commands are not allowed from read-only scripts."))
         }

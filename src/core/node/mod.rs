@@ -30,7 +30,7 @@ use crate::core::seeded::seeded;
 use crate::core::state::State;
 use crate::core::time::{Instant, Now};
 use crate::core::waiting::copies::Waits;
-use crate::core::waiting::eviction::Usage;
+use crate::core::waiting::eviction::Evictor;
 use crate::core::waiting::forwards::Forwards;
 use crate::core::waiting::read_index::Asks;
 use crate::core::waiting::read_queue::PendingReads;
@@ -133,10 +133,7 @@ pub struct Node {
     pub(super) leases_at: Option<LogTimeMs>,
     /// The last entry of this leader that removes keys to make room.
     pub(super) eviction: LogIndex,
-    /// The memory is over its limit, and would be if all keys that may go were gone.
-    pub(super) evicts_in_vain: bool,
-    /// How keys are used, where that decides which make room.
-    pub(super) usage: Option<Usage>,
+    pub(super) evictor: Evictor,
     /// The cluster version of an entry that this leader has made in its term; 0 before.
     pub(super) raised: u16,
     /// What commands have answered whose W is not a majority, by their entry, with the entry that
@@ -206,8 +203,7 @@ impl Node {
             disagreement: None,
             removal: LogIndex(0),
             eviction: LogIndex(0),
-            evicts_in_vain: false,
-            usage: Usage::new(config.evict, config.memory_max),
+            evictor: Evictor::default(),
             removes_later: false,
             ticked_at: Instant::default(),
             stopwatch: Stopwatch::default(),
@@ -354,6 +350,7 @@ impl Node {
             return;
         }
         let time = self.take_log_time(now);
+        self.log.set_memory_limit(self.batch_memory_limit());
         if let Some(staged) = self.log.seal(term, time.0) {
             self.keep_record(staged);
         }
@@ -403,7 +400,7 @@ impl Node {
         let waits = self.waits.deadline();
         let requests = self.writes.deadline().min(self.reads.deadline()).min(waits);
         let requests = requests.min(self.forwards.deadline());
-        if self.state.store.has_chores() || self.applying.is_paused {
+        if self.state.store.has_chores() || self.applying.is_paused || self.is_eviction_due() {
             return self.now;
         }
         match &self.leading {
@@ -434,7 +431,6 @@ impl Node {
     /// Sets the limit of the memory, as in [`NodeConfig::memory_max`].
     pub fn set_memory_max(&mut self, bytes: Option<u64>) {
         self.config.memory_max = bytes;
-        self.usage = Usage::new(self.config.evict, bytes);
         self.state.history.set_bytes_max(self.config.history_bytes_max());
     }
 

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::{Batch, BatchBuilder, BatchHeader, Command, LogIndex, LogTimeMs, Lsn, Term};
 
 use crate::core::output::Record;
@@ -188,6 +188,11 @@ impl Log {
     /// Forgets the open batch: nobody has seen it.
     pub fn discard_open(&mut self) {
         self.open = BatchBuilder::new(self.end.index.next());
+    }
+
+    /// Records the memory limit for the entries of the open batch.
+    pub fn set_memory_limit(&mut self, limit: MemoryLimit) {
+        self.open.set_memory_limit(limit);
     }
 
     /// Seals the open batch, if it holds anything, into a record for the disk.

@@ -132,6 +132,7 @@ impl Node {
                 self.on_state_differs(index, hash, is_majority)?;
             }
             Message::Clock { wall_ms, .. } => self.on_clock(from, wall_ms),
+            Message::KeysRead { hashes, .. } => self.state.store.note_reported_reads(&hashes),
             Message::PublishReply { id, index, .. } => self.on_publish_reply(id, index),
             Message::PublishRequest { .. } => unreachable!("it needs the time"),
             // Granted ones never come here, and the others have only brought their term.

@@ -2,9 +2,11 @@
 //! every command that a checked batch can hold.
 
 mod ahead;
+mod memory;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
 
+use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::keyspace::{KeyspaceMut, LEASES};
 use kvorum_protocol::resp::{Args, Slice, delete_one, run, run_slice, run_transaction};
@@ -65,7 +67,8 @@ fn apply_once(
     }
     let applied = change(&mut parts, entry);
     let outcome = Outcome { version, applied };
-    if parts.slice.is_midway() {
+    // A refused write may be sent again with the same sequence number.
+    if parts.slice.is_midway() || applied == Applied::MemoryFull {
         return outcome;
     }
     if applied == Applied::Replied {
@@ -194,6 +197,7 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             let deleted = keys.iter().filter(|key| delete_one(&mut door, key)).count();
             Applied::Deleted(u32::try_from(deleted).expect("bounded by KEYS_PER_REQUEST_MAX"))
         }
+        Op::Call(_) | Op::Transaction(_) if memory::refuses(parts, entry) => Applied::MemoryFull,
         Op::Call(call) if call.len() > parts.slice.keys_max() => change_slice(parts, entry, call),
         Op::Call(call) => {
             parts.count_keys(call.len() / 2);
@@ -251,8 +255,13 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
         *parts.ended += parts.door(index).end_due_lease(key) as u64;
         return;
     }
+    let evicts_any = parts.charter.version < HARDENED;
     let has_gone = parts.store.remove_if(place, key, |store, item| {
-        item.version() == version && (reason == Reason::Evicted || store.is_due(item))
+        item.version() == version
+            && match reason {
+                Reason::Ended => store.is_due(item),
+                Reason::Evicted => evicts_any || store.is_evictable(item),
+            }
     });
     if !has_gone {
         return;

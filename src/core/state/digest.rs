@@ -163,6 +163,7 @@ pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
         Applied::Written => 1,
         Applied::SessionExpired => 2,
         Applied::SequenceTooOld => 3,
+        Applied::MemoryFull => unreachable!("no session records it"),
         Applied::Deleted(count) => 1 << 32 | u64::from(count),
         Applied::RepliedOk => 4,
         Applied::RepliedNull => 5,

@@ -72,7 +72,7 @@ impl Keyspace for View<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.store.item(self.place(), key).map(found)
+        self.store.read(self.store.hash_in(self.place(), key), self.place(), key).map(found)
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -252,7 +252,10 @@ impl Keyspace for Door<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.store.item_hashed(self.hash(key), self.place(), key).map(found)
+        let hash = self.hash(key);
+        let item = self.store.item_hashed(hash, self.place(), key)?;
+        self.store.note_use(hash);
+        Some(found(item))
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -385,6 +388,10 @@ impl KeyspaceMut for Door<'_> {
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.history.note_message(self.version, channel, message, is_sharded);
+    }
+
+    fn is_memory_full(&self) -> bool {
+        self.store.is_full
     }
 
     fn leases(&mut self) -> Option<&mut dyn Leases> {

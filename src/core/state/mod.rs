@@ -156,7 +156,8 @@ impl State {
     #[must_use]
     pub fn found(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
         seeded!(self, EndsWithoutEntry && self.is_due(key), return None);
-        self.item_hashed(hash, key)
+        let place = self.charter.places[0];
+        self.store.read(if place == 0 { hash } else { self.store.hash_in(place, key) }, place, key)
     }
 
     /// The item of a key of database 0, with what [`Store::hash`] has answered for the key.

@@ -36,6 +36,8 @@ pub enum Applied {
     SessionExpired,
     /// Nothing: its session has moved on, and does not know whether it was applied before.
     SequenceTooOld,
+    /// Nothing: the memory is full. A session does not record this outcome.
+    MemoryFull,
 }
 
 impl Outcome {
@@ -56,6 +58,7 @@ impl Outcome {
             Applied::Written | Applied::Nothing => Answer::Written { version },
             Applied::Deleted(count) => Answer::Deleted { version, count },
             Applied::SessionExpired => Answer::Refused(Refusal::SessionExpired),
+            Applied::MemoryFull => Answer::Refused(Refusal::MemoryLimit),
             Applied::SequenceTooOld => Answer::Refused(Refusal::SequenceTooOld),
         }
     }

@@ -71,7 +71,7 @@ impl Replies {
                 out.extend_from_slice(found.map_or(GONE, |at| &self.kept[at].1));
             }
             Applied::Nothing | Applied::Written | Applied::Deleted(_) => {}
-            Applied::SessionExpired | Applied::SequenceTooOld => {}
+            Applied::SessionExpired | Applied::SequenceTooOld | Applied::MemoryFull => {}
         }
     }
 

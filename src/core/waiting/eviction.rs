@@ -1,216 +1,162 @@
-//! A cache: keys make room for others when the memory is full (`--evict`).
+//! Eviction at the leader (`--evict`).
 //!
-//! The leader chooses and names the keys in an entry of the log, so all nodes remove the same ones.
-//! What it knows of their use is its own: it is approximate, costs a byte a key, and a new leader
-//! begins without it. A key that was written since it was chosen stays.
+//! The leader chooses keys and names them in a log entry, so all nodes remove the same ones. A key
+//! that was written after it was chosen stays. Followers report their reads to the leader, so that
+//! LRU and LFU see the reads of all nodes.
 
+use std::cmp::Reverse;
+
+use kvorum_protocol::cluster_version::{COMMANDS, HARDENED};
 use kvorum_protocol::command::{Reason, Removal, Removed};
+use kvorum_protocol::limits::REPORTED_READS_MAX;
+use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Op};
 
 use crate::core::node::Node;
-use crate::core::state::store::{Item, KeyHash, Store};
+use crate::core::state::store::{Item, Measure, Store};
+use crate::core::time::Instant;
+use crate::core::waiting::memory::margin;
 
-/// The most keys that one entry removes.
-const REMOVED_MAX: usize = 1024;
+/// The most keys that one entry evicts, and the most when writers are about to wait for it.
+const VICTIMS_MAX: usize = 1024;
+const URGENT_VICTIMS_MAX: usize = 8192;
 
-/// How many keys are compared to find one that goes, as in Redis.
-const CANDIDATES: usize = 5;
+/// The same in bytes of key names.
+const VICTIM_KEY_BYTES_SOFT: usize = 256 << 10;
 
-/// Of the limit, so much is made free at once when it is reached.
-const FREE_PART: u64 = 64;
+/// LRU and LFU compare this many keys at a time, and evict at most one in `SAMPLE_PART` of them.
+const SAMPLE_KEYS: usize = 64;
+const SAMPLE_PART: usize = 8;
 
-/// A key that makes room: its database, its version and its name.
-type Victim = (u8, LogIndex, Box<[u8]>);
+/// Eviction frees this fraction of the limit beyond the excess.
+const FREED_PART: u64 = 64;
 
-/// Which keys make room.
+/// The eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Evict {
-    /// None: writes are refused.
+    /// No eviction: writes are refused.
     #[default]
     None,
-    /// Those that would end first; keys without a deadline stay.
+    /// The keys that expire first. Keys without a TTL stay.
     Ttl,
-    /// Those that were not used for longest.
+    /// The least recently used keys.
     Lru,
-    /// Those that are used least.
+    /// The least frequently used keys.
     Lfu,
 }
 
-/// How much, or how lately, keys were used. Keys share places: one that is never used may look as
-/// if it were, and stays a little longer.
-pub struct Usage {
-    policy: Evict,
-    /// Of a length that is a power of two.
-    places: Box<[u8]>,
-    /// How often a key was used.
-    uses: usize,
-    /// What time it is in uses. It goes round when every key could have been used 16 times.
-    tick: u8,
-    /// How many uses are left until the next one.
-    until_tick: usize,
-}
-
-/// A tick is as many uses as this part of all keys, so few keys are told apart as well as many.
-const KEYS_PER_TICK_PART: usize = 16;
-
-/// But not fewer than this.
-const USES_PER_TICK_MIN: usize = 16;
-
-impl Usage {
-    /// What a policy has to remember when the keys may take `memory_max`.
-    #[must_use]
-    pub fn new(policy: Evict, memory_max: Option<u64>) -> Option<Usage> {
-        const ITEM_BYTES: u64 = 128;
-        if !matches!(policy, Evict::Lru | Evict::Lfu) {
-            return None;
-        }
-        let keys = (memory_max? / ITEM_BYTES).clamp(1 << 12, 1 << 27).next_power_of_two();
-        let places = vec![0; usize::try_from(keys).expect("below 2^27")].into();
-        Some(Usage { policy, places, uses: 0, tick: 0, until_tick: USES_PER_TICK_MIN })
-    }
-
-    /// A key was used; `keys` says how many there are.
-    #[inline]
-    pub fn note(&mut self, hash: KeyHash, keys: impl FnOnce() -> usize) {
-        let mask = self.places.len() - 1;
-        let place = self.place(hash);
-        self.uses = self.uses.wrapping_add(1);
-        if self.policy == Evict::Lru {
-            self.until_tick -= 1;
-            if self.until_tick == 0 {
-                self.until_tick = (keys() / KEYS_PER_TICK_PART).max(USES_PER_TICK_MIN);
-                self.tick = self.tick.wrapping_add(1);
-            }
-            self.places[place] = self.tick;
-            return;
-        }
-        self.places[place] = self.places[place].saturating_add(1);
-        // What was popular once does not stay so for ever: all counts are halved in turn.
-        if self.uses.is_multiple_of(8) {
-            let faded = &mut self.places[(self.uses / 8) & mask];
-            *faded /= 2;
-        }
-    }
-
-    /// The higher, the sooner a key goes.
-    fn score(&self, hash: KeyHash) -> u8 {
-        let noted = self.places[self.place(hash)];
-        match self.policy {
-            Evict::Lru => self.tick.wrapping_sub(noted),
-            _ => u8::MAX - noted,
-        }
-    }
-
-    #[expect(clippy::cast_possible_truncation, reason = "it is masked")]
-    fn place(&self, hash: KeyHash) -> usize {
-        hash.as_number() as usize & (self.places.len() - 1)
-    }
+/// The progress of eviction on this node.
+#[derive(Debug, Default)]
+pub struct Evictor {
+    /// The applied index at the last search for keys.
+    searched_at: LogIndex,
+    /// Set while the memory is over the limit and no key may be evicted: when to search again.
+    exhausted_until: Option<Instant>,
+    /// When a follower next reports its reads, however few they are.
+    report_at: Instant,
 }
 
 impl Node {
-    /// A client uses a key.
-    #[inline]
-    pub(in crate::core) fn note_use(&mut self, key: &[u8]) {
-        if let Some(usage) = &mut self.usage {
-            usage.note(self.state.store.hash(key), || self.state.store.len());
-        }
+    /// Returns whether eviction is expected to free memory for further writes.
+    pub(super) fn can_evict(&self) -> bool {
+        let is_full = || self.config.memory_max.is_some_and(|max| self.state.bytes() as u64 > max);
+        self.config.evict != Evict::None && !(self.evictor.exhausted_until.is_some() && is_full())
     }
 
-    /// Names keys that make room, if the memory is full, this node leads, and the last such entry
-    /// is applied.
+    /// Returns the memory limit if it is exceeded and this node may append an eviction now.
+    fn exceeded_limit(&self) -> Option<u64> {
+        let max = self.config.memory_max.filter(|_| self.config.evict != Evict::None)?;
+        (self.may_remove(self.eviction) && self.projected_memory() > max).then_some(max)
+    }
+
+    /// Returns whether the next tick has keys to evict, so that it is due at once.
+    pub(in crate::core) fn is_eviction_due(&self) -> bool {
+        self.exceeded_limit().is_some()
+            && self.evictor.exhausted_until.is_none()
+            && self.evictor.searched_at != self.log.applied()
+    }
+
+    /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
     pub(in crate::core) fn evict(&mut self) {
-        let Some(max) = self.config.memory_max.filter(|_| self.config.evict != Evict::None) else {
-            return;
-        };
-        if self.memory_with(0) <= max || !self.may_remove(self.eviction) {
+        self.track_usage();
+        if self.evictor.exhausted_until.is_some() && self.can_evict() {
+            self.evictor.exhausted_until = None;
+        }
+        let Some(max) = self.exceeded_limit() else { return };
+        let is_early = self.evictor.exhausted_until.is_some_and(|until| self.now < until);
+        if is_early || self.state.store.is_reclaiming() {
             return;
         }
-        let goal = self.memory_with(0) - (max - max / FREE_PART);
-        let (victims, bytes) = self.victims(usize::try_from(goal).unwrap_or(usize::MAX));
-        // What is not applied yet may be of those that can go.
-        let left = self.state.bytes().saturating_sub(bytes) as u64;
-        self.evicts_in_vain = victims.len() < REMOVED_MAX && left > max;
-        if victims.is_empty() {
-            return;
-        }
+        self.evictor.searched_at = self.log.applied();
         let mut list = Vec::new();
-        let removed = victims.iter().map(|(database, version, key)| Removed {
-            database: *database,
-            version: *version,
-            key,
-        });
-        let removal = Removal::encode(Reason::Evicted, removed, &mut list);
-        if self.need_version(2).is_ok()
-            && let Some(index) = self.push_own(&Command::new(Op::Remove(removal)))
-        {
+        let removal = self.choose_victims(max, &mut list);
+        let may_evict = removal.iter().next().is_some() && self.need_version(COMMANDS).is_ok();
+        let is_exhausted = !may_evict && self.state.bytes() as u64 > max;
+        self.evictor.exhausted_until = is_exhausted.then(|| self.now.after(self.config.heartbeat));
+        if may_evict && let Some(index) = self.push_own(&Command::new(Op::Remove(removal))) {
             self.eviction = index;
         }
     }
 
-    /// Keys whose items take `goal_bytes` together, or all that may go, and how much they take.
-    fn victims(&mut self, goal_bytes: usize) -> (Vec<Victim>, usize) {
+    /// Encodes the keys that bring the memory below `max`, as far as one entry holds them.
+    fn choose_victims<'a>(&mut self, max: u64, list: &'a mut Vec<u8>) -> Removal<'a> {
+        let excess = self.projected_memory() - max;
+        let victims_max = if excess > margin(max) / 2 { URGENT_VICTIMS_MAX } else { VICTIMS_MAX };
         let store = &self.state.store;
-        let mut bytes = 0;
-        let mut victims = Vec::new();
-        let mut choose = |item: &Item| {
-            bytes += item.bytes();
-            victims.push((item.database(), item.version(), item.key().into()));
-            bytes < goal_bytes && victims.len() < REMOVED_MAX
+        let candidates: Box<dyn Iterator<Item = &Item>> = match self.config.evict {
+            Evict::Ttl => Box::new(store.ending().filter(|item| store.is_evictable(item))),
+            _ => Box::new(idle_items(store, rand::RngExt::random(&mut self.rng))),
         };
-        if self.config.evict == Evict::Ttl {
-            let _ = store.ending().take_while(|item| choose(item)).count();
-            return (victims, bytes);
+        let (mut bytes, mut key_bytes) = (0, 0);
+        let victims = candidates.take(victims_max).take_while(|item| {
+            let is_needed = bytes < excess + max / FREED_PART && key_bytes < VICTIM_KEY_BYTES_SOFT;
+            bytes += item.bytes() as u64;
+            key_bytes += item.key().len();
+            is_needed
+        });
+        let removed = victims.map(|item| {
+            let (database, version) = (item.database(), item.version());
+            Removed { database, version, key: item.key() }
+        });
+        Removal::encode(Reason::Evicted, removed, list)
+    }
+
+    /// Keeps the store's usage tracking in line with the settings, also after a snapshot has
+    /// replaced the store, and sends the collected reads to a leader that understands them.
+    fn track_usage(&mut self) {
+        let measure = match self.config.evict {
+            Evict::Lru => Measure::Recency,
+            Evict::Lfu => Measure::Frequency,
+            Evict::None | Evict::Ttl => return,
+        };
+        let leader = self.raft.leader().filter(|leader| {
+            *leader != self.config.id && self.versions.of(*leader) >= Some(HARDENED)
+        });
+        let tracking = self.config.memory_max.map(|max| (measure, max));
+        self.state.store.track_usage(tracking, leader.is_some());
+        let count_min = if self.now >= self.evictor.report_at { 1 } else { REPORTED_READS_MAX / 2 };
+        if let Some(leader) = leader
+            && let Some(hashes) = self.state.store.take_reads(count_min)
+        {
+            self.evictor.report_at = self.now.after(self.config.heartbeat);
+            self.send(leader, Message::KeysRead { term: self.raft.term(), hashes: hashes.into() });
         }
-        let Some(usage) = &self.usage else { return (victims, bytes) };
-        let score = |item: &&Item| usage.score(store.hash_of(item));
-        while let Some(item) = worst(store, &mut self.rng, score) {
-            if !choose(item) {
-                break;
-            }
-        }
-        (victims, bytes)
     }
 }
 
-/// The one with the highest score of a few items, wherever chance finds them.
-fn worst<'a>(
-    store: &'a Store,
-    rng: &mut impl rand::Rng,
-    score: impl Fn(&&Item) -> u8,
-) -> Option<&'a Item> {
-    store.some(rand::RngExt::random(rng), CANDIDATES).max_by_key(score)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn hashes(store: &Store) -> Vec<KeyHash> {
-        (0..1000u32).map(|number| store.hash(&number.to_le_bytes())).collect()
-    }
-
-    #[test]
-    fn what_was_used_lately_stays_longer() {
-        let store = Store::new(1);
-        let hashes = hashes(&store);
-        let mut usage = Usage::new(Evict::Lru, Some(1 << 20)).unwrap();
-        let mut note = |hash: &KeyHash| usage.note(*hash, || 1000);
-        hashes.iter().for_each(&mut note);
-        (0..5).for_each(|_| hashes[500..].iter().for_each(&mut note));
-        let scores =
-            |part: &[KeyHash]| part.iter().map(|hash| u32::from(usage.score(*hash))).sum::<u32>();
-        assert!(scores(&hashes[..500]) > 2 * scores(&hashes[500..]));
-    }
-
-    #[test]
-    fn what_is_used_often_stays_longer_and_fades() {
-        let store = Store::new(1);
-        let hashes = hashes(&store);
-        let mut usage = Usage::new(Evict::Lfu, Some(1 << 20)).unwrap();
-        (0..20).for_each(|_| usage.note(hashes[0], || 1000));
-        usage.note(hashes[1], || 1000);
-        assert!(usage.score(hashes[0]) < usage.score(hashes[1]));
-        (0..usage.places.len() * 8 * 6).for_each(|_| usage.note(hashes[2], || 1000));
-        assert!(usage.score(hashes[0]) >= u8::MAX - 1, "it was popular once");
-    }
+/// Returns the idlest evictable items of consecutive samples, starting at a random place.
+fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
+    let mut items = store.some(random).filter(|item| store.is_evictable(item));
+    let mut is_first = true;
+    let samples = std::iter::from_fn(move || {
+        let mut sample: Vec<&Item> = items.by_ref().take(SAMPLE_KEYS).collect();
+        // A short last sample may hold only hot keys.
+        if !std::mem::take(&mut is_first) && sample.len() < SAMPLE_KEYS {
+            return None;
+        }
+        sample.sort_by_cached_key(|item| (Reverse(store.idleness(item)), item.version()));
+        sample.truncate(sample.len().div_ceil(SAMPLE_PART));
+        Some(sample)
+    });
+    samples.flatten()
 }

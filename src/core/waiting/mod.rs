@@ -6,7 +6,7 @@
 //!   heartbeats (`read_rounds`); another node asks for the index that it has to have applied
 //!   (`read_index`), and waits for that (`read_queue`).
 //! - `raise` raises the cluster version for commands that need it; `endings` removes keys at their
-//!   deadline; `eviction` lets some make room for others.
+//!   deadline; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
 //! - `forwards` has messages that are published at another node than the leader.
 //! - [`copies`]: WAIT, for more copies of a write that is done.
 //! - `lookup`: when to look for requests that have waited too long.
@@ -16,6 +16,7 @@ mod endings;
 pub mod eviction;
 pub(in crate::core) mod forwards;
 mod lookup;
+mod memory;
 mod raise;
 pub(in crate::core) mod read_index;
 pub(in crate::core) mod read_queue;

@@ -51,9 +51,6 @@ impl Node {
         }
         if let Read::Get(key) = read {
             let hash = asker.hash.unwrap_or_else(|| self.state.store.hash(key));
-            if let Some(usage) = &mut self.usage {
-                usage.note(hash, || self.state.store.len());
-            }
             let found = self.state.found(hash, key);
             self.reads_found += u64::from(found.is_some());
             self.reads_missed += u64::from(found.is_none());
@@ -202,9 +199,6 @@ impl Node {
             self.reads_missed += u64::from(is_missing);
         }
         let value_bytes = leading.rounds.value_bytes() - before;
-        if let Read::Get(key) = read {
-            self.note_use(key);
-        }
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 

@@ -14,7 +14,6 @@ use crate::core::raft::quorum::majority;
 use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
 use crate::core::waiting::copies::Wait;
-use crate::core::waiting::eviction::Evict;
 use crate::core::waiting::read_rounds::Needed;
 use crate::core::waiting::write_queue::ALL_VOTERS;
 
@@ -31,14 +30,14 @@ const PENDING_WAITS_MAX: usize = 1 << 16;
 const _: () = assert!(COMMAND_BYTES_MAX < u32::MAX as usize);
 
 impl Node {
-    /// How many bytes of writes it would take now, as far as the way to the disk and to the other
-    /// members counts.
+    /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
     #[must_use]
     pub fn write_room_bytes(&self) -> usize {
         let (staged, undecided) = (self.log.staged_bytes(), self.log.undecided_bytes());
         let room = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
-        room.min(UNDECIDED_BYTES_MAX.saturating_sub(undecided))
-            .saturating_sub(self.log.open_bytes())
+        let room = room.min(UNDECIDED_BYTES_MAX.saturating_sub(undecided));
+        let memory = self.config.memory_max.map_or(u64::MAX, |max| self.memory_room(max));
+        room.saturating_sub(self.log.open_bytes()).min(memory.try_into().unwrap_or(usize::MAX))
     }
 
     /// Admits a write into the log, or says why not.
@@ -79,10 +78,11 @@ impl Node {
         if let Err(refusal) = self.need_version(command.op.cluster_version()) {
             return WriteOutcome::Refused(refusal);
         }
-        if self.usage.is_some()
-            && let Some(key) = command.op.first_key()
+        // After the version is raised, which changes the rule for scripts.
+        if let Some(max) = self.config.memory_max
+            && let Some(outcome) = self.lacks_memory(max, command)
         {
-            self.note_use(key);
+            return outcome;
         }
         let index = self.log.push(command);
         let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
@@ -99,15 +99,8 @@ impl Node {
         }
         let quorum = options.quorum.unwrap_or(self.config.write_quorum);
         let voters = self.quorum_size(quorum)?;
-        let bytes = command.encoded_len();
-        if bytes > COMMAND_BYTES_MAX {
+        if command.encoded_len() > COMMAND_BYTES_MAX {
             return Err(Refusal::RequestTooLarge);
-        }
-        // In this order: most nodes have no limit, and looking commands up takes time.
-        if self.config.memory_max.is_some_and(|max| self.memory_with(bytes) > self.bound(max))
-            && command.op.grows_data()
-        {
-            return Err(Refusal::MemoryLimit);
         }
         let majority = majority(self.raft.voters().len());
         // A write of a session that is lost with its leader, and sent again, is applied later.
@@ -123,23 +116,6 @@ impl Node {
             Quorum::All => Needed::Count(ALL_VOTERS),
             Quorum::Count(_) => Needed::Count(voters),
         })
-    }
-
-    /// Beyond so many bytes writes are refused. Where keys make room for others that takes a
-    /// moment, and until then the memory may be a little over its limit.
-    fn bound(&self, memory_max: u64) -> u64 {
-        match self.config.evict {
-            Evict::None => memory_max,
-            _ if self.evicts_in_vain => memory_max,
-            _ => memory_max + (memory_max / 16).max(LOG_BACKLOG_BYTES_MAX as u64),
-        }
-    }
-
-    /// What the state would hold if all that is admitted, and `bytes` more, were new to it.
-    pub(in crate::core) fn memory_with(&self, bytes: usize) -> u64 {
-        let log_bytes =
-            self.log.undecided_bytes().max(self.log.staged_bytes()) + self.log.unapplied_bytes();
-        (self.state.bytes() + log_bytes + self.log.open_bytes() + bytes) as u64
     }
 
     /// Answers the writes whose W is not a majority.

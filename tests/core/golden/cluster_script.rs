@@ -41,6 +41,9 @@ pub enum Step {
         /// The cluster version that all programs know and say; with 2 they tell their clocks.
         #[arg(key)]
         knows: Option<u16>,
+        /// The memory limit of node 1; the other nodes have none.
+        #[arg(key)]
+        memory_max: Option<u64>,
     },
 
     // For one node
@@ -269,8 +272,17 @@ impl goldenscript::Runner for Script {
         step: &Step,
         context: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
-        if let Step::Boot { voters, learners, sessions, idle, checkpoints, slice, part, knows } =
-            step
+        if let Step::Boot {
+            voters,
+            learners,
+            sessions,
+            idle,
+            checkpoints,
+            slice,
+            part,
+            knows,
+            memory_max,
+        } = step
         {
             let default = Setup::default();
             let (voters, learners, bug) = (*voters, learners.unwrap_or(0), self.bug);
@@ -278,7 +290,7 @@ impl goldenscript::Runner for Script {
             let checkpoint_entries = checkpoints.unwrap_or(default.checkpoint_entries);
             let slice_steps = slice.unwrap_or(default.slice_steps);
             let part_bytes = part.unwrap_or(default.part_bytes);
-            let knows = *knows;
+            let (knows, memory_max) = (*knows, *memory_max);
             self.cluster = Some(Cluster::new(move |id| Setup {
                 id,
                 voters,
@@ -288,6 +300,7 @@ impl goldenscript::Runner for Script {
                 slice_steps,
                 part_bytes,
                 knows,
+                memory_max: memory_max.filter(|_| id == NodeId(1)),
                 bug,
                 ..Setup::default()
             }));

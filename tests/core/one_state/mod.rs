@@ -49,6 +49,7 @@ struct Seen {
     index: LogIndex,
     outcome: Outcome,
     hash: u64,
+    data_bytes: u64,
     keys: Vec<Key>,
 }
 
@@ -89,7 +90,8 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
                 outcome = apply(state, time, entry);
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
-            each(Seen { index, outcome, hash, keys }, &state.reply);
+            let data_bytes = state.store.data_bytes();
+            each(Seen { index, outcome, hash, data_bytes, keys }, &state.reply);
             ControlFlow::Continue(())
         },
     );

@@ -155,6 +155,7 @@ pub fn to_theirs(
         Message::ReadIndexRequest { .. }
         | Message::ReadIndexReply { .. }
         | Message::PublishRequest { .. }
+        | Message::KeysRead { .. }
         | Message::PublishReply { .. }
         | Message::DurableRequest { .. }
         | Message::DurableReply { .. }

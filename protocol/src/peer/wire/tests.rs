@@ -79,6 +79,7 @@ fn one_of_each() -> Vec<Message> {
         Message::ReadIndexReply { term, id: 77, index: LogIndex(12) },
         Message::PublishRequest { term, id: 9, call: Bytes::from_static(b"call") },
         Message::PublishReply { term, id: 9, index: LogIndex(13) },
+        Message::KeysRead { term, hashes: Bytes::from_static(&[7; 8]) },
         Message::DurableRequest { term, id: 78 },
         Message::DurableReply { term, id: 78, last, last_term },
         Message::SnapshotChunk(chunk()),
@@ -106,6 +107,7 @@ fn every_message_survives_and_prints_as_a_line() {
         "READ_INDEX_REPLY term=5 leader=2 id=77 index=12",
         "PUBLISH_REQUEST term=5 from=2 id=9 bytes=4",
         "PUBLISH_REPLY term=5 leader=2 id=9 index=13",
+        "KEYS_READ term=5 from=2 reads=2",
         "DURABLE_REQUEST term=5 from=2 id=78",
         "DURABLE_REPLY term=5 from=2 id=78 last=12/4",
         "SNAPSHOT_CHUNK term=5 leader=2 index=12/4 file=0000f11e offset=4294967296 bytes=4 \

@@ -22,6 +22,7 @@ use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
 use crate::resp::function_dump::{self, Dump};
 use crate::resp::glob;
+use crate::resp::memory::OOM;
 
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "7.0.0", group: "scripting", ..ABOUT };
@@ -223,6 +224,7 @@ pub(super) fn fcall_as<'a>(
 ) -> Answered<'a> {
     let called = called(keys, args)?;
     match called.may_write {
+        true if keys.is_memory_full() && !allows_oom(keys, args.get(1)) => return Err(OOM),
         true => {
             keys.evaluate_mut(&script(user, args, &called), reply.out);
         }
@@ -313,6 +315,30 @@ fn described(functions: &[Function]) -> Vec<u8> {
         flags.iter().for_each(|flag| reply.simple(flag));
     }
     out
+}
+
+/// Returns whether an existing function has the flag `allow-oom`, from what [`described`] wrote.
+fn allows_oom(keys: &dyn Keyspace, function: &[u8]) -> bool {
+    let library = kept(keys, &key(b'f', function)).unwrap_or_default();
+    let described = kept(keys, &key(b'd', library.get(1..).unwrap_or_default()));
+    let (mut rest, mut bulks) = (described.as_deref().unwrap_or_default(), Vec::new());
+    while let Some(end) = rest.iter().position(|byte| *byte == b'\r') {
+        let line = &rest[..end];
+        rest = &rest[end + 2..];
+        match line {
+            [b'%', ..] => bulks.clear(),
+            [b'$', digits @ ..] => {
+                let length = integer(digits).ok().and_then(|length| length.try_into().ok());
+                let (bulk, after) = rest.split_at(length.expect("it was written here"));
+                bulks.push(bulk);
+                rest = &after[2..];
+            }
+            // The name is the second bulk string of each map.
+            b"+allow-oom" if bulks.get(1) == Some(&function) => return true,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// Removes a library; false when there is none.

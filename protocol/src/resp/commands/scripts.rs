@@ -23,16 +23,17 @@ use super::resolve;
 use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many, optional};
 use super::words::{hexadecimal, integer, is};
 use crate::keyspace::{Keyspace, KeyspaceMut, LIBRARY, Script, within};
-use crate::limits::EVALUATED_SCRIPTS_MAX;
+use crate::limits::{EVALUATED_SCRIPTS_MAX, SCRIPT_BYTES_MAX_WHEN_FULL};
 use crate::resp::acl::User;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
+use crate::resp::memory::OOM;
 
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "2.6.0", group: "scripting", ..ABOUT };
 
-/// What a script will do is not known before it runs, so it needs memory to be left.
+/// A script may need memory. [`MemoryNeed`](crate::resp::MemoryNeed) says when it is refused.
 pub(super) const EVAL: About = About {
     flags: &["denyoom", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
     keys: &[KeySpec::counted(2, KeyUse::ReadUpdate)],
@@ -260,10 +261,15 @@ fn eval_as<'a>(
     let called = Called::sent(args)?;
     let is_known = is_kept(keys, &called.name);
     let is_script = keys.evaluate_mut(&called.script(user, args), reply.out);
-    if is_script && !is_known {
+    if is_script && !is_known && may_cache(keys, &called.source) {
         within(keys, LIBRARY, |library| keep_evaluated(library, &called.name, &called.source));
     }
     Ok(())
+}
+
+/// With full memory only short scripts are cached, which bounds what they can add.
+fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
+    !keys.is_memory_full() || source.len() <= SCRIPT_BYTES_MAX_WHEN_FULL
 }
 
 /// Keeps a script that nobody has loaded, in the place of the oldest such one if there are many.
@@ -365,11 +371,20 @@ fn load<'a>(
     let source = args.get(2);
     if keys.compiles(source, reply.out) {
         let name = name_of(source);
-        within(keys, LIBRARY, |library| {
-            if library.find(&key(b'l', &name)).is_none() {
-                library.set(&key(b'l', &name), source, None);
+        if !keys.is_memory_full() {
+            within(keys, LIBRARY, |library| {
+                if library.find(&key(b'l', &name)).is_none() {
+                    library.set(&key(b'l', &name), source, None);
+                }
+            });
+        } else if !is_kept(keys, &name) {
+            // Clients load the script that releases a lock on first use, so this has to work. It
+            // goes into the bounded cache of EVAL.
+            if !may_cache(keys, source) {
+                return Err(OOM);
             }
-        });
+            within(keys, LIBRARY, |library| keep_evaluated(library, &name, source));
+        }
         reply.bulk(name.as_bytes());
     }
     Ok(())

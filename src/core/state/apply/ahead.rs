@@ -6,6 +6,7 @@
 
 use std::ops::ControlFlow;
 
+use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::{Command, LogIndex, Op, batch};
 
 use crate::core::state::store::{KeyHash, Store};
@@ -25,6 +26,8 @@ pub struct Entry<'a> {
     pub command: Command<'a>,
     /// Where the next entry of the batch starts.
     pub end: usize,
+    /// The memory limit of its batch.
+    pub(super) memory_limit: MemoryLimit,
     /// The key of database 0 that it touches first, if any, and its hash.
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
@@ -107,7 +110,8 @@ pub fn for_each_entry<'a, S>(
     store_of: impl Fn(&S) -> &Store,
     mut each: impl FnMut(&mut S, &Entry<'a>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let nothing = Entry { index, command: Command::new(Op::Noop), end: offset, announced: None };
+    let (command, memory_limit) = (Command::new(Op::Noop), MemoryLimit::of(bytes));
+    let nothing = Entry { index, command, end: offset, memory_limit, announced: None };
     let (mut ring, mut prefetcher) = ([nothing; LOOKAHEAD], Prefetcher::default());
     // Counts of entries. A `Raise` keys the hashes anew: nothing behind it is looked at before it
     // is applied.
@@ -117,7 +121,7 @@ pub fn for_each_entry<'a, S>(
         while offset < bytes.len() && decoded < applied + LOOKAHEAD && raised <= applied {
             let (command, end) = batch::entry_at(bytes, offset);
             let announced = prefetcher.announce_op(store, &command.op);
-            ring[decoded % LOOKAHEAD] = Entry { index, command, end, announced };
+            ring[decoded % LOOKAHEAD] = Entry { index, command, end, memory_limit, announced };
             (offset, index, decoded) = (end, index.next(), decoded + 1);
             if let Op::Raise { .. } = command.op {
                 raised = decoded;

@@ -15,7 +15,7 @@ use std::cell::Cell;
 
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
-use kvorum_protocol::resp::{Args, ScriptKeys};
+use kvorum_protocol::resp::{Args, OUT_OF_MEMORY, ScriptKeys, Writes};
 use rustix::io::Errno;
 
 use draft::Draft;
@@ -128,8 +128,12 @@ impl Scripts {
         version: LogIndex,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(Shebang { source, may_write }) = shebang(script, out) else { return false };
-        let ended = with_draft(keys, version, may_write, |keys, effort| {
+        let Some(head @ Shebang { source, .. }) = shebang(script, out) else { return false };
+        let Some(writes) = head.writes(keys.is_memory_full()) else {
+            lua::put_error(out, &[OUT_OF_MEMORY.as_bytes()]);
+            return false;
+        };
+        let ended = with_draft(keys, version, writes, |keys, effort| {
             self.run(script, source, Some(keys), version.0, effort, out)
         });
         ended != Ended::NotCompiled
@@ -167,12 +171,12 @@ impl Scripts {
 fn with_draft(
     keys: &mut dyn KeyspaceMut,
     version: LogIndex,
-    may_write: bool,
+    writes: Writes,
     run: impl FnOnce(ScriptKeys<'_>, &Cell<usize>) -> Ended,
 ) -> Ended {
     let (database, effort) = (keys.database(), Cell::new(0));
     let mut draft = Draft::new(keys, version, &effort);
-    let ended = run(ScriptKeys::Change(&mut draft, may_write), &effort);
+    let ended = run(ScriptKeys::Change(&mut draft, writes), &effort);
     if ended == Ended::Answered {
         draft.keep();
     }
@@ -184,7 +188,9 @@ fn with_draft(
 fn shebang<'a>(script: &Script<'a>, out: &mut Vec<u8>) -> Option<Shebang<'a>> {
     if script.is_function {
         let head = LibraryHead::read(script.source).expect("it was read when it was loaded");
-        return Some(Shebang { source: head.source, may_write: true });
+        // FCALL has checked the function's flags.
+        let when_full = Some(Writes::All);
+        return Some(Shebang { source: head.source, may_write: true, when_full });
     }
     let read = Shebang::read(script.source);
     read.map_err(|why| lua::put_error(out, &[b"ERR ", &why])).ok()

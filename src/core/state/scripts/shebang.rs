@@ -1,6 +1,8 @@
 //! The first line of a script, which may say how it is to be run: `#!lua flags=no-writes`; and that
 //! of a library, which must name it: `#!lua name=mylib`.
 
+use kvorum_protocol::resp::Writes;
+
 /// What a script says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shebang<'a> {
@@ -8,11 +10,12 @@ pub struct Shebang<'a> {
     pub source: &'a [u8],
     /// False: the script has promised not to write.
     pub may_write: bool,
+    /// Which writes it may make when the memory is full; `None`: it does not run then.
+    pub when_full: Option<Writes>,
 }
 
 /// What else may be said. None of it makes a difference here.
-const OTHER_FLAGS: [&[u8]; 4] =
-    [b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
+const OTHER_FLAGS: [&[u8]; 3] = [b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
 impl Shebang<'_> {
     /// Reads the first line, if it is one.
@@ -20,9 +23,9 @@ impl Shebang<'_> {
     /// # Errors
     /// Words that Redis does not know either, in its words.
     pub fn read(source: &[u8]) -> Result<Shebang<'_>, Vec<u8>> {
-        let mut shebang = Shebang { source, may_write: true };
+        let mut shebang = Shebang { source, may_write: true, when_full: None };
         if !source.starts_with(b"#!") {
-            return Ok(shebang);
+            return Ok(Shebang { when_full: Some(Writes::WithoutMemory), ..shebang });
         }
         let refuse = |words: &str, word: &[u8]| [words.as_bytes(), word].concat();
         let end = memchr::memchr(b'\n', source).ok_or(refuse("Invalid script shebang", b""))?;
@@ -42,6 +45,8 @@ impl Shebang<'_> {
             for flag in flags.split(|byte| *byte == b',').filter(|flag| !flag.is_empty()) {
                 if flag == b"no-writes" {
                     shebang.may_write = false;
+                } else if flag == b"allow-oom" {
+                    shebang.when_full = Some(Writes::All);
                 } else if !OTHER_FLAGS.contains(&flag) {
                     return Err(refuse("Unexpected flag in script shebang: ", flag));
                 }
@@ -49,6 +54,15 @@ impl Shebang<'_> {
         }
         shebang.source = &source[end..];
         Ok(shebang)
+    }
+
+    /// Returns which writes the script may make, or `None` if it is refused for lack of memory.
+    pub fn writes(&self, is_memory_full: bool) -> Option<Writes> {
+        match (self.may_write, is_memory_full) {
+            (false, _) => Some(Writes::None),
+            (true, false) => Some(Writes::All),
+            (true, true) => self.when_full,
+        }
     }
 }
 

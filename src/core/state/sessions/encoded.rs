@@ -69,6 +69,7 @@ impl Session {
                 Applied::Replied => (REPLIED, None),
                 Applied::SessionExpired => (SESSION_EXPIRED, None),
                 Applied::SequenceTooOld => (SEQUENCE_TOO_OLD, None),
+                Applied::MemoryFull => unreachable!("no session records it"),
             };
             out.push(kind);
             out.extend_from_slice(&version.0.to_le_bytes());

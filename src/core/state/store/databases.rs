@@ -6,6 +6,17 @@ use super::item::Item;
 use super::{Shard, Store};
 use crate::core::state::digest::Sum;
 
+/// What a key and its TTL each count in [`Store::data_bytes`] beyond the name and the value. The
+/// outcome of log entries depends on it, so it can only change with a cluster version.
+const OVERHEAD_BYTES: usize = 32;
+
+/// Returns an item's part of [`Store::data_bytes`].
+#[inline]
+pub(super) fn data_bytes_of(item: &Item) -> u64 {
+    let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
+    (item.key().len() + item.value().len() + overhead) as u64
+}
+
 /// One database.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Database {
@@ -13,6 +24,8 @@ pub(super) struct Database {
     pub(super) keys: usize,
     /// How many of them have a deadline.
     pub(super) deadlines: usize,
+    /// Their part of [`Store::data_bytes`].
+    data_bytes: u64,
     /// Their part in the state hash.
     pub(super) digest: Sum,
     /// Items of earlier versions went when it was flushed, and only wait to be swept away.
@@ -23,6 +36,7 @@ impl Database {
     #[inline]
     pub(super) fn add(&mut self, item: &Item) {
         self.keys += 1;
+        self.data_bytes += data_bytes_of(item);
         self.deadlines += usize::from(item.deadline().is_some());
         self.digest.add(item.encoded().term());
     }
@@ -30,19 +44,34 @@ impl Database {
     #[inline]
     pub(super) fn subtract(&mut self, item: &Item) {
         self.keys -= 1;
+        self.data_bytes -= data_bytes_of(item);
         self.deadlines -= usize::from(item.deadline().is_some());
         self.digest.subtract(item.encoded().term());
+    }
+
+    /// Counts that the value of an item is about to be replaced.
+    #[inline]
+    pub(super) fn resize(&mut self, item: &Item, value: &[u8]) {
+        self.data_bytes = self.data_bytes + value.len() as u64 - item.value().len() as u64;
     }
 
     /// Counts the items of another part of the same database.
     pub(super) fn take_in(&mut self, other: &Database) {
         self.keys += other.keys;
+        self.data_bytes += other.data_bytes;
         self.deadlines += other.deadlines;
         self.digest = self.digest.and(other.digest);
     }
 }
 
 impl Store {
+    /// Returns the size of the data. Unlike [`bytes`](Store::bytes), it follows from the applied
+    /// entries alone, so it is the same on every node.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.databases.iter().map(|database| database.data_bytes).sum()
+    }
+
     /// Stands for the keys and values of a database: it is another number when they are others.
     #[inline]
     #[must_use]

@@ -21,6 +21,7 @@ pub use encoded::EncodedItem;
 pub use hasher::{HashSecret, KeyHash};
 pub use item::{Fields, Item, SharedItem, VERSION_END};
 pub use load::{Loaded, ShardLoader};
+pub use usage::Measure;
 pub use walk::WalkSlice;
 
 use databases::Database;
@@ -30,12 +31,14 @@ use leases::Leases;
 use order::Orders;
 use rekeying::Former;
 use shard::Shard;
+use usage::Usage;
 use walk::Walk;
 
 pub mod chores;
 mod databases;
 mod deadlines;
 mod encoded;
+mod evictable;
 mod hasher;
 mod item;
 mod key_set;
@@ -45,6 +48,7 @@ mod order;
 mod rekeying;
 mod scan;
 mod shard;
+mod usage;
 mod walk;
 mod writes;
 
@@ -84,6 +88,10 @@ pub struct Store {
     next_secret: Option<HashSecret>,
     /// See [`Store::take_lapse`].
     has_lapsed: bool,
+    /// How keys are used, if eviction needs that.
+    usage: Option<Box<Usage>>,
+    /// The memory was full when the command that is being applied began.
+    pub(super) is_full: bool,
 }
 
 impl Store {
@@ -107,6 +115,8 @@ impl Store {
             walk: None,
             next_secret: None,
             has_lapsed: false,
+            usage: None,
+            is_full: false,
         }
     }
 
@@ -319,6 +329,7 @@ impl Store {
     /// As [`set`](Store::set), with the hash that was computed for the prefetch.
     #[inline]
     pub fn set_hashed(&mut self, hash: KeyHash, version: LogIndex, key: &[u8], value: &[u8]) {
+        self.note_use(hash);
         if self.walk.is_some() || self.former.is_some() {
             self.before_change(hash, 0, key);
         }
@@ -345,6 +356,7 @@ impl Store {
         let fields = Fields { created, ..Fields::plain(version) };
         database.digest.subtract(digest::fields(print, item.version(), &item.fields()));
         database.digest.add(digest::fields(print, version, &fields));
+        database.resize(item, value);
         self.item_bytes -= item.bytes();
         *item = Item::new(version, &fields, key, value);
         self.item_bytes += item.bytes();
@@ -510,6 +522,7 @@ mod tests {
                 prop_assert_eq!(store.len(), model.len());
                 let bytes: usize = model.iter().map(|(k, (_, v))| 12 + k.len() + v.len()).sum();
                 prop_assert_eq!(store.item_bytes, bytes);
+                prop_assert_eq!(store.data_bytes(), (bytes + 20 * model.len()) as u64);
                 prop_assert_eq!(store.digest(), store.digest_from_scratch());
             }
             for (key, (version, value)) in &model {

@@ -15,8 +15,6 @@
 //!
 //! A cursor with the mark of another secret begins from the start again: nothing is missed.
 
-use kvorum_protocol::limits::DATABASES;
-
 use super::hasher::KeyHash;
 use super::item::Item;
 use super::{SHARDS, Shard, Store};
@@ -94,16 +92,14 @@ impl Store {
         self.shards[first..].iter().chain(&self.shards[..first])
     }
 
-    /// At most so many items that stand near each other, of any databases that clients have,
-    /// wherever `chance` points.
-    pub fn some(&self, chance: u64, count: usize) -> impl Iterator<Item = &Item> {
+    /// Returns all items in table order, starting wherever `chance` points.
+    pub fn some(&self, chance: u64) -> impl Iterator<Item = &Item> {
         let shards = self.shards_from(chance).filter(|shard| !shard.is_empty());
-        let items = shards.flat_map(move |shard| {
+        shards.flat_map(move |shard| {
             let start = usize::try_from(chance >> 16).unwrap_or(0) % shard.buckets();
             let buckets = (start..shard.buckets()).chain(0..start);
             buckets.filter_map(|bucket| shard.at(bucket))
-        });
-        items.filter(|item| item.database() < DATABASES).take(count)
+        })
     }
 
     /// The hash of an item's key.

@@ -34,6 +34,7 @@ impl Store {
             // Most often there is an item whose bytes can be replaced.
             return self.set_hashed(hash, version, key, value);
         }
+        self.note_use(hash);
         if self.walk.is_some() || self.former.is_some() {
             self.before_change(hash, database, key);
         }
@@ -73,6 +74,7 @@ impl Store {
         let term = item.encoded().term();
         let fields = Fields { created, deadline, lease: None, database };
         if item.value().len() != value.len() || !item.patch(version, &fields, 0, value) {
+            self.databases[usize::from(database)].resize(item, value);
             self.item_bytes -= item.bytes();
             *item = Item::new(version, &fields, key, value);
             self.item_bytes += item.bytes();
@@ -134,6 +136,7 @@ impl Store {
     /// between. An absent key counts as an empty value. The deadline stays.
     pub fn patch(&mut self, version: LogIndex, database: u8, key: &[u8], at: usize, bytes: &[u8]) {
         let hash = self.hasher.hash_in(database, key);
+        self.note_use(hash);
         let before = self.take(hash, database, key);
         let deadline = before.as_ref().and_then(Item::deadline);
         let fields = self.fields(version, database, before.as_ref(), deadline);

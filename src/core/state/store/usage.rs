@@ -1,0 +1,201 @@
+//! How recently or how often keys are used, for `--evict lru` and `lfu`.
+//!
+//! This is local to a node, approximate, and costs about a byte per key. No reply and no change of
+//! the state depends on it: the leader only uses it to choose the keys that it evicts.
+
+use std::cell::{Cell, RefCell};
+
+use kvorum_protocol::limits::{DATABASES, REPORTED_READS_MAX};
+
+use super::{Item, KeyHash, Store};
+
+/// The LRU clock ticks after as many uses as this fraction of all keys, so its resolution does not
+/// depend on the number of keys.
+const KEYS_PER_TICK_PART: usize = 16;
+const USES_PER_TICK_MIN: usize = 16;
+
+/// The memory limit is divided by this to estimate the number of keys.
+const ITEM_BYTES: u64 = 128;
+
+/// What is measured of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Measure {
+    /// When it was last used.
+    Recency,
+    /// How often it is used.
+    Frequency,
+}
+
+/// One counter per hash slot. Keys share slots, so an unused key may look used and stay longer.
+pub(super) struct Usage {
+    measure: Measure,
+    /// The length is a power of two.
+    slots: Box<[Cell<u8>]>,
+    /// Uses since the start for LFU, and since the last tick for LRU.
+    uses: Cell<usize>,
+    /// The LRU clock. It wraps when every key could have been used 16 times.
+    tick: Cell<u8>,
+    uses_per_tick: Cell<usize>,
+    /// The low 32 bits of the hashes of keys that were read and are not reported yet, little-endian.
+    /// `None` while this node does not report.
+    reads: Option<RefCell<Vec<u8>>>,
+}
+
+impl Usage {
+    fn new(measure: Measure, slots: usize) -> Usage {
+        let (slots, uses_per_tick) = (vec![Cell::new(0); slots].into(), USES_PER_TICK_MIN.into());
+        Usage { measure, slots, uses: 0.into(), tick: 0.into(), uses_per_tick, reads: None }
+    }
+
+    fn slot(&self, number: usize) -> &Cell<u8> {
+        &self.slots[number & (self.slots.len() - 1)]
+    }
+
+    #[inline(never)]
+    fn note(&self, hash: u32, store: &Store) {
+        let (slot, uses) = (self.slot(hash as usize), self.uses.get().wrapping_add(1));
+        self.uses.set(uses);
+        if self.measure == Measure::Recency {
+            if uses >= self.uses_per_tick.get() {
+                self.uses.set(0);
+                self.uses_per_tick.set((store.len() / KEYS_PER_TICK_PART).max(USES_PER_TICK_MIN));
+                self.tick.update(|tick| tick.wrapping_add(1));
+            }
+            return slot.set(self.tick.get());
+        }
+        slot.update(|count| count.saturating_add(1));
+        // Counters decay: each one is halved in turn.
+        if uses.is_multiple_of(8) {
+            self.slot(uses / 8).update(|count| count / 2);
+        }
+    }
+
+    #[inline(never)]
+    fn note_read(&self, hash: u32, store: &Store) {
+        self.note(hash, store);
+        if let Some(mut reads) = self.reads.as_ref().map(RefCell::borrow_mut)
+            && reads.len() < REPORTED_READS_MAX * size_of::<u32>()
+        {
+            reads.extend_from_slice(&hash.to_le_bytes());
+        }
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "there are at most 2^27 slots")]
+fn low_bits(hash: KeyHash) -> u32 {
+    hash.as_number() as u32
+}
+
+impl Store {
+    /// Tracks the use of keys for a memory limit, or stops tracking with `None`. With `reports`,
+    /// reads are also collected for [`take_reads`](Store::take_reads).
+    pub fn track_usage(&mut self, tracking: Option<(Measure, u64)>, reports: bool) {
+        let Some((measure, memory_max)) = tracking else {
+            self.usage = None;
+            return;
+        };
+        let slots = (memory_max / ITEM_BYTES).clamp(1 << 12, 1 << 27).next_power_of_two();
+        let slots = usize::try_from(slots).expect("at most 2^27");
+        self.usage.take_if(|usage| (usage.measure, usage.slots.len()) != (measure, slots));
+        let usage = self.usage.get_or_insert_with(|| Box::new(Usage::new(measure, slots)));
+        if usage.reads.is_some() != reports {
+            usage.reads = reports.then(RefCell::default);
+        }
+    }
+
+    /// Counts a use of a key by a log entry. Every node applies the entry, so it is not reported.
+    #[inline]
+    pub fn note_use(&self, hash: KeyHash) {
+        if let Some(usage) = &self.usage {
+            usage.note(low_bits(hash), self);
+        }
+    }
+
+    /// Returns the item of a key for a client's read, and counts the read.
+    #[inline]
+    #[must_use]
+    pub fn read(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
+        let item = self.item_hashed(hash, database, key)?;
+        if let Some(usage) = &self.usage
+            && database < DATABASES
+        {
+            usage.note_read(low_bits(hash), self);
+        }
+        Some(item)
+    }
+
+    /// Takes the collected reads in the format of a report, if there are at least `count_min`.
+    pub fn take_reads(&mut self, count_min: usize) -> Option<Vec<u8>> {
+        let reads = self.usage.as_mut()?.reads.as_mut()?.get_mut();
+        (reads.len() >= count_min * size_of::<u32>()).then(|| std::mem::take(reads))
+    }
+
+    /// Counts the reads that another node has reported.
+    pub fn note_reported_reads(&self, report: &[u8]) {
+        let Some(usage) = &self.usage else { return };
+        report.as_chunks().0.iter().for_each(|hash| usage.note(u32::from_le_bytes(*hash), self));
+    }
+
+    /// Rates an item for eviction: the higher the score, the sooner it is evicted.
+    #[must_use]
+    pub fn idleness(&self, item: &Item) -> u8 {
+        let Some(usage) = &self.usage else { return 0 };
+        let counter = usage.slot(low_bits(self.hash_of(item)) as usize).get();
+        match usage.measure {
+            Measure::Recency => usage.tick.get().wrapping_sub(counter),
+            Measure::Frequency => u8::MAX - counter,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::LogIndex;
+
+    use super::*;
+
+    fn store_of_1000_keys(measure: Measure, reports: bool) -> Store {
+        let mut store = Store::new(1);
+        store.track_usage(Some((measure, 1 << 20)), reports);
+        (0..1000u32).for_each(|key| store.set(LogIndex(1), &key.to_le_bytes(), b"v"));
+        store
+    }
+
+    fn read(store: &Store, key: u32) {
+        let key = key.to_le_bytes();
+        assert!(store.read(store.hash(&key), 0, &key).is_some());
+    }
+
+    fn idleness(store: &Store, key: u32) -> u32 {
+        store.idleness(store.item(0, &key.to_le_bytes()).unwrap()).into()
+    }
+
+    #[test]
+    fn recently_read_keys_are_less_idle() {
+        let store = store_of_1000_keys(Measure::Recency, false);
+        (0..5).for_each(|_| (500..1000).for_each(|key| read(&store, key)));
+        let sum = |keys: std::ops::Range<u32>| keys.map(|key| idleness(&store, key)).sum::<u32>();
+        assert!(sum(0..500) > 2 * sum(500..1000));
+    }
+
+    #[test]
+    fn frequently_read_keys_are_less_idle_until_their_count_decays() {
+        let store = store_of_1000_keys(Measure::Frequency, false);
+        (0..20).for_each(|_| read(&store, 0));
+        assert!(idleness(&store, 0) < idleness(&store, 1));
+        (0..8192 * 8 * 6).for_each(|_| read(&store, 2));
+        assert!(idleness(&store, 0) >= 254);
+    }
+
+    #[test]
+    fn a_report_holds_a_bounded_number_of_reads_and_no_writes() {
+        let mut follower = store_of_1000_keys(Measure::Frequency, true);
+        assert_eq!(follower.take_reads(1), None);
+        (0..2 * REPORTED_READS_MAX).for_each(|_| read(&follower, 7));
+        let report = follower.take_reads(1).unwrap();
+        assert_eq!(report.len(), 4 * REPORTED_READS_MAX);
+        let leader = store_of_1000_keys(Measure::Frequency, false);
+        leader.note_reported_reads(&report);
+        assert!(idleness(&leader, 7) < 130);
+    }
+}
