@@ -12,7 +12,7 @@ use kvorum_protocol::limits::{WATCH_BYTES_MAX, WATCHES_PER_CONNECTION_MAX};
 use kvorum_protocol::{Event, KeyChange, LogIndex, Response, What};
 use slab::Slab;
 
-use crate::core::state::history::{Position, Step};
+use crate::core::state::history::{Position, Step, Told};
 use crate::core::{Instant, Node};
 use crate::watch::index::{Index, Target};
 use crate::watch::marks::Marks;
@@ -236,6 +236,17 @@ impl Watchers {
         all.into_iter().for_each(|id| self.fall_behind(id, at, false));
     }
 
+    /// Makes the live watches of a key read the entry `version` themselves, and so find its gap.
+    fn skip(&mut self, version: LogIndex, database: u8, key: &[u8], before: &Position) {
+        let mut found = Vec::new();
+        self.index.each(database, key, |id| found.push(id));
+        for id in found {
+            if matches!(self.watches[id].pace, Pace::Live { from, .. } if from < version) {
+                self.fall_behind(id, Place::At(*before), false);
+            }
+        }
+    }
+
     /// What comes behind `told` is not kept any more, and the last applied entry is at `applied`.
     fn lose(&mut self, told: LogIndex, applied: LogIndex) {
         self.all_fall_behind(applied, Place::Entry(told), |_| true);
@@ -254,12 +265,20 @@ impl Watchers {
     /// Tells everybody what the entries did that were applied since the last call.
     pub fn listen(&mut self, now: Instant, node: &Node, listeners: &mut impl Listeners) {
         let Some(mut live) = self.live.filter(|_| !self.is_empty()) else { return };
-        let mut events = Vec::new();
+        let (mut events, mut gaps) = (Vec::new(), Vec::new());
         loop {
             node.skip_sets(&mut live, |key| self.index.has(0, key));
             let before = live;
             events.clear();
-            match node.read_history(&mut live, |event| events.push(*event)) {
+            let step = node.read_whole_history(&mut live, |told| match *told {
+                Told::Event(event) => events.push(event),
+                Told::Skipped { version, database, key } => gaps.push((version, database, key)),
+                Told::Named { .. } | Told::Published { .. } => {}
+            });
+            for (version, database, key) in gaps.drain(..) {
+                self.skip(version, database, key, &before);
+            }
+            match step {
                 // Who can not be told now, reads on from `before` by himself.
                 Step::Entry => self.hear(&events, &before, listeners),
                 Step::End => break,
@@ -366,15 +385,20 @@ impl Watchers {
             *entries_left -= 1;
             let before = position;
             events.clear();
-            let mut is_replaced = false;
+            let (mut is_replaced, mut has_gap) = (false, false);
             let target = &self.watches[id].target;
-            let step = node.read_history(&mut position, |event| match event.what.key() {
-                None => is_replaced |= event.database == target.database,
-                Some(key) if target.contains(event.database, key) => events.push(*event),
-                Some(_) => {}
+            let step = node.read_whole_history(&mut position, |told| match *told {
+                Told::Event(event) => match event.what.key() {
+                    None => is_replaced |= event.database == target.database,
+                    Some(key) if target.contains(event.database, key) => events.push(event),
+                    Some(_) => {}
+                },
+                Told::Skipped { database, key, .. } => has_gap |= target.contains(database, key),
+                Told::Named { .. } | Told::Published { .. } => {}
             });
             match step {
                 Step::Lost => return self.part(id, live, listeners),
+                Step::Entry if has_gap => return self.part(id, live, listeners),
                 Step::Entry if is_replaced => return self.part(id, position.told(), listeners),
                 Step::Entry if events.is_empty() => {}
                 Step::Entry => {

@@ -19,6 +19,7 @@ mod python_client;
 mod resp_compat;
 mod scripts;
 mod sessions;
+mod shared_values;
 mod tls;
 mod users;
 mod watches;

@@ -1,6 +1,6 @@
 //! What those hear who watch keys. Any member can tell it: it follows from what is applied.
 
-use kvorum_protocol::{Event, LogIndex, Notices};
+use kvorum_protocol::{LogIndex, Notices};
 
 use super::Node;
 use crate::core::seeded::seeded;
@@ -27,16 +27,7 @@ impl Node {
         self.state.history.skip_sets(position, self.applied(), is_watched);
     }
 
-    /// Tells what the next applied entry did: calls `each` for each thing, in order.
-    pub fn read_history<'a>(
-        &'a self,
-        position: &mut Position,
-        each: impl FnMut(&Event<'a>),
-    ) -> Step {
-        self.state.read_history(position, self.applied(), each)
-    }
-
-    /// The same with what the entry says beside, such as the messages that it publishes.
+    /// Calls `each` for everything that the next applied entry did, in order.
     pub fn read_whole_history<'a>(
         &'a self,
         position: &mut Position,

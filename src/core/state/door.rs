@@ -10,7 +10,7 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 
 use crate::core::state::charter::Charter;
-use crate::core::state::history::{COPIED_BYTES_MAX, History};
+use crate::core::state::history::History;
 use crate::core::state::leases::look;
 use crate::core::state::scripts::Scripts;
 use crate::core::state::store::{Item, KeyHash, Store};
@@ -152,6 +152,17 @@ impl<'a> Door<'a> {
     fn note(&mut self, database: u8, what: What<'_>) {
         if database < DATABASES {
             self.history.note(&Event { version: self.version, database, what });
+        }
+    }
+
+    /// Records the value of a key that this entry has changed without replacing the value.
+    /// `may_share` is false after a change in place: a shared item would have to be copied for each
+    /// further one, such as every SETBIT on a large bitmap.
+    pub(super) fn note_item(&mut self, key: &[u8], may_share: bool) {
+        // A TTL in the past has already hidden the key; its expiry is recorded later.
+        if let Some(item) = self.store.item(self.place(), key) {
+            let shared = || may_share.then_some(item);
+            self.history.note_set(self.version, self.database, key, item.value(), shared);
         }
     }
 
@@ -328,17 +339,19 @@ impl KeyspaceMut for Door<'_> {
         self.write(key, |store, version, place| {
             store.put_hashed(hash, version, (place, key), deadline, value);
         });
-        self.note(self.database, What::Set { key, value });
+        if self.database < DATABASES {
+            let place = self.place();
+            let item = || self.store.item_hashed(hash, place, key);
+            self.history.note_set(self.version, self.database, key, value, item);
+        }
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
-        self.write(key, |store, version, place| store.patch(version, place, key, at, bytes));
-        let item = self.store.item(self.place(), key).expect("it was just written");
-        if item.value().len() > COPIED_BYTES_MAX {
-            return self.history.note_changed(self.version, self.database, key);
-        }
-        let (version, what) = (self.version, What::Set { key, value: item.value() });
-        self.history.note(&Event { version, database: self.database, what });
+        let mut has_grown = false;
+        self.write(key, |store, version, place| {
+            has_grown = store.patch(version, place, key, at, bytes);
+        });
+        self.note_item(key, has_grown);
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
@@ -346,7 +359,7 @@ impl KeyspaceMut for Door<'_> {
         let exists = self.store.set_deadline(self.version, self.place(), key, deadline);
         self.note_lapse(key);
         if exists {
-            self.history.note_changed(self.version, self.database, key);
+            self.note_item(key, true);
         }
         exists
     }

@@ -1,53 +1,31 @@
-//! What the last entries did to keys, for those who watch them.
+//! What the last entries did to keys, for watches, tracking and pub/sub.
 //!
-//! A SET says itself what it does, so the history keeps whole batches, which the log has made
-//! anyway, and beside each only what its entries do not say: what a command has computed, which key
-//! existed and which had ended. The oldest batches are given up when there are too many bytes.
+//! The history keeps whole batches, which the log has made anyway, and beside each one notes on
+//! what its entries do not say: what a command computed, which key existed and which had expired.
+//! Long values are not copied: a note refers to the batch, or shares the item with the store. Over
+//! the budget, the oldest shared items and the oldest batches are dropped.
 //!
-//! Who reads it has a [`Position`] of its own, and goes on whenever it likes: nothing is kept for
-//! anybody in particular.
+//! Each reader has its own [`Position`] and goes on at its own pace.
+
+mod notes;
 
 use std::collections::VecDeque;
 
 use kvorum_protocol::{Batch, Class, Command, Event, LogIndex, Notices, Op, What, batch};
 
-/// A value that is longer, and was changed in part, is not copied: who reads the history finds it
-/// in the state, or else a later change of the same key further on.
-pub const COPIED_BYTES_MAX: usize = 4096;
+use crate::core::state::store::{Item, SharedItem};
 
-/// `u64` index, `u8` kind, `u8` database, `u16` length of the key, `u32` length of the value.
-const NOTE_HEADER_BYTES: usize = 16;
+use notes::{Kind, Note, Queue, Stored};
 
-/// What a note says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-enum Kind {
-    Set,
-    /// The value has to be looked up: see [`COPIED_BYTES_MAX`].
-    SetLater,
-    Deleted,
-    Expired,
-    Evicted,
-    Replaced,
-    Named,
-    Published,
-    PublishedSharded,
-    /// The entry did nothing, whatever it says: it was sent twice.
-    Nothing,
-}
+/// A value up to this length is always copied into its note.
+const SHORT_BYTES_MAX: usize = 64;
 
-const KINDS: [Kind; 10] = [
-    Kind::Set,
-    Kind::SetLater,
-    Kind::Deleted,
-    Kind::Expired,
-    Kind::Evicted,
-    Kind::Replaced,
-    Kind::Named,
-    Kind::Published,
-    Kind::PublishedSharded,
-    Kind::Nothing,
-];
+/// A longer value is never copied.
+const COPIED_BYTES_MAX: usize = 4096;
+
+/// However small the budget is, the copies of one batch and the shared items may each take this
+/// much, so that a reader that keeps up rarely finds a gap.
+const VALUES_BYTES_MIN: usize = 1 << 20;
 
 /// The last entries, and what they did.
 #[derive(Default)]
@@ -57,9 +35,13 @@ pub struct History {
     first_number: u64,
     /// What the segments take.
     bytes: usize,
+    /// Long values, shared with the store until their keys change.
+    items: Queue<SharedItem>,
+    /// Long messages of scripts, until the reader that holds the history has passed them.
+    messages: Queue<Box<[u8]>>,
     bytes_max: usize,
-    /// The segments from this number on are kept, however many there are: somebody reads on there
-    /// who must not miss anything.
+    /// The segments from this number on are kept beyond the budget, for a reader that must not miss
+    /// anything.
     held: Option<u64>,
     /// What commands say of keys is only written down where somebody wants it published.
     notices: Notices,
@@ -80,6 +62,21 @@ struct Segment {
 impl Segment {
     fn bytes(&self) -> usize {
         size_of::<Segment>() + self.batch.bytes().len() + self.notes.len()
+    }
+
+    /// Returns how a note can have `value` without a [`Queue`], if it can.
+    #[inline]
+    fn store<'a>(&self, value: &'a [u8], bytes_max: usize) -> Option<Stored<'a>> {
+        if value.len() <= SHORT_BYTES_MAX {
+            return Some(Stored::Inline(value));
+        }
+        let batch = self.batch.bytes().as_ptr_range();
+        if batch.contains(&value.as_ptr()) {
+            let start = u32::try_from(value.as_ptr().addr() - batch.start.addr()).ok()?;
+            return Some(Stored::InBatch { start, len: value.len().try_into().ok()? });
+        }
+        let has_room = self.notes.len() < bytes_max.max(VALUES_BYTES_MIN);
+        (has_room && value.len() <= COPIED_BYTES_MAX).then_some(Stored::Inline(value))
     }
 }
 
@@ -109,6 +106,16 @@ impl Position {
 pub enum Told<'a> {
     /// Something has happened to keys.
     Event(Event<'a>),
+    /// A key got a value that is no longer known, because it was changed again since. A watch of
+    /// the key has a gap here.
+    Skipped {
+        /// The entry.
+        version: LogIndex,
+        /// The number of the database.
+        database: u8,
+        /// The key.
+        key: &'a [u8],
+    },
     /// A command says what it has done to a key, in a word of Redis such as `incrby`. It comes
     /// behind what has become of the key, and only where notices of that class are wanted.
     Named {
@@ -175,7 +182,7 @@ impl History {
     /// Bytes that it keeps in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.items.bytes + self.messages.bytes
     }
 
     /// The history of a state that takes the place of this one: whoever reads this one is lost.
@@ -207,17 +214,25 @@ impl History {
     /// Keeps what is to be read from here on, until it is said again.
     pub fn hold(&mut self, position: Option<&Position>) {
         self.held = position.map(|position| position.segment);
+        self.messages.drop_before(position.map_or(LogIndex(u64::MAX), |at| at.told.next()));
         self.drop_surplus();
     }
 
     fn drop_surplus(&mut self) {
+        // Items go first while they take more than half: without them only watches of their keys
+        // have a gap.
+        let items_max = (self.bytes_max / 2).max(VALUES_BYTES_MIN);
+        while self.bytes() > self.bytes_max && self.items.bytes > items_max {
+            self.items.pop();
+        }
         while self.segments.len() > 1
             && self.held.is_none_or(|held| held > self.first_number)
-            && (self.bytes > self.bytes_max || self.is_outdated())
+            && (self.bytes() > self.bytes_max || self.is_outdated())
         {
             let oldest = self.segments.pop_front().expect("there are two");
             self.bytes -= oldest.bytes();
             self.first_number += 1;
+            self.items.drop_before(self.segments[0].first);
         }
     }
 
@@ -230,24 +245,49 @@ impl History {
         }
     }
 
-    /// An entry did this, and does not say so itself.
+    /// Records an event that its entry does not state itself.
     pub fn note(&mut self, event: &Event<'_>) {
-        let (kind, key, value): (_, &[u8], &[u8]) = match event.what {
-            What::Set { key, value } => (Kind::Set, key, value),
-            What::Deleted(key) => (Kind::Deleted, key, &[]),
-            What::Expired(key) => (Kind::Expired, key, &[]),
-            What::Evicted(key) => (Kind::Evicted, key, &[]),
-            What::Replaced => (Kind::Replaced, &[], &[]),
+        let &Event { version, database, what } = event;
+        let (kind, key): (_, &[u8]) = match what {
+            What::Set { key, value } => {
+                return self.note_set(version, database, key, value, || None);
+            }
+            What::Deleted(key) => (Kind::Deleted, key),
+            What::Expired(key) => (Kind::Expired, key),
+            What::Evicted(key) => (Kind::Evicted, key),
+            What::Replaced => (Kind::Replaced, &[]),
         };
-        self.write(event.version, kind, event.database, key, value);
+        self.write(&Note { version, kind, database, key, value: Stored::Absent });
     }
 
-    /// A command has done this to a key, in a word of Redis.
+    /// Records that a key has `value` now. If that is long, the history shares the item that `item`
+    /// returns. Without one, a reader finds the value in the state or else a gap.
+    #[inline]
+    pub fn note_set<'a>(
+        &mut self,
+        version: LogIndex,
+        database: u8,
+        key: &[u8],
+        value: &[u8],
+        item: impl FnOnce() -> Option<&'a Item>,
+    ) {
+        let Some(segment) = self.segments.back() else { return };
+        let value = segment.store(value, self.bytes_max).unwrap_or_else(|| {
+            let Some(item) = item().and_then(Item::share) else { return Stored::Absent };
+            let stored = self.items.push(version, item.bytes(), item);
+            self.drop_surplus();
+            stored
+        });
+        self.write(&Note { version, kind: Kind::Set, database, key, value });
+    }
+
+    /// Records a keyspace event under its Redis name.
     pub fn note_name(&mut self, version: LogIndex, database: u8, key: &[u8], name: &str) {
-        self.write(version, Kind::Named, database, key, name.as_bytes());
+        let value = Stored::Inline(name.as_bytes());
+        self.write(&Note { version, kind: Kind::Named, database, key, value });
     }
 
-    /// A message was published.
+    /// Records a published message.
     pub fn note_message(
         &mut self,
         version: LogIndex,
@@ -255,36 +295,32 @@ impl History {
         message: &[u8],
         is_sharded: bool,
     ) {
+        let Some(segment) = self.segments.back() else { return };
+        let value = match segment.store(message, self.bytes_max) {
+            Some(stored) => stored,
+            None if self.held.is_some() => {
+                self.messages.push(version, message.len(), message.into())
+            }
+            // This node has no subscribers.
+            None => return,
+        };
         let kind = if is_sharded { Kind::PublishedSharded } else { Kind::Published };
-        self.write(version, kind, 0, channel, message);
+        self.write(&Note { version, kind, database: 0, key: channel, value });
     }
 
-    /// A key has another value or deadline, and may be looked up later.
-    pub fn note_changed(&mut self, version: LogIndex, database: u8, key: &[u8]) {
-        self.write(version, Kind::SetLater, database, key, &[]);
-    }
-
-    /// An entry did nothing, whatever it says.
+    /// Records that an entry had no effect.
     pub fn note_nothing(&mut self, version: LogIndex) {
-        self.write(version, Kind::Nothing, 0, &[], &[]);
+        let (kind, value) = (Kind::Nothing, Stored::Absent);
+        self.write(&Note { version, kind, database: 0, key: &[], value });
     }
 
-    fn write(&mut self, version: LogIndex, kind: Kind, database: u8, key: &[u8], value: &[u8]) {
-        // Without a batch nobody can read it: the log is being recovered.
+    #[inline]
+    fn write(&mut self, note: &Note<'_>) {
+        // There is no batch, and no reader, while the log is recovered.
         let Some(segment) = self.segments.back_mut() else { return };
-        let key_len = u16::try_from(key.len()).expect("bounded by KEY_BYTES_MAX");
-        let value_len = u32::try_from(value.len()).expect("bounded by VALUE_BYTES_MAX");
-        let notes = &mut segment.notes;
-        notes.reserve(NOTE_HEADER_BYTES + key.len() + value.len());
-        let mut header = [0; NOTE_HEADER_BYTES];
-        header[..8].copy_from_slice(&version.0.to_le_bytes());
-        header[8..10].copy_from_slice(&[kind as u8, database]);
-        header[10..12].copy_from_slice(&key_len.to_le_bytes());
-        header[12..].copy_from_slice(&value_len.to_le_bytes());
-        notes.extend_from_slice(&header);
-        notes.extend_from_slice(key);
-        notes.extend_from_slice(value);
-        self.bytes += NOTE_HEADER_BYTES + key.len() + value.len();
+        let before = segment.notes.len();
+        note.encode(&mut segment.notes);
+        self.bytes += segment.notes.len() - before;
     }
 
     // Reading
@@ -318,7 +354,7 @@ impl History {
         let Some(segment) = at.and_then(|at| self.segments.get(at.try_into().ok()?)) else {
             return;
         };
-        let noted = Note::at(&segment.notes, position.note).map(|note| note.version);
+        let noted = Note::at(&segment.notes, position.note).map(|(note, _)| note.version);
         let end = applied.min(segment.batch.header().last_index()).next();
         let end = noted.map_or(end, |noted| noted.min(end));
         let (bytes, mut next, mut offset) =
@@ -364,12 +400,12 @@ impl History {
             (position.next, position.offset) = (version.next(), end);
             let is_new = version > position.told;
             let mut did_nothing = false;
-            while let Some(note) = Note::at(&segment.notes, position.note)
+            while let Some((note, end)) = Note::at(&segment.notes, position.note)
                 && note.version == version
             {
-                position.note = note.end;
+                position.note = end;
                 did_nothing |= note.kind == Kind::Nothing;
-                if is_new && let Some(told) = note.told(version, &find) {
+                if is_new && let Some(told) = self.told(segment, &note, &find) {
                     each(&told);
                 }
             }
@@ -389,6 +425,46 @@ impl History {
             return Step::Entry;
         }
     }
+
+    fn told<'a>(
+        &'a self,
+        segment: &'a Segment,
+        note: &Note<'a>,
+        find: impl Fn(u8, &[u8]) -> Option<(LogIndex, &'a [u8])>,
+    ) -> Option<Told<'a>> {
+        let &Note { version, kind, database, key, value } = note;
+        let value = match value {
+            Stored::Inline(value) => Some(value),
+            Stored::InBatch { start, len } => {
+                Some(&segment.batch.bytes()[start as usize..][..len as usize])
+            }
+            Stored::Queued(number) if kind == Kind::Set => {
+                self.items.get(number).map(|it| it.value())
+            }
+            Stored::Queued(number) => self.messages.get(number).map(|message| &**message),
+            Stored::Absent => None,
+        };
+        let what = match kind {
+            Kind::Set => {
+                let current = || find(database, key).filter(|found| found.0 == version);
+                match value.or_else(|| current().map(|found| found.1)) {
+                    Some(value) => What::Set { key, value },
+                    None => return Some(Told::Skipped { version, database, key }),
+                }
+            }
+            Kind::Deleted => What::Deleted(key),
+            Kind::Expired => What::Expired(key),
+            Kind::Evicted => What::Evicted(key),
+            Kind::Replaced => What::Replaced,
+            Kind::Named => return Some(Told::Named { database, key, name: value? }),
+            Kind::Published | Kind::PublishedSharded => {
+                let is_sharded = kind == Kind::PublishedSharded;
+                return Some(Told::Published { channel: key, message: value?, is_sharded });
+            }
+            Kind::Nothing => return None,
+        };
+        Some(Told::Event(Event { version, database, what }))
+    }
 }
 
 /// What an entry says itself.
@@ -400,63 +476,5 @@ fn tell_plainly<'a>(command: &Command<'a>, mut set: impl FnMut(&'a [u8], &'a [u8
         Op::Delete { .. } | Op::DeleteMany(_) | Op::Call(_) | Op::Transaction(_) => {}
         Op::Remove(_) | Op::OpenSession { .. } | Op::Noop => {}
         Op::Membership(_) | Op::Raise { .. } => {}
-    }
-}
-
-/// A note, read back.
-struct Note<'a> {
-    version: LogIndex,
-    kind: Kind,
-    database: u8,
-    key: &'a [u8],
-    value: &'a [u8],
-    /// Where the next one begins.
-    end: usize,
-}
-
-impl<'a> Note<'a> {
-    /// The one that begins at `offset`; `None` at the end.
-    #[inline]
-    fn at(notes: &'a [u8], offset: usize) -> Option<Note<'a>> {
-        let (head, rest) = notes[offset..].split_first_chunk::<NOTE_HEADER_BYTES>()?;
-        let (version, head) = head.split_first_chunk().expect("longer");
-        let &[kind, database, k0, k1, v0, v1, v2, v3] = head else { unreachable!("16 - 8") };
-        let key_len = usize::from(u16::from_le_bytes([k0, k1]));
-        let value_len = u32::from_le_bytes([v0, v1, v2, v3]) as usize;
-        let (key, rest) = rest.split_at(key_len);
-        Some(Note {
-            version: LogIndex(u64::from_le_bytes(*version)),
-            kind: KINDS[usize::from(kind)],
-            database,
-            key,
-            value: &rest[..value_len],
-            end: offset + NOTE_HEADER_BYTES + key_len + value_len,
-        })
-    }
-
-    fn told(
-        &self,
-        version: LogIndex,
-        find: impl Fn(u8, &[u8]) -> Option<(LogIndex, &'a [u8])>,
-    ) -> Option<Told<'a>> {
-        let (database, key) = (self.database, self.key);
-        let what = match self.kind {
-            Kind::Set => What::Set { key, value: self.value },
-            Kind::SetLater => {
-                let (_, value) = find(self.database, key).filter(|found| found.0 == version)?;
-                What::Set { key, value }
-            }
-            Kind::Deleted => What::Deleted(key),
-            Kind::Expired => What::Expired(key),
-            Kind::Evicted => What::Evicted(key),
-            Kind::Replaced => What::Replaced,
-            Kind::Named => return Some(Told::Named { database, key, name: self.value }),
-            Kind::Published | Kind::PublishedSharded => {
-                let is_sharded = self.kind == Kind::PublishedSharded;
-                return Some(Told::Published { channel: key, message: self.value, is_sharded });
-            }
-            Kind::Nothing => return None,
-        };
-        Some(Told::Event(Event { version, database, what }))
     }
 }

@@ -187,7 +187,7 @@ impl Leases for Door<'_> {
         let exists = self.store.attach(self.version, place, key, id);
         self.note_lapse(key);
         if exists && !is_told {
-            self.history.note_changed(self.version, self.database, key);
+            self.note_item(key, true);
         }
         exists
     }

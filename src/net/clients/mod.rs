@@ -19,6 +19,7 @@ mod binary;
 mod connection;
 mod control;
 mod facts;
+mod frames;
 mod held;
 mod latencies;
 mod observers;
@@ -41,6 +42,7 @@ mod users;
 
 pub use audience::Audience;
 pub use connection::{Connection, Next};
+pub use frames::Fanout;
 pub use latencies::{Group, reason, reason_of};
 pub use opening::{TOO_MANY_CONNECTIONS, TOO_MANY_FROM_ADDRESS, refusal};
 pub use outbox::OutboxPool;

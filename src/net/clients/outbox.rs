@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Write};
 
 use mio::net::TcpStream;
 
+use super::frames::Frames;
 use super::pipe::Pipe;
 use super::replies::Replies;
 
@@ -21,6 +22,29 @@ const FRESH_BYTES: usize = 16 << 10;
 /// read can be a lot, and must not be moved when it grows.
 const FULL_BYTES: usize = 1 << 20;
 
+/// Shorter parts are copied together before they are sent, to save system calls.
+const GATHERED_BYTES: usize = 16 << 10;
+
+/// Whole replies or messages that wait in an outbox; never empty.
+#[derive(Debug)]
+enum Part {
+    Own(Vec<u8>),
+    Shared(Frames),
+}
+
+impl Part {
+    fn with<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
+        match self {
+            Part::Own(bytes) => read(bytes),
+            Part::Shared(frames) => read(&frames.bytes()),
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.with(<[u8]>::len)
+    }
+}
+
 /// Empty outboxes, lent to the connections that have something to say: an idle connection owns
 /// no buffer.
 #[derive(Debug, Default)]
@@ -33,8 +57,8 @@ pub struct OutboxPool {
 /// Bytes to send.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// Full buffers, which are sent first. Each holds whole replies, and is never empty.
-    full: VecDeque<Vec<u8>>,
+    /// Full buffers and shared messages, which are sent first.
+    full: VecDeque<Part>,
     /// Bytes of all the full ones.
     full_bytes: usize,
     /// Where replies are appended.
@@ -84,7 +108,36 @@ impl Outbox {
         let mut full = std::mem::take(&mut self.bytes);
         full.shrink_to_fit();
         self.full_bytes += full.len();
-        self.full.push_back(full);
+        self.full.push_back(Part::Own(full));
+    }
+
+    /// Appends messages without copying them. They count for this outbox like a copy.
+    pub fn share(&mut self, frames: &Frames) {
+        if !self.bytes.is_empty() {
+            self.put_aside();
+        }
+        self.full_bytes += frames.bytes().len();
+        if let Some(Part::Shared(last)) = self.full.back_mut()
+            && last.extend(frames)
+        {
+            return;
+        }
+        self.full.push_back(Part::Shared(frames.clone()));
+    }
+
+    /// Joins short parts at the front into one.
+    fn gather(&mut self) {
+        let is_short = |part: &Part| part.len() < GATHERED_BYTES;
+        if self.full.len() < 2 || !self.full.iter().take(2).all(is_short) {
+            return;
+        }
+        let mut joined = Vec::with_capacity(2 * GATHERED_BYTES);
+        while joined.len() < GATHERED_BYTES
+            && let Some(part) = self.full.pop_front_if(|part| is_short(part))
+        {
+            part.with(|bytes| joined.extend_from_slice(bytes));
+        }
+        self.full.push_front(Part::Own(joined));
     }
 
     /// Bytes not sent yet.
@@ -105,8 +158,10 @@ impl Outbox {
 
     /// Gives up all replies but those in the first buffer: one of them may be sent in part.
     pub fn give_up(&mut self) {
-        if let Some(first) = self.full.pop_front() {
-            self.bytes = first;
+        match self.full.pop_front() {
+            Some(Part::Own(first)) => self.bytes = first,
+            Some(Part::Shared(first)) => self.bytes = first.bytes().to_vec(),
+            None => {}
         }
         self.full = VecDeque::new();
         self.full_bytes = 0;
@@ -120,8 +175,9 @@ impl Outbox {
     pub fn send(&mut self, socket: &mut impl Write, budget: usize) -> io::Result<Sent> {
         let mut left = budget;
         loop {
-            let buffer = self.full.front().unwrap_or(&self.bytes);
-            if self.sent == buffer.len() {
+            self.gather();
+            let length = self.full.front().map_or(self.bytes.len(), Part::len);
+            if self.sent == length {
                 let Some(done) = self.full.pop_front() else { return Ok(Sent::All) };
                 self.full_bytes -= done.len();
                 self.sent = 0;
@@ -130,8 +186,12 @@ impl Outbox {
             if left == 0 {
                 return Ok(Sent::Budget);
             }
-            let end = buffer.len().min(self.sent + left);
-            match socket.write(&buffer[self.sent..end]) {
+            let range = self.sent..length.min(self.sent + left);
+            let written = match self.full.front() {
+                Some(part) => part.with(|bytes| socket.write(&bytes[range])),
+                None => socket.write(&self.bytes[range]),
+            };
+            match written {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     self.sent += count;
@@ -256,6 +316,33 @@ mod tests {
         assert_eq!(socket.taken.pop(), Some(b'.'));
         assert_eq!(socket.taken.len() % 100_000, 0);
         assert!(expected.starts_with(&socket.taken));
+    }
+
+    #[test]
+    fn shared_messages_and_replies_are_sent_in_order() {
+        use kvorum_protocol::resp::Version;
+
+        use crate::net::clients::frames::{Fanout, OpenBuffers};
+
+        let (mut pool, mut outbox) = (OutboxPool::default(), Outbox::default());
+        let channels = [OpenBuffers::default(), OpenBuffers::default()];
+        let (mut socket, mut expected) = (Narrow { room: 0, taken: Vec::new() }, Vec::new());
+        for number in 0..3000_usize {
+            let bytes = number.to_string().repeat(if number % 500 == 0 { 20_000 } else { 5 });
+            expected.extend_from_slice(bytes.as_bytes());
+            let write = |out: &mut Vec<u8>| out.extend_from_slice(bytes.as_bytes());
+            match number % 7 {
+                0 => write(outbox.buffer(&mut pool)),
+                n => outbox.share(Fanout::new(&channels[n / 4]).frames(Version::Resp2, write)),
+            }
+            socket.room = number % 200;
+            outbox.send(&mut socket, 1 << 20).unwrap();
+            outbox.recycle(&mut pool);
+            assert_eq!(outbox.len(), expected.len() - socket.taken.len());
+        }
+        socket.room = usize::MAX;
+        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
+        assert!(socket.taken == expected);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use kvorum_protocol::resp::Push;
 use super::connections::{connection_mut, soil};
 use super::{Connections, Reactor};
 use crate::core::Now;
-use crate::net::clients::{Connection, OutboxPool};
+use crate::net::clients::{Connection, Fanout, OutboxPool};
 use crate::watch::{Ear, Listeners};
 
 /// What is told in one turn, in bytes: then the log, the members and the requests come first again.
@@ -67,11 +67,20 @@ impl Voice<'_> {
 
     /// Tells a RESP client something that it must not miss: if it does not read, it is closed.
     pub fn push(&mut self, id: u64, push: &Push<'_>) {
+        self.push_with(id, |connection, pool| connection.push(pool, push));
+    }
+
+    /// Like [`push`](Voice::push), for a message that several subscribers share.
+    pub fn push_shared(&mut self, id: u64, push: &Push<'_>, fanout: &mut Fanout<'_>) {
+        self.push_with(id, |connection, pool| connection.push_shared(pool, push, fanout));
+    }
+
+    fn push_with(&mut self, id: u64, push: impl FnOnce(&mut Connection, &mut OutboxPool)) {
         let mut is_full = false;
         self.tell(id, |connection, pool| {
             is_full = connection.unread_bytes() > UNREAD_BYTES_MAX;
             if !is_full {
-                connection.push(pool, push);
+                push(connection, pool);
             }
         });
         if is_full {

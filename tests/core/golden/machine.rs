@@ -459,7 +459,8 @@ impl Machine {
     pub fn watch(&self, from: LogIndex) -> String {
         let Some(mut position) = self.node.position(from) else { return "BEHIND\n".to_owned() };
         let mut told = String::new();
-        while let Step::Entry = self.node.read_history(&mut position, |event| {
+        let (state, applied) = (self.node.state(), self.node.applied());
+        while let Step::Entry = state.read_history(&mut position, applied, |event| {
             writeln!(told, "{}", words::event(event)).unwrap();
         }) {}
         told

@@ -133,22 +133,32 @@ impl Store {
     }
 
     /// Replaces the bytes of a value from `at` on; it grows as far as it must, with zeros in
-    /// between. An absent key counts as an empty value. The deadline stays.
-    pub fn patch(&mut self, version: LogIndex, database: u8, key: &[u8], at: usize, bytes: &[u8]) {
+    /// between. An absent key counts as an empty value. The deadline stays. Returns whether the
+    /// value is new or longer than before.
+    pub fn patch(
+        &mut self,
+        version: LogIndex,
+        database: u8,
+        key: &[u8],
+        at: usize,
+        bytes: &[u8],
+    ) -> bool {
         let hash = self.hasher.hash_in(database, key);
         self.note_use(hash);
         let before = self.take(hash, database, key);
         let deadline = before.as_ref().and_then(Item::deadline);
         let fields = self.fields(version, database, before.as_ref(), deadline);
         if let Some(mut item) = before {
+            let grows = at + bytes.len() > item.value().len();
             if !item.patch(version, &fields, at, bytes) {
                 item = longer(&item, version, &fields, at, bytes);
             }
             self.insert(hash, item);
-            return;
+            return grows;
         }
         let value = [&vec![0; at], bytes];
         self.insert(hash, Item::of_parts(version, &fields, key, value));
+        true
     }
 }
 

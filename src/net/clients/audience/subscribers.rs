@@ -8,11 +8,26 @@ use kvorum_protocol::resp::{Push, SubscriptionKind, matches};
 use kvorum_protocol::{Class, Event, Notices, What};
 
 use crate::core::state::history::Told;
+use crate::net::clients::frames::{Fanout, OpenBuffers};
 use crate::net::reactor::Voice;
 
-/// The names of channels or the patterns, and the connections that listen to each; none of the
-/// lists is empty.
-type Listeners = HashMap<Arc<[u8]>, Vec<u64>>;
+/// The subscribers by channel name or pattern.
+type Listeners = HashMap<Arc<[u8]>, Recipients>;
+
+/// The subscribers of one channel or pattern.
+#[derive(Default)]
+struct Recipients {
+    /// Their connections; never empty.
+    ids: Vec<u64>,
+    buffers: OpenBuffers,
+}
+
+impl Recipients {
+    fn send(&self, push: &Push<'_>, voice: &mut Voice<'_>) {
+        let mut fanout = Fanout::new(&self.buffers);
+        self.ids.iter().for_each(|id| voice.push_shared(*id, push, &mut fanout));
+    }
+}
 
 /// What one connection listens to.
 type Names = HashSet<(SubscriptionKind, Arc<[u8]>)>;
@@ -69,7 +84,7 @@ impl Subscribers {
             Some((name, _)) => Arc::clone(name),
             None => name.into(),
         };
-        listeners.entry(Arc::clone(&name)).or_default().push(id);
+        listeners.entry(Arc::clone(&name)).or_default().ids.push(id);
         self.bytes += kind.weight(&name);
         let is_new = self.connections.entry(id).or_default().insert((kind, name));
         assert!(is_new, "a connection knows what it listens to");
@@ -91,7 +106,7 @@ impl Subscribers {
     fn forget_name(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
         self.bytes -= kind.weight(name);
         let listeners = self.of_mut(kind);
-        let ids = listeners.get_mut(name).expect("somebody listens");
+        let ids = &mut listeners.get_mut(name).expect("somebody listens").ids;
         ids.swap_remove(ids.iter().position(|other| *other == id).expect("it listens"));
         if ids.is_empty() {
             listeners.remove(name);
@@ -112,10 +127,10 @@ impl Subscribers {
         }
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
-        let mut count = self.of(kind).get(channel).map_or(0, Vec::len);
+        let mut count = self.of(kind).get(channel).map_or(0, |all| all.ids.len());
         if !is_sharded {
             let patterns = self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel));
-            count += patterns.map(|(_, ids)| ids.len()).sum::<usize>();
+            count += patterns.map(|(_, all)| all.ids.len()).sum::<usize>();
         }
         u32::try_from(count).unwrap_or(u32::MAX)
     }
@@ -128,9 +143,11 @@ impl Subscribers {
                 self.publish(channel, message, voice);
             }
             Told::Published { channel, message, is_sharded: true } => {
-                let ids = self.shard_channels.get(channel).into_iter().flatten();
-                ids.for_each(|id| voice.push(*id, &Push::ShardMessage { channel, message }));
+                if let Some(recipients) = self.shard_channels.get(channel) {
+                    recipients.send(&Push::ShardMessage { channel, message }, voice);
+                }
             }
+            Told::Skipped { .. } => {}
             Told::Named { database, key, name } => self.notify(database, key, name, notices, voice),
             Told::Event(Event { database, what, .. }) => match what {
                 What::Expired(key) if notices.have(Class::Expired) => {
@@ -146,13 +163,12 @@ impl Subscribers {
     }
 
     fn publish(&self, channel: &[u8], message: &[u8], voice: &mut Voice<'_>) {
-        for id in self.channels.get(channel).into_iter().flatten() {
-            voice.push(*id, &Push::Message { channel, message });
+        if let Some(recipients) = self.channels.get(channel) {
+            recipients.send(&Push::Message { channel, message }, voice);
         }
-        for (pattern, ids) in self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel))
+        for (pattern, all) in self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel))
         {
-            let push = Push::PatternMessage { pattern, channel, message };
-            ids.iter().for_each(|id| voice.push(*id, &push));
+            all.send(&Push::PatternMessage { pattern, channel, message }, voice);
         }
     }
 

@@ -6,11 +6,15 @@ use kvorum_protocol::resp::Push;
 use kvorum_protocol::text::{self, Shape};
 
 use super::{Connection, Protocol};
+use crate::net::clients::frames::Fanout;
 use crate::net::clients::outbox::OutboxPool;
 
 /// With more unsent than this it is told no more: enough to keep a socket busy, and little enough
 /// for ten thousand clients that do not read.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
+
+/// A message is copied into an outbox only while both together are shorter than this.
+const COPIED_BYTES_MAX: usize = 32 << 10;
 
 impl Connection {
     /// Tells its client something. Whole replies come before it.
@@ -24,6 +28,25 @@ impl Connection {
             && let Protocol::Resp(resp) = &mut self.protocol
         {
             resp.push(push, self.outbox.buffer(pool));
+        }
+    }
+
+    /// Sends a message that other subscribers receive too. They share one copy of it, unless it is
+    /// short and this client keeps up.
+    pub fn push_shared(&mut self, pool: &mut OutboxPool, push: &Push<'_>, fanout: &mut Fanout<'_>) {
+        let (Push::Message { message, .. }
+        | Push::PatternMessage { message, .. }
+        | Push::ShardMessage { message, .. }) = push
+        else {
+            return self.push(pool, push);
+        };
+        if self.outbox.len() + message.len() < COPIED_BYTES_MAX {
+            self.push(pool, push);
+        } else if self.is_open()
+            && let Protocol::Resp(resp) = &self.protocol
+        {
+            let state = resp.state();
+            self.outbox.share(fanout.frames(state.version(), |out| state.push(push, out)));
         }
     }
 
