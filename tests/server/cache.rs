@@ -5,7 +5,7 @@ use crate::support::server::Server;
 const MIB: u64 = 1 << 20;
 
 /// The memory may be above its limit by so much for a moment.
-const SLACK_BYTES: u64 = 64 * MIB;
+const SLACK_BYTES: u64 = 2 * MIB;
 
 #[test]
 fn a_full_cache_makes_room_and_keeps_what_is_used() {

@@ -72,7 +72,8 @@ fn scripts_follow_the_rules_of_redis_when_the_memory_is_full() {
     let client = &mut Resp::connect(server.address());
     let library = "#!lua name=l\n\
         local function set(keys) return redis.call('set', keys[1], 'v') end\n\
-        redis.register_function{function_name='plain', callback=set, description='\\r\\n+allow-oom'}\n\
+        redis.register_function{function_name='plain', callback=set, \
+                                description='\\r\\n+allow-oom'}\n\
         redis.register_function{function_name='oom', callback=set, flags={'allow-oom'}}\n\
         redis.register_function{function_name='ro', callback=function() return 1 end, \
                                 flags={'no-writes'}}";

@@ -22,7 +22,7 @@ const SINCE_CLUSTER_VERSION: u16 = 2;
 
 /// The answer to what another node has forwarded goes there and not to a connection: none has this
 /// name.
-const NOBODY: ReplyTo = ReplyTo::new(u64::MAX, u32::MAX);
+pub(super) const NOBODY: ReplyTo = ReplyTo::new(u64::MAX, u32::MAX);
 
 /// One of them.
 #[derive(Debug)]

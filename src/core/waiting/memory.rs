@@ -13,8 +13,9 @@ use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::resp::MemoryNeed;
 
 use crate::core::node::{Node, WriteOutcome};
-use crate::core::output::Refusal;
+use crate::core::output::{Refusal, ReplyTo};
 use crate::core::waiting::eviction::Evict;
+use crate::core::waiting::forwards::NOBODY;
 
 /// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
 const MARGIN_PART: u64 = 16;
@@ -27,15 +28,28 @@ pub(super) fn margin(memory_max: u64) -> u64 {
 
 impl Node {
     /// Returns the outcome of a write that has to wait for memory or is refused, else `None`.
-    pub(super) fn lacks_memory(&self, max: u64, command: &Command<'_>) -> Option<WriteOutcome> {
-        let must_wait = self.memory_room(max) == 0;
-        let fits = self.projected_memory() + command.encoded_len() as u64 <= max;
-        if !must_wait && (fits || self.can_evict()) {
+    pub(super) fn lacks_memory(
+        &self,
+        max: u64,
+        to: ReplyTo,
+        command: &Command<'_>,
+    ) -> Option<WriteOutcome> {
+        // All writes share the margin, or a flood of deletes or messages would starve the others.
+        // A write that a follower has forwarded cannot wait.
+        if self.memory_room(max) == 0 && to.connection != NOBODY.connection {
+            return Some(WriteOutcome::Later);
+        }
+        let (can_evict, projected) = (self.can_evict(), self.projected_memory());
+        let fits = match can_evict {
+            true => projected < max.saturating_add(margin(max)),
+            false => projected + command.encoded_len() as u64 <= max,
+        };
+        if fits {
             return None;
         }
         match MemoryNeed::of(&command.op) {
             MemoryNeed::None => None,
-            _ if must_wait => Some(WriteOutcome::Later),
+            _ if can_evict => Some(WriteOutcome::Later),
             MemoryNeed::Script if self.records_memory_limit() => None,
             MemoryNeed::Script | MemoryNeed::Always => {
                 Some(WriteOutcome::Refused(Refusal::MemoryLimit))
@@ -43,15 +57,9 @@ impl Node {
         }
     }
 
-    /// Returns how many bytes of writes may enter the log before the next writer has to wait.
+    /// Returns how many more bytes of writes the margin takes.
     pub(super) fn memory_room(&self, max: u64) -> u64 {
-        let room = margin(max).saturating_sub(self.pending_bytes());
-        match self.can_evict() {
-            true => {
-                room.min(max.saturating_add(margin(max)).saturating_sub(self.projected_memory()))
-            }
-            false => room,
-        }
+        margin(max).saturating_sub(self.pending_bytes())
     }
 
     /// Returns the size of the state if all admitted writes were new to it.

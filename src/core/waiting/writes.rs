@@ -80,7 +80,7 @@ impl Node {
         }
         // After the version is raised, which changes the rule for scripts.
         if let Some(max) = self.config.memory_max
-            && let Some(outcome) = self.lacks_memory(max, command)
+            && let Some(outcome) = self.lacks_memory(max, to, command)
         {
             return outcome;
         }

@@ -36,8 +36,8 @@ pub(super) struct Usage {
     /// The LRU clock. It wraps when every key could have been used 16 times.
     tick: Cell<u8>,
     uses_per_tick: Cell<usize>,
-    /// The low 32 bits of the hashes of keys that were read and are not reported yet, little-endian.
-    /// `None` while this node does not report.
+    /// The low 32 bits of the hashes of keys that were read and are not reported yet,
+    /// little-endian. `None` while this node does not report.
     reads: Option<RefCell<Vec<u8>>>,
 }
 
