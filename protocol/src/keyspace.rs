@@ -96,6 +96,15 @@ pub struct Lease<'a> {
     pub waits_for: Option<&'a [u8]>,
 }
 
+/// The user that a lease belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseOwner<'a> {
+    /// The user with this name.
+    User(&'a [u8]),
+    /// The lease was granted before cluster version 4.
+    Unknown,
+}
+
 /// How many keys a database has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
@@ -161,6 +170,23 @@ pub trait Keyspace {
         None
     }
 
+    /// Returns the owner of a lease, if the lease exists. Takes constant time.
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        let _ = id;
+        None
+    }
+
+    /// Returns the keys of a lease in any database, and the key that it waits for.
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        let _ = id;
+        Vec::new()
+    }
+
+    /// Identifies the set of keys that the selected database has. `SWAPDB` exchanges two of them.
+    fn key_set(&self) -> u8 {
+        self.database()
+    }
+
     /// Runs a script, which may only read, and appends its neutral reply.
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
         let _ = script;
@@ -205,6 +231,12 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Exchanges the keys of two databases.
     fn swap(&mut self, one: u8, other: u8);
+
+    /// Whether a lease holds or waits for a lock in a database.
+    fn has_locks(&self, database: u8) -> bool {
+        let _ = database;
+        false
+    }
 
     /// Whether anybody wants what [`notify`](KeyspaceMut::notify) says of this class. That differs
     /// between nodes: no change and no reply may depend on it.
@@ -260,6 +292,9 @@ pub trait Leases {
     /// before.
     fn grant(&mut self, ttl_ms: u64) -> Option<LogIndex>;
 
+    /// Records the user of a lease that was just granted, in place of `default`.
+    fn assign(&mut self, id: LogIndex, user: &[u8]);
+
     /// Lets a lease last for its whole time to live from now on, and answers that; `None` when it
     /// has ended.
     fn renew(&mut self, id: LogIndex) -> Option<u64>;
@@ -269,6 +304,9 @@ pub trait Leases {
 
     /// Whether `keys` more keys may belong to a lease.
     fn has_room(&self, id: LogIndex, keys: usize) -> bool;
+
+    /// Returns the lease that holds this key as its lock.
+    fn holder(&self, key: &[u8]) -> Option<LogIndex>;
 
     /// Lets a key belong to a lease until it is changed again; false when it does not exist.
     fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool;

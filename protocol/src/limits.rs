@@ -69,6 +69,9 @@ pub const LEASE_TTL_MIN_MS: u64 = 1000;
 /// The longest one: a year.
 pub const LEASE_TTL_MAX_MS: u64 = 365 * 86_400_000;
 
+/// The time that a lease gets for reconnecting after an outage, at most once between two renewals.
+pub const LEASE_GRACE_MS: u64 = 2000;
+
 /// The longest value of a lock. Whoever waits for it has the value kept in its lease.
 pub const LOCK_VALUE_BYTES_MAX: usize = 4096;
 

@@ -7,4 +7,5 @@ mod counting;
 mod support;
 
 mod client;
+mod leases;
 mod server;

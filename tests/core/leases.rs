@@ -1,9 +1,13 @@
 //! Leases and locks at a node, in virtual time: what ends them, what does not, and who is next.
 
+mod locks;
+mod outages;
+mod upgrade;
+
 use std::time::Duration;
 
 use kvorum::core::{Node, Now, Options, Output, Record, ReplyTo, WriteOutcome};
-use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
+use kvorum_protocol::command::{Call, Check, Transaction, TransactionBuilder};
 use kvorum_protocol::{Command, LogIndex, Lsn, Op};
 
 use super::model::start;
@@ -77,20 +81,30 @@ impl World {
         self.write(Op::Call(Call::written(&bytes))).replace("\\r\\n", " ").trim().to_owned()
     }
 
-    /// Runs several at once.
+    /// Runs several commands in one entry.
     fn say_all(&mut self, lines: &[&str]) {
+        self.transaction(&[], &lines.iter().map(|line| (0, *line)).collect::<Vec<_>>());
+    }
+
+    /// Runs commands, each in its database, if the checks hold. Returns the reply.
+    fn transaction(&mut self, checks: &[Check<'_>], lines: &[(u8, &str)]) -> String {
         let (mut builder, mut bytes) = (TransactionBuilder::default(), Vec::new());
-        for line in lines {
+        checks.iter().for_each(|check| builder.check(check));
+        for (database, line) in lines {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            builder.call(0, words.into_iter());
+            builder.call(*database, words.into_iter());
         }
         builder.encode(&mut bytes);
-        self.write(Op::Transaction(Transaction::decode(&bytes).unwrap()));
+        self.write(Op::Transaction(Transaction::decode(&bytes).unwrap()))
     }
 
     /// Grants a lease of a second, with a key.
     fn lease(&mut self) -> LogIndex {
-        let id = LogIndex(self.say("LEASE GRANT 1000")[1..].parse().expect("an id"));
+        self.lease_of(1000)
+    }
+
+    fn lease_of(&mut self, ttl_ms: u64) -> LogIndex {
+        let id = LogIndex(self.say(&format!("LEASE GRANT {ttl_ms}"))[1..].parse().expect("an id"));
         assert_eq!(self.say(&format!("LEASE SET {id} with-lease value")), "+OK");
         id
     }

@@ -13,6 +13,7 @@ mod http;
 mod large_values;
 mod logins;
 mod memory;
+mod lease_owners;
 mod messages;
 mod operators;
 mod python_client;

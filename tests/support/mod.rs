@@ -23,6 +23,7 @@ pub mod package;
 #[path = "../../protocol/tests/beside_redis/server.rs"]
 pub mod redis;
 pub mod register;
+pub mod replica;
 pub mod resources;
 pub mod resp;
 pub mod server;

@@ -6,11 +6,14 @@
 //!
 //! A key that was written again since the leader has looked has another version, and stays. So does
 //! one whose deadline is not over by the log time of the entry.
+//!
+//! From cluster version 4 on, the empty key of the lease database records a pause of the leader.
+//! Its `version` field holds the log time at which the pause began.
 
 use crate::error::DecodeError;
 use crate::keyspace::LEASES;
 use crate::limits::DATABASES;
-use crate::types::LogIndex;
+use crate::types::{LogIndex, LogTimeMs};
 
 const KEY_HEAD_BYTES: usize = 11;
 
@@ -32,6 +35,20 @@ pub struct Removed<'a> {
     pub version: LogIndex,
     /// The key; of a lease its id.
     pub key: &'a [u8],
+}
+
+impl Removed<'_> {
+    /// Returns the record of a pause that began at `since` and lasted until this entry.
+    #[must_use]
+    pub fn pause(since: LogTimeMs) -> Removed<'static> {
+        Removed { database: LEASES, version: LogIndex(since.0), key: b"" }
+    }
+
+    /// Returns when the pause began, if this is the record of one.
+    #[must_use]
+    pub fn paused_since(&self) -> Option<LogTimeMs> {
+        (self.database == LEASES && self.key.is_empty()).then_some(LogTimeMs(self.version.0))
+    }
 }
 
 /// A validated, encoded list of keys to remove.

@@ -10,6 +10,7 @@ use super::commands::row::{Row, Run, State};
 use super::commands::{resolve, resolve_in};
 use super::encode::Reply;
 use super::slice::Slice;
+use crate::cluster_version::HARDENED;
 use crate::command::{Call, Check, Expected, Transaction, check_key, check_value};
 use crate::error::DecodeError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -199,12 +200,25 @@ fn begin<'a>(
     Some((calls, end))
 }
 
+/// Returns what `WATCH` remembers of a key with this version. One entry can write the same key in
+/// two databases, so the version alone does not reveal a `SWAPDB`. The stamp adds the key set above
+/// the 48 bits of a version.
+pub(super) fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
+    if keys.cluster_version() < HARDENED {
+        return version;
+    }
+    LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.0)
+}
+
 fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {
     let keys = keys.of(check.database);
     let found = keys.find(check.key);
     let none = LogIndex(0);
     match check.expected {
-        Expected::Version(version) => found.map_or(none, |found| found.version) == version,
+        Expected::Version(expected) => {
+            let version = found.map_or(none, |found| found.version);
+            expected == version || found.is_some() && expected == watch_stamp(&*keys, version)
+        }
         Expected::CreatedBy(index) => found.map_or(none, |found| found.created) == index,
         Expected::Value(value) => found.is_some_and(|found| found.value == value),
         Expected::Exists(exists) => found.is_some() == exists,

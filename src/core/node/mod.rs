@@ -9,7 +9,7 @@ mod watching;
 use std::collections::{BTreeMap, VecDeque};
 
 use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::{Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Quorum, Term};
+use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -32,6 +32,7 @@ use crate::core::time::{Instant, Now};
 use crate::core::waiting::copies::Waits;
 use crate::core::waiting::eviction::Evictor;
 use crate::core::waiting::forwards::Forwards;
+use crate::core::waiting::lease_clock::LeaseClock;
 use crate::core::waiting::read_index::Asks;
 use crate::core::waiting::read_queue::PendingReads;
 use crate::core::waiting::write_queue::PendingWrites;
@@ -129,8 +130,7 @@ pub struct Node {
     pub(super) ticked_at: Instant,
     /// For [`time_writes`](Node::time_writes).
     pub(super) stopwatch: Stopwatch,
-    /// The log time of the last tick, if there were leases then.
-    pub(super) leases_at: Option<LogTimeMs>,
+    pub(super) lease_clock: LeaseClock,
     /// The last entry of this leader that removes keys to make room.
     pub(super) eviction: LogIndex,
     pub(super) evictor: Evictor,
@@ -207,7 +207,7 @@ impl Node {
             removes_later: false,
             ticked_at: Instant::default(),
             stopwatch: Stopwatch::default(),
-            leases_at: None,
+            lease_clock: LeaseClock::default(),
             raised: 0,
             kept_replies: BTreeMap::new(),
             split_told: false,

@@ -220,19 +220,25 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             Applied::Nothing
         }
         Op::Raise { version, secret } => {
+            let upgrades_locks = parts.charter.version < HARDENED && version >= HARDENED;
             parts.charter.version = parts.charter.version.max(version);
             parts.store.keep_creation();
             parts.store.rekey(HashSecret(u128::from_le_bytes(*secret)));
-            // A term begins so in every cluster that has leases.
-            parts.door(index).restart_leases();
-            Applied::Nothing
+            if upgrades_locks {
+                parts.door(index).upgrade_locks();
+            }
+            begin_term(parts, index)
         }
-        Op::Noop => {
-            parts.door(index).restart_leases();
-            Applied::Nothing
-        }
+        Op::Noop => begin_term(parts, index),
         Op::OpenSession { .. } | Op::Membership(_) => Applied::Nothing,
     }
+}
+
+/// Applies the first entry of a term. The cluster may have had no leader since the entry before.
+fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
+    let since = parts.store.previous_time();
+    parts.door(index).record_outage(since);
+    Applied::Nothing
 }
 
 /// The next slice of a command that may have too many keys for one.
@@ -252,7 +258,7 @@ fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> App
 fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Removed<'_>) {
     let &Removed { database: place, version, key } = removed;
     if place == LEASES {
-        *parts.ended += parts.door(index).end_due_lease(key) as u64;
+        *parts.ended += parts.door(index).end_due_lease(removed) as u64;
         return;
     }
     let evicts_any = parts.charter.version < HARDENED;

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use kvorum_protocol::keyspace::{
-    Found, KeyCount, Keyspace, KeyspaceMut, Lease, Leases, Library, Script,
+    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
 };
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 
 use crate::core::state::charter::Charter;
 use crate::core::state::history::History;
-use crate::core::state::leases::look;
+use crate::core::state::leases;
 use crate::core::state::scripts::Scripts;
 use crate::core::state::store::{Item, KeyHash, Store};
 
@@ -111,7 +111,19 @@ impl Keyspace for View<'_> {
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
-        look(self.store, id, self.time)
+        leases::look(self.store, id, self.time)
+    }
+
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        leases::owner(self.store, id)
+    }
+
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        leases::keys(self.store, id)
+    }
+
+    fn key_set(&self) -> u8 {
+        self.place()
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
@@ -317,7 +329,19 @@ impl Keyspace for Door<'_> {
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
-        look(self.store, id, self.store.time())
+        leases::look(self.store, id, self.store.time())
+    }
+
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        leases::owner(self.store, id)
+    }
+
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        leases::keys(self.store, id)
+    }
+
+    fn key_set(&self) -> u8 {
+        self.place()
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
@@ -383,9 +407,14 @@ impl KeyspaceMut for Door<'_> {
     }
 
     fn swap(&mut self, one: u8, other: u8) {
+        self.keep_locks([one, other].map(|database| self.charter.place(database)));
         self.charter.places.swap(usize::from(one), usize::from(other));
         self.note(one, What::Replaced);
         self.note(other, What::Replaced);
+    }
+
+    fn has_locks(&self, database: u8) -> bool {
+        self.store.locks_at(self.charter.place(database)).next().is_some()
     }
 
     fn is_notified(&self, class: Class) -> bool {

@@ -1,99 +1,131 @@
-//! Leases: keys that end together unless somebody renews the lease; and locks, which are keys that
-//! somebody waits for.
+//! Leases: sets of keys that expire together unless a client renews the lease. [`locks`] builds on
+//! them.
 //!
-//! A lease is an item of a database that no client can choose, so snapshots, the state hash and the
-//! memory have it as they have keys ([`store::leases`] says what it holds). A key names its lease
-//! itself, and whatever changes the key leaves that out: so a key belongs to the lease under which
-//! it was written last, and no list of a lease can be out of date. What is looked up by lease
-//! follows from the items.
+//! A lease is an item in a database that no client can select, so snapshots, the state hash and the
+//! memory count cover it like any key ([`store::leases`] has the format). A key names its lease
+//! itself, and a write without the lease drops that name, so no list of keys can be out of date.
 //!
-//! # When a lease ends
-//! Only an entry of the log ends a lease. The leader names those that are due, as it does with
-//! keys; whether one is due, each node judges by the log time of that entry, so a renewal that came
-//! between is never lost. Until then the keys are there for everybody.
+//! # Expiry
+//! Only a log entry ends a lease. The leader names the leases whose deadline has passed, and each
+//! node checks them against the log time of that entry, so a renewal in between is never lost.
 //!
-//! Time without a leader does not count: from the first entry of a term on every lease has at least
-//! its whole time to live. That entry only notes its log time, however many leases there are. One
-//! that is named although that has given it more time gets its new deadline then.
-//!
-//! # Who waits
-//! The lease of who waits for a key says so, and leases have their order from the log: first come,
-//! first served. The entry that removes the key, in whatever way, gives it to the next in line when
-//! all else of the entry is done. So nobody can come between, and a key that somebody waits for is
-//! always there, if only until its own deadline is noticed.
+//! Time in which no renewal was possible does not count. The first entry of a term, and a leader
+//! that was paused, record such an outage in one item, however many leases there are. A lease that
+//! an outage has extended gets its new deadline when the leader names it.
 //!
 //! [`store::leases`]: crate::core::state::store::leases
 
-use kvorum_protocol::keyspace::{LEASES, Lease, Leases};
+mod locks;
+
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::command::Removed;
+use kvorum_protocol::keyspace::{Keyspace as _, LEASES, Lease, LeaseOwner, Leases};
+use kvorum_protocol::limits::LEASE_GRACE_MS;
+use kvorum_protocol::resp::acl::DEFAULT;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use crate::core::state::door::Door;
-use crate::core::state::store::leases::{Terms, Wait, id_of};
+use crate::core::state::store::leases::{OUTAGES, Outages, Terms, id_of};
 use crate::core::state::store::{Item, Store};
 
-/// Where the log time at which the term began stands among the leases.
-const RESTART: &[u8] = b"";
+const CHECKED: &str = "items of leases are checked when they are loaded";
 
-/// What the item of a lease says.
 fn terms(item: &Item) -> Terms<'_> {
-    Terms::decode(item.value()).expect("it was checked when it was read, or made here")
+    Terms::decode(item.value()).expect(CHECKED)
 }
 
-/// When a lease with this item ends, unless it is renewed.
-fn end(store: &Store, item: &Item) -> LogTimeMs {
-    let restarted = store.item(LEASES, RESTART).map_or(0, |restart| {
-        let time = restart.value().try_into().expect("it was checked when it was read");
-        u64::from_le_bytes(time).saturating_add(terms(item).ttl_ms)
-    });
-    item.deadline().unwrap_or_default().max(LogTimeMs(restarted))
+fn deadline(item: &Item) -> LogTimeMs {
+    item.deadline().unwrap_or_default()
 }
 
-/// A lease as a client sees it at a log time.
+fn outages(store: &Store) -> Outages {
+    let item = store.item(LEASES, OUTAGES);
+    item.map(|item| Outages::decode(item.value()).expect(CHECKED)).unwrap_or_default()
+}
+
+/// Returns when a lease expires unless it is renewed, and the terms that go with this deadline.
+fn expiry<'a>(store: &Store, item: &'a Item) -> (LogTimeMs, Terms<'a>) {
+    let (terms, outages) = (terms(item), outages(store));
+    let whole_ttl_from = |time: LogTimeMs| time.0.saturating_add(terms.ttl_ms);
+    let base = deadline(item).0.max(whole_ttl_from(outages.restarted_at));
+    let paused_ms = outages.paused_ms.saturating_sub(terms.paused_ms);
+    let grace_ms = if terms.has_used_grace { 0 } else { LEASE_GRACE_MS };
+    // An outage never gives more than a renewal at its end would. This bound also leaves a lease
+    // alone that was renewed after the last outage.
+    let extended = base.saturating_add(paused_ms).saturating_add(grace_ms);
+    let end = extended.min(whole_ttl_from(outages.resumed_at)).max(base);
+    let has_used_grace = terms.has_used_grace || end > base;
+    (LogTimeMs(end), Terms { paused_ms: outages.paused_ms, has_used_grace, ..terms })
+}
+
+/// Returns a lease as a client sees it at a log time.
 pub fn look(store: &Store, id: LogIndex, time: LogTimeMs) -> Option<Lease<'_>> {
-    let item = store.lease(id)?;
-    let Terms { ttl_ms, token, wait } = terms(item);
+    let (end, terms) = expiry(store, store.lease(id)?);
     Some(Lease {
-        ttl_ms,
-        token,
-        left_ms: end(store, item).0.saturating_sub(time.0),
-        keys: store.lease_keys(id).len(),
-        waits_for: wait.map(|wait| wait.key),
+        ttl_ms: terms.ttl_ms,
+        token: terms.token,
+        left_ms: end.0.saturating_sub(time.0),
+        keys: store.lease_key_count(id),
+        waits_for: terms.lock.filter(|_| !terms.is_holder()).map(|lock| lock.key),
     })
 }
 
+/// Returns the owner of a lease.
+pub fn owner(store: &Store, id: LogIndex) -> Option<LeaseOwner<'_>> {
+    Some(terms(store.lease(id)?).user.map_or(LeaseOwner::Unknown, LeaseOwner::User))
+}
+
+/// Returns the keys of a lease, and the key that it waits for.
+pub fn keys(store: &Store, id: LogIndex) -> Vec<Box<[u8]>> {
+    let lock = store.lease(id).and_then(|item| terms(item).lock);
+    let attached = store.lease_keys(id).into_iter().map(|(_, key)| key);
+    attached.chain(lock.map(|lock| lock.key.into())).collect()
+}
+
 impl Door<'_> {
-    /// A term has begun, or the leader was not there for a while: nobody could renew a lease.
-    pub fn restart_leases(&mut self) {
-        if self.store.has_leases() {
-            let time = self.store.time().0.to_le_bytes();
-            self.store.put(self.version, LEASES, RESTART, None, &time);
+    /// Records that no lease could be renewed from `since` until this entry.
+    pub fn record_outage(&mut self, since: LogTimeMs) {
+        if !self.store.has_leases() {
+            return;
         }
+        let (time, mut outages) = (self.store.time(), outages(self.store));
+        if self.cluster_version() >= HARDENED {
+            let paused_ms = time.0.saturating_sub(since.max(outages.resumed_at).0);
+            outages.paused_ms = outages.paused_ms.saturating_add(paused_ms);
+            outages.resumed_at = time;
+        } else {
+            outages.restarted_at = time;
+        }
+        self.store.put(self.version, LEASES, OUTAGES, None, &outages.encode());
     }
 
-    /// Ends a lease that the leader has named by its key, if it is due. Answers how many keys went
-    /// with it.
-    pub fn end_due_lease(&mut self, key: &[u8]) -> usize {
-        let Some(id) = id_of(key) else { return 0 };
+    /// Applies what the leader has named in the lease database: a pause, or a lease whose deadline
+    /// has passed. Returns the number of keys that expired.
+    pub fn end_due_lease(&mut self, named: &Removed<'_>) -> usize {
+        if let Some(since) = named.paused_since()
+            && self.cluster_version() >= HARDENED
+        {
+            self.record_outage(since);
+        }
+        let Some(id) = id_of(named.key) else { return 0 };
         let Some(item) = self.store.lease(id) else { return 0 };
-        let end = end(self.store, item);
+        let (end, terms) = expiry(self.store, item);
         if end <= self.store.time() {
             return self.end_lease(id, true);
         }
         if item.deadline() < Some(end) {
-            let value = item.value().to_vec();
-            self.put_lease(id, end, &value);
+            self.put_lease(id, end, &terms.encode());
         }
         0
     }
 
-    /// Removes a lease with its keys, and tells of each what has become of it.
-    fn end_lease(&mut self, id: LogIndex, is_due: bool) -> usize {
+    /// Removes a lease and its keys, and returns the number of keys.
+    fn end_lease(&mut self, id: LogIndex, has_expired: bool) -> usize {
         self.store.remove(LEASES, &id.0.to_be_bytes());
         let keys = self.store.lease_keys(id);
         for (place, key) in &keys {
             self.store.remove(*place, key);
-            let has_ended = self.store.take_lapse() || is_due;
-            if has_ended {
+            if self.store.take_lapse() || has_expired {
                 self.note_at(*place, What::Expired(key));
             } else {
                 self.note_at(*place, What::Deleted(key));
@@ -103,46 +135,22 @@ impl Door<'_> {
         keys.len()
     }
 
-    fn put_lease(&mut self, id: LogIndex, end: LogTimeMs, value: &[u8]) {
-        self.store.put(self.version, LEASES, &id.0.to_be_bytes(), Some(end), value);
+    fn put_lease(&mut self, id: LogIndex, deadline: LogTimeMs, value: &[u8]) {
+        self.store.put(self.version, LEASES, &id.0.to_be_bytes(), Some(deadline), value);
     }
 
-    /// Gives keys that the entry has removed to those who wait for them.
-    pub fn hand_over(&mut self) {
-        while self.store.has_vacated() {
-            for name in self.store.take_vacated() {
-                let (place, key) = (name[0], &name[1..]);
-                if self.store.item(place, key).is_none()
-                    && let Some(id) = self.store.next_waiting(place, key)
-                {
-                    self.give(id);
-                }
-            }
-        }
+    /// Replaces the terms of an existing lease by those that `encode` derives from them. The
+    /// deadline stays.
+    fn amend(&mut self, id: LogIndex, encode: impl FnOnce(Terms<'_>) -> Vec<u8>) {
+        let item = self.store.lease(id).expect("the caller has found the lease");
+        self.put_lease(id, deadline(item), &encode(terms(item)));
     }
 
-    /// Gives a lease the key that it waits for.
-    fn give(&mut self, id: LogIndex) {
-        let item = self.store.lease(id).expect("only leases wait");
-        let end = item.deadline().unwrap_or_default();
-        let terms = terms(item);
-        let Wait { place, key, value } = terms.wait.expect("it stands in a queue");
-        let (key, value) = (key.to_vec(), value.to_vec());
-        let terms = Terms { token: self.version, wait: None, ..terms }.encode();
-        self.put_lease(id, end, &terms);
-        self.make(place, &key, &value, id);
-    }
-
-    /// Makes a key that belongs to a lease.
-    fn make(&mut self, place: u8, key: &[u8], value: &[u8], lease: LogIndex) {
-        self.store.put(self.version, place, key, None, value);
-        if self.store.take_lapse() {
-            self.note_at(place, What::Expired(key));
-        }
-        self.store.attach(self.version, place, key, lease);
-        self.note_at(place, What::Set { key, value });
-        self.notify_at(place, Class::New, "new", key);
-        self.notify_at(place, Class::String, "set", key);
+    /// Returns the deadline and the value of a lease whose TTL starts now.
+    fn started(&self, terms: Terms<'_>) -> (LogTimeMs, Vec<u8>) {
+        let paused_ms = outages(self.store).paused_ms;
+        let deadline = LogTimeMs(self.store.time().0.saturating_add(terms.ttl_ms));
+        (deadline, Terms { paused_ms, has_used_grace: false, ..terms }.encode())
     }
 }
 
@@ -152,17 +160,20 @@ impl Leases for Door<'_> {
         if self.store.lease(id).is_some() {
             return None;
         }
-        let end = LogTimeMs(self.store.time().0.saturating_add(ttl_ms));
-        let terms = Terms { ttl_ms, token: LogIndex(0), wait: None };
-        self.put_lease(id, end, &terms.encode());
+        let user = (self.cluster_version() >= HARDENED).then_some(DEFAULT.as_bytes());
+        let (deadline, value) = self.started(Terms { ttl_ms, user, ..Terms::default() });
+        self.put_lease(id, deadline, &value);
         Some(id)
     }
 
+    fn assign(&mut self, id: LogIndex, user: &[u8]) {
+        self.amend(id, |terms| Terms { user: Some(user), ..terms }.encode());
+    }
+
     fn renew(&mut self, id: LogIndex) -> Option<u64> {
-        let item = self.store.lease(id)?;
-        let (ttl_ms, value) = (terms(item).ttl_ms, item.value().to_vec());
-        let end = LogTimeMs(self.store.time().0.saturating_add(ttl_ms));
-        self.put_lease(id, end, &value);
+        let terms = terms(self.store.lease(id)?);
+        let (ttl_ms, (deadline, value)) = (terms.ttl_ms, self.started(terms));
+        self.put_lease(id, deadline, &value);
         Some(ttl_ms)
     }
 
@@ -178,36 +189,25 @@ impl Leases for Door<'_> {
         self.store.lease_has_room(id, keys)
     }
 
+    fn holder(&self, key: &[u8]) -> Option<LogIndex> {
+        self.store.holder_of(self.store.item(self.place(), key)?)
+    }
+
     fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool {
         let place = self.place();
-        // What this entry has written it has told already.
-        let is_told =
+        // The history already has a key that this entry has written.
+        let is_noted =
             self.store.item(place, key).is_some_and(|item| item.version() == self.version);
         self.has_written = true;
         let exists = self.store.attach(self.version, place, key, id);
         self.note_lapse(key);
-        if exists && !is_told {
+        if exists && !is_noted {
             self.note_item(key, true);
         }
         exists
     }
 
     fn take(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool {
-        let place = self.place();
-        let is_free =
-            self.store.item(place, key).is_none() && self.store.next_waiting(place, key).is_none();
-        self.has_written = true;
-        let item = self.store.lease(id).expect("it was just granted");
-        let (end, terms) = (item.deadline().unwrap_or_default(), terms(item));
-        let terms = match is_free {
-            true => Terms { token: self.version, ..terms },
-            false => Terms { wait: Some(Wait { place, key, value }), ..terms },
-        };
-        let terms = terms.encode();
-        self.put_lease(id, end, &terms);
-        if is_free {
-            self.make(place, key, value, id);
-        }
-        is_free
+        self.request_lock(id, key, value)
     }
 }

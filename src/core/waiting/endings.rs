@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use kvorum_protocol::command::{Reason, Removal, Removed};
-use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op, Read, cluster_version};
+use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
 
 use crate::core::node::Node;
 use crate::core::raft::RaftRole;
@@ -35,11 +35,6 @@ const REMOVED_MAX: usize = 4096;
 /// The same in bytes of keys.
 const REMOVED_BYTES_SOFT: usize = 64 << 10;
 
-/// A leader that counts leases looks at the time with every heartbeat. When log time has gone on by
-/// more than so many of them, nobody could renew a lease meanwhile: the process or its machine
-/// slept, or its clock was set.
-const LEAP_HEARTBEATS: u32 = 10;
-
 /// When to look again for keys that were due and could not be named.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -48,23 +43,11 @@ impl Node {
     /// last entry that has named some is still on its way.
     pub(in crate::core) fn ends_at(&self) -> Instant {
         let first = self.state.store.first_end().filter(|_| self.may_remove(self.removal));
-        let look = match self.state.store.counts_leases() {
-            true => self.ticked_at.after(self.config.heartbeat),
-            false => Instant::NEVER,
-        };
+        let look = self.lease_clock_at();
         let Some(first) = first else { return look };
         let left = Duration::from_millis(first.0.saturating_sub(self.state.read_time.0));
         let left = if self.removes_later { left.max(RETRY_PAUSE) } else { left };
         self.ticked_at.after(left).min(look)
-    }
-
-    /// Whether log time has leapt since the last tick, while there were leases.
-    fn notices_leap(&mut self) -> bool {
-        let time = self.state.read_time;
-        let counts = self.state.store.counts_leases();
-        let before = std::mem::replace(&mut self.leases_at, counts.then_some(time));
-        let leap = self.config.heartbeat * LEAP_HEARTBEATS;
-        before.is_some_and(|before| Duration::from_millis(time.0.saturating_sub(before.0)) > leap)
     }
 
     /// Whether this node may name keys in an entry, behind the one at `last`.
@@ -76,19 +59,8 @@ impl Node {
     pub(in crate::core) fn end_due_keys(&mut self, now: &Now) {
         self.ticked_at = now.monotonic;
         let time = self.state.read_time;
-        self.removes_later = false;
-        if self.notices_leap() && self.is_ready() {
-            // As at the start of a term, it gives all leases their whole time again.
-            let may_push = self.may_remove(LogIndex(0));
-            let pushed = may_push.then(|| self.push_own(&Command::new(Op::Noop))).flatten();
-            let Some(index) = pushed else {
-                // At the next tick it has still leapt.
-                self.leases_at = Some(LogTimeMs(0));
-                self.removes_later = true;
-                return;
-            };
-            self.removal = index;
-        }
+        let leases_until = self.tick_lease_clock();
+        self.removes_later = leases_until.is_none() && self.state.store.counts_leases();
         let first = self.state.store.first_end().filter(|first| *first <= time);
         if first.is_some() && !self.may_remove(self.removal) {
             return;
@@ -99,7 +71,8 @@ impl Node {
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut keys) = (0, 0);
         // One lease is ended as a whole, however many keys it has.
-        let leases = self.state.store.due_leases(time).take_while(|item| {
+        let leases = leases_until.into_iter().flat_map(|time| self.state.store.due_leases(time));
+        let leases = leases.take_while(|item| {
             let fits = keys < removed_max;
             keys += 1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
             fits
@@ -185,10 +158,7 @@ impl Node {
         if self.log.open_bytes() > 0 {
             return Some(LogIndex(self.log.next_index().0 - 1));
         }
-        let mut list = Vec::new();
-        let removal = Removal::encode(Reason::Ended, std::iter::empty(), &mut list);
-        let pushed = self.push_own(&Command::new(Op::Remove(removal)));
-        pushed.or_else(|| self.room.is_last().then_some(LogIndex(0)))
+        self.push_expiry(None).or_else(|| self.room.is_last().then_some(LogIndex(0)))
     }
 }
 

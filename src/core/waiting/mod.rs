@@ -7,6 +7,7 @@
 //!   (`read_index`), and waits for that (`read_queue`).
 //! - `raise` raises the cluster version for commands that need it; `endings` removes keys at their
 //!   deadline; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
+//! - `lease_clock` keeps time in which no renewal was possible from counting against leases.
 //! - `forwards` has messages that are published at another node than the leader.
 //! - [`copies`]: WAIT, for more copies of a write that is done.
 //! - `lookup`: when to look for requests that have waited too long.
@@ -15,6 +16,7 @@ pub mod copies;
 mod endings;
 pub mod eviction;
 pub(in crate::core) mod forwards;
+pub(in crate::core) mod lease_clock;
 mod lookup;
 mod memory;
 mod raise;

@@ -28,6 +28,17 @@ impl Node {
         Ok(())
     }
 
+    /// Returns the cluster version under which a command runs that this node admits now; `None` if
+    /// a new leader has yet to apply entries that may raise it.
+    #[must_use]
+    pub fn version_for_writes(&self) -> Option<u16> {
+        let in_force = self.state.charter.version;
+        if !self.raft.is_leader() || in_force == cluster_version::NEWEST {
+            return Some(in_force);
+        }
+        self.is_ready().then(|| in_force.max(self.raised).max(self.common_version()))
+    }
+
     /// The highest version that all members are known to compute.
     fn common_version(&self) -> u16 {
         let older = self.oldest_members(cluster_version::NEWEST);

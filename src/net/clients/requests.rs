@@ -5,8 +5,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::resp::ExportCommand;
-use kvorum_protocol::resp::acl::in_name_of;
+use kvorum_protocol::resp::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_protocol::{
     Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch, resp,
 };
@@ -160,13 +161,13 @@ impl ClientState {
         terms: &Terms,
         print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if self.access.is_judged {
+        if self.access.is_judged || uses_leases(request) && self.user() != DEFAULT {
             return self.carry_out_judged(turn, tag, request, terms, print);
         }
         self.carry_out_freely(turn, tag, request, terms, print)
     }
 
-    /// The same for a client that may not do everything.
+    /// Executes a request that depends on its user: for its permissions, or as a lease's owner.
     #[cold]
     fn carry_out_judged(
         &mut self,
@@ -186,8 +187,15 @@ impl ClientState {
             turn.server.latencies.refuse(reason);
             return Outcome::Answered;
         }
+        let with_leases = match request {
+            Request::Write(_) if uses_leases(request) => match turn.node.version_for_writes() {
+                Some(version) => version >= HARDENED,
+                None => return Outcome::Later,
+            },
+            _ => true,
+        };
         let mut scratch = Vec::new();
-        let named = in_name_of(self.user(), request, &mut scratch);
+        let named = in_name_of(self.user(), request, with_leases, &mut scratch);
         let request = named.as_ref().unwrap_or(request);
         // Of another type, so that what others go through has one caller, and becomes a part of it.
         let mut print = Some(print);

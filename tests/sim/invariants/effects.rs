@@ -9,7 +9,7 @@ use kvorum::core::SessionBounds;
 use kvorum::core::state::sessions::Sessions;
 use kvorum::core::state::store::Store;
 use kvorum_protocol::command::{Call, Expected};
-use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence};
+use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, cluster_version};
 
 use super::keys::Keys;
 use super::locks::Locks;
@@ -138,8 +138,12 @@ impl Effects {
                 self.locks.end_due(removal);
                 return None;
             }
-            Op::Noop | Op::Raise { .. } => {
-                self.locks.restart();
+            Op::Noop => {
+                self.locks.begin_term(cluster_version::OLDEST);
+                return None;
+            }
+            Op::Raise { version, .. } => {
+                self.locks.begin_term(version);
                 return None;
             }
             _ => return None,

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 
 use kvorum::core::state::store::Store;
+use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::Removal;
 use kvorum_protocol::keyspace::LEASES;
+use kvorum_protocol::limits::LEASE_GRACE_MS;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::locks::{DATABASE, GUARDED, LOCK};
@@ -13,6 +15,10 @@ use crate::locks::{DATABASE, GUARDED, LOCK};
 struct Lease {
     ttl_ms: u64,
     deadline: LogTimeMs,
+    /// What outages have added since the deadline was set, without the grace.
+    paused_ms: u64,
+    /// The grace that is not part of the deadline yet.
+    grace_ms: u64,
     /// The entry that has given it the lock; 0: it waits.
     token: LogIndex,
 }
@@ -23,8 +29,12 @@ pub struct Locks {
     /// The entry that is executed, and its log time.
     now: (LogIndex, LogTimeMs),
     leases: BTreeMap<u64, Lease>,
-    /// The last entry that has found leases when a leader began.
+    /// The log time of the entry before it.
+    previous: LogTimeMs,
+    cluster_version: u16,
+    /// The end of the last outage with leases before cluster version 4, and from that version on.
     restarted: Option<LogTimeMs>,
+    resumed: Option<LogTimeMs>,
     /// The token of the last write that only the holder may make.
     written: LogIndex,
 }
@@ -32,6 +42,7 @@ pub struct Locks {
 impl Locks {
     /// Another entry.
     pub fn advance(&mut self, index: LogIndex, time: LogTimeMs) {
+        self.previous = self.now.1;
         self.now = (index, time);
     }
 
@@ -44,29 +55,50 @@ impl Locks {
         self.holder().is_some_and(|holder| holder.token == token)
     }
 
-    /// Time without a leader does not count.
-    fn end(&self, lease: &Lease) -> LogTimeMs {
-        let restarted = self.restarted.map_or(0, |time| time.0 + lease.ttl_ms);
-        lease.deadline.max(LogTimeMs(restarted))
+    /// Returns when a lease expires, without and with the outages from cluster version 4 on.
+    fn ends(&self, lease: &Lease) -> (LogTimeMs, LogTimeMs) {
+        let whole_ttl = |from: Option<LogTimeMs>| from.map_or(0, |time| time.0 + lease.ttl_ms);
+        let base = lease.deadline.0.max(whole_ttl(self.restarted));
+        let extended = (base + lease.paused_ms + lease.grace_ms).min(whole_ttl(self.resumed));
+        (LogTimeMs(base), LogTimeMs(base.max(extended)))
     }
 
-    /// A term begins.
-    pub fn restart(&mut self) {
-        if !self.leases.is_empty() || self.restarted.is_some() {
-            self.restarted = Some(self.now.1);
+    /// A term begins, or the cluster version rises.
+    pub fn begin_term(&mut self, cluster_version: u16) {
+        self.cluster_version = self.cluster_version.max(cluster_version);
+        self.outage(self.previous);
+    }
+
+    fn outage(&mut self, since: LogTimeMs) {
+        if self.leases.is_empty() && self.restarted.or(self.resumed).is_none() {
+            return;
         }
+        let time = self.now.1;
+        if self.cluster_version < HARDENED {
+            self.restarted = Some(time);
+            return;
+        }
+        let since = since.max(self.resumed.replace(time).unwrap_or_default());
+        self.leases
+            .values_mut()
+            .for_each(|lease| lease.paused_ms += time.0.saturating_sub(since.0));
     }
 
-    /// The leader has named leases that are due, as it believes.
+    /// The leader has recorded a pause, or named leases whose deadline has passed.
     pub fn end_due(&mut self, removal: Removal<'_>) {
         for removed in removal.iter().filter(|removed| removed.database == LEASES) {
+            if let Some(since) = removed.paused_since() {
+                self.outage(since);
+                continue;
+            }
             let id = u64::from_be_bytes(removed.key.try_into().expect("an id"));
             let Some(lease) = self.leases.get(&id) else { continue };
-            let end = self.end(lease);
+            let (base, end) = self.ends(lease);
             if end <= self.now.1 {
                 self.leases.remove(&id);
-            } else if let Some(lease) = self.leases.get_mut(&id) {
-                lease.deadline = lease.deadline.max(end);
+            } else if let Some(lease) = self.leases.get_mut(&id).filter(|it| it.deadline < end) {
+                let grace_ms = if end > base { 0 } else { lease.grace_ms };
+                *lease = Lease { deadline: end, paused_ms: 0, grace_ms, ..*lease };
             }
         }
     }
@@ -84,26 +116,28 @@ impl Locks {
     pub fn run(&mut self, words: &[&str]) -> String {
         let (index, time) = self.now;
         let number = |word: &str| word.parse::<u64>().expect("a number");
-        let later = |ttl_ms: u64| LogTimeMs(time.0 + ttl_ms);
+        let started = |ttl_ms: u64, token| {
+            let deadline = LogTimeMs(time.0 + ttl_ms);
+            Lease { ttl_ms, deadline, paused_ms: 0, grace_ms: LEASE_GRACE_MS, token }
+        };
         match *words {
             ["LOCK", LOCK, ttl_ms, _] => {
                 let (ttl_ms, is_free) = (number(ttl_ms), self.holder().is_none());
                 let token = if is_free { index } else { LogIndex(0) };
-                let lease = Lease { ttl_ms, deadline: later(ttl_ms), token };
-                self.leases.insert(index.0, lease);
+                self.leases.insert(index.0, started(ttl_ms, token));
                 format!("*2\r\n:{index}\r\n:{token}\r\n")
             }
             ["LEASE", "KEEPALIVE", id] => {
                 let lease = self.leases.get_mut(&number(id));
                 let left_ms = lease.map_or(0, |lease| {
-                    lease.deadline = later(lease.ttl_ms);
+                    *lease = started(lease.ttl_ms, lease.token);
                     lease.ttl_ms
                 });
                 format!("*1\r\n:{left_ms}\r\n")
             }
             ["LEASE", "INFO", id] => {
                 let Some(lease) = self.leases.get(&number(id)) else { return "_\r\n".to_owned() };
-                let left_ms = self.end(lease).0.saturating_sub(time.0);
+                let left_ms = self.ends(lease).1.0.saturating_sub(time.0);
                 let (keys, waits_for) = match lease.token {
                     LogIndex(0) => (0, format!("${}\r\n{LOCK}\r\n", LOCK.len())),
                     _ => (1, "_\r\n".to_owned()),

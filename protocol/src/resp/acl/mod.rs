@@ -15,6 +15,7 @@ mod requests;
 mod selector;
 mod user;
 
+pub use super::commands::leases::owners::uses_leases;
 pub use denials::{Context, Denials};
 pub use requests::in_name_of;
 pub(super) use user::modifier_version;

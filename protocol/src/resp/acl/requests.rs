@@ -5,7 +5,9 @@ use super::{Denial, User};
 use crate::command::{Call, Command, Op, Transaction, TransactionBuilder};
 use crate::request::{Read, Request};
 use crate::resp::args::Args;
+use crate::resp::commands::leases::owners::needs_owner;
 use crate::resp::commands::resolve;
+use crate::resp::commands::row::Run;
 use crate::resp::spelled::Spelled;
 
 impl User {
@@ -76,49 +78,57 @@ impl User {
     }
 }
 
-/// The same request, whose scripts name the user with whose rights they are to run: they do so when
-/// it is applied, on every node alike. `None` when there is no script in it.
+/// Returns the request with its user named in each script, and `with_leases` in each lease command,
+/// so that every node applies the same permissions. `None` when the request has no such command.
 pub fn in_name_of<'s>(
     user: &str,
     request: &Request<'_>,
+    with_leases: bool,
     scratch: &'s mut Vec<u8>,
 ) -> Option<Request<'s>> {
     scratch.clear();
     match *request {
         Request::Read(Read::Call(call)) => {
-            let call = named(user, call, scratch)?;
+            let call = named(user, call, with_leases, scratch)?;
             Some(Request::Read(Read::Call(call)))
         }
         Request::Read(Read::Transaction(transaction)) => {
-            let transaction = all_named(user, transaction, scratch)?;
+            let transaction = all_named(user, transaction, with_leases, scratch)?;
             Some(Request::Read(Read::Transaction(transaction)))
         }
         Request::Write(Command { session, op: Op::Call(call) }) => {
-            let op = Op::Call(named(user, call, scratch)?);
+            let op = Op::Call(named(user, call, with_leases, scratch)?);
             Some(Request::Write(Command { session, op }))
         }
         Request::Write(Command { session, op: Op::Transaction(transaction) }) => {
-            let op = Op::Transaction(all_named(user, transaction, scratch)?);
+            let op = Op::Transaction(all_named(user, transaction, with_leases, scratch)?);
             Some(Request::Write(Command { session, op }))
         }
         _ => None,
     }
 }
 
-fn is_script(call: Call<'_>) -> bool {
-    // Nothing else has movable keys.
-    resolve(Args::new().load(call)).is_ok_and(|row| row.has_movable_keys())
+fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
+    // Only scripts have movable keys.
+    resolve(Args::new().load(call))
+        .is_ok_and(|row| row.has_movable_keys() || with_leases && needs_owner(row))
 }
 
-/// The words of a call that runs a script in the name of a user.
+/// The words of a call that runs in the name of a user.
 fn words<'a>(user: &'a str, call: Call<'a>) -> Vec<&'a [u8]> {
-    let only_reads = resolve(Args::new().load(call)).is_ok_and(|row| row.reads());
+    let only_reads =
+        resolve(Args::new().load(call)).is_ok_and(|row| matches!(row.run, Run::Look(_)));
     let run: &[u8] = if only_reads { b"RUN_RO" } else { b"RUN" };
     [b"ACL", run, user.as_bytes()].into_iter().chain(call.iter()).collect()
 }
 
-fn named<'s>(user: &str, call: Call<'_>, scratch: &'s mut Vec<u8>) -> Option<Call<'s>> {
-    if !is_script(call) {
+fn named<'s>(
+    user: &str,
+    call: Call<'_>,
+    with_leases: bool,
+    scratch: &'s mut Vec<u8>,
+) -> Option<Call<'s>> {
+    if !needs_name(call, with_leases) {
         return None;
     }
     Call::encode(call.database(), words(user, call).into_iter(), scratch);
@@ -128,14 +138,19 @@ fn named<'s>(user: &str, call: Call<'_>, scratch: &'s mut Vec<u8>) -> Option<Cal
 fn all_named<'s>(
     user: &str,
     transaction: Transaction<'_>,
+    with_leases: bool,
     scratch: &'s mut Vec<u8>,
 ) -> Option<Transaction<'s>> {
-    if !transaction.calls(true).chain(transaction.calls(false)).any(is_script) {
+    if !transaction
+        .calls(true)
+        .chain(transaction.calls(false))
+        .any(|call| needs_name(call, with_leases))
+    {
         return None;
     }
     let mut builder = TransactionBuilder::default();
     transaction.checks().for_each(|check| builder.check(&check));
-    let words = |call| match is_script(call) {
+    let words = |call| match needs_name(call, with_leases) {
         true => words(user, call),
         false => call.iter().collect(),
     };

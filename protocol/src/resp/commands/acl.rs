@@ -5,6 +5,7 @@
 //! Everybody who has not logged in is `default`, who is there before anybody has changed it.
 
 use super::command::help;
+use super::leases::owners::Owned;
 use super::options::word;
 use super::row::{
     ABOUT, About, Answered, Argument, Kind, Row, Run, Scene, Secrets, argument, many, optional,
@@ -385,7 +386,10 @@ fn run_script<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let user = acting(args, keys)?;
-    run_as(&user, args.rest(3), keys, reply)
+    match Owned::of(args, reply.cluster_version) {
+        Some(command) => command.change(&user, keys, reply),
+        None => run_as(&user, args.rest(3), keys, reply),
+    }
 }
 
 fn run_reading_script<'a>(
@@ -394,7 +398,10 @@ fn run_reading_script<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let user = acting(args, keys)?;
-    look_as(&user, args.rest(3), keys, reply)
+    match Owned::of(args, reply.cluster_version) {
+        Some(command) => command.look(&user, keys, reply),
+        None => look_as(&user, args.rest(3), keys, reply),
+    }
 }
 
 fn who_am_i<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {

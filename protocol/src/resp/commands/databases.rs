@@ -5,6 +5,7 @@ use super::keys::{READ, copied};
 use super::options::word;
 use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, optional, token};
 use super::words::{database, integer, is, short_integer};
+use crate::cluster_version::HARDENED;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::DATABASES;
 use crate::notices::Class;
@@ -283,7 +284,18 @@ fn swapdb<'a>(
 ) -> Answered<'a> {
     short_integer(args.get(1)).map_err(|_| CommandError::Words("ERR invalid first DB index"))?;
     short_integer(args.get(2)).map_err(|_| CommandError::Words("ERR invalid second DB index"))?;
-    keys.swap(database(args.get(1))?, database(args.get(2))?);
+    let (one, other) = (database(args.get(1))?, database(args.get(2))?);
+    // Locks stay in their database, and a script's draft of the state cannot show that.
+    let is_script = keys.leases().is_none();
+    if is_script
+        && keys.cluster_version() >= HARDENED
+        && (keys.has_locks(one) || keys.has_locks(other))
+    {
+        return Err(CommandError::Words(
+            "ERR a script cannot swap a database that has locks; send SWAPDB directly or in MULTI",
+        ));
+    }
+    keys.swap(one, other);
     reply.simple("OK");
     Ok(())
 }

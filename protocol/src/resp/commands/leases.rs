@@ -1,5 +1,7 @@
 //! Leases, and locks that wait for their turn. Redis has neither.
 
+pub(in crate::resp) mod owners;
+
 use super::command::help;
 use super::key_spec::{KeySpec, KeyUse};
 use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many};
@@ -193,30 +195,35 @@ fn revoke<'a>(
     Ok(())
 }
 
-/// The lease that so many more keys are to belong to.
-fn with_room(
+/// Parses the id of a lease, and checks that the keys in `added` can be attached to it.
+fn accepting<'a>(
     keys: &mut dyn KeyspaceMut,
     word: &[u8],
-    more: usize,
+    mut added: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> Result<LogIndex, CommandError<'static>> {
     const _: () = assert!(KEYS_PER_LEASE_MAX == 65_536);
     let id = id(word)?;
-    keys.lease(id).ok_or(ENDED)?;
-    match leases(keys)?.has_room(id, more) {
-        true => Ok(id),
-        false => Err(CommandError::Words(
+    keys.lease_owner(id).ok_or(ENDED)?;
+    let leases = leases(keys)?;
+    if !leases.has_room(id, added.len()) {
+        return Err(CommandError::Words(
             "ERR at most 65536 keys belong to one lease; grant another one for the rest",
-        )),
+        ));
     }
+    if added.any(|key| leases.holder(key).is_some_and(|holder| holder != id)) {
+        return Err(CommandError::Words(
+            "ERR one of the keys is a lock that another lease holds; use LOCK to wait for it",
+        ));
+    }
+    Ok(id)
 }
 
 fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity("lease|set"));
     }
-    let pairs = args.pairs_from(3);
-    let id = with_room(keys, args.get(2), pairs.len())?;
-    for (key, value) in pairs {
+    let id = accepting(keys, args.get(2), args.pairs_from(3).map(|(key, _)| key))?;
+    for (key, value) in args.pairs_from(3) {
         store(keys, key, value, None);
         leases(keys)?.attach(id, key);
     }
@@ -229,7 +236,7 @@ fn attach<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let id = with_room(keys, args.get(2), args.len() - 3)?;
+    let id = accepting(keys, args.get(2), args.from(3))?;
     let leases = leases(keys)?;
     let attached = args.from(3).filter(|key| leases.attach(id, key)).count();
     reply.unsigned(attached as u64);

@@ -24,7 +24,7 @@ mod functions;
 pub(super) mod key_spec;
 mod keys;
 mod lcs;
-mod leases;
+pub(super) mod leases;
 mod lists;
 mod numbers;
 mod object;

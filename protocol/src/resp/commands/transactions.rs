@@ -13,6 +13,7 @@ use crate::resp::connection_state::ConnectionState;
 use crate::resp::dispatch::Action;
 use crate::resp::encode::Reply;
 use crate::resp::queue::Exec;
+use crate::resp::run::watch_stamp;
 use crate::resp::shape::Shape;
 
 const TRANSACTION: About = About {
@@ -147,11 +148,11 @@ fn watch<'a>(
     Ok(Action::Request { request: Request::Read(Read::Call(call)), shape: Shape::Watch })
 }
 
-/// The version of each key: what `EXEC` compares later.
+/// Returns the stamp of each key, which `EXEC` compares later.
 fn versions<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     reply.array(args.len() - 1);
     for key in args.from(1) {
-        reply.unsigned(keys.find(key).map_or(0, |found| found.version.0));
+        reply.unsigned(keys.find(key).map_or(0, |found| watch_stamp(keys, found.version).0));
     }
     Ok(())
 }

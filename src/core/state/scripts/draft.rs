@@ -385,6 +385,10 @@ impl KeyspaceMut for Draft<'_> {
         self.select(self.database);
     }
 
+    fn has_locks(&self, database: u8) -> bool {
+        self.state.has_locks(self.places[usize::from(database)])
+    }
+
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
         if self.state.is_notified(class) {
             self.said.push((self.database, Said::Named { class, name, key: key.into() }));

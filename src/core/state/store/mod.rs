@@ -68,6 +68,8 @@ pub struct Store {
     applied: LogIndex,
     /// Its log time.
     time: LogTimeMs,
+    /// The log time of the entry before it.
+    previous_time: LogTimeMs,
     /// Whether an item keeps the entry that created its key: from cluster version 2 on.
     keeps_creation: bool,
     databases: [Database; PLACES],
@@ -104,6 +106,7 @@ impl Store {
             former: None,
             applied: LogIndex(0),
             time: LogTimeMs(0),
+            previous_time: LogTimeMs(0),
             keeps_creation: false,
             databases: [Database::default(); PLACES],
             deadlines: Deadlines::default(),
@@ -169,6 +172,12 @@ impl Store {
         self.time
     }
 
+    /// Returns the log time of the entry before the one that is being applied.
+    #[must_use]
+    pub fn previous_time(&self) -> LogTimeMs {
+        self.previous_time
+    }
+
     /// The last entry that was applied; while one is applied, that.
     #[inline]
     #[must_use]
@@ -180,6 +189,7 @@ impl Store {
     #[inline]
     pub fn advance(&mut self, index: LogIndex, time: LogTimeMs) {
         self.applied = index;
+        self.previous_time = self.time;
         self.time = self.time.max(time);
     }
 
@@ -406,7 +416,7 @@ impl Store {
         let item = shard.remove(hash, |item| item.is(database, key))?;
         let exists = self.exists(&item);
         self.has_lapsed = !exists && !self.is_flushed(&item);
-        self.leases.note_gone(database, key);
+        self.leases.note_gone(&item);
         self.forget(hash, &item);
         exists.then_some(item)
     }

@@ -50,6 +50,8 @@ impl Store {
             return;
         }
         self.orders.begin_again();
+        // Flushed items may move to shards that the sweep has passed.
+        self.sweeping = self.sweeping.map(|_| 0);
         let shards = std::mem::replace(&mut self.shards, empty_shards());
         let table_bytes = shards.iter().map(Shard::bytes).sum();
         self.former = Some(Box::new(Former { shards, hasher, next: 0, table_bytes }));

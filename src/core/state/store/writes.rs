@@ -89,7 +89,8 @@ impl Store {
         true
     }
 
-    /// Those of the item that comes in the place of another, or of none.
+    /// Returns the fields of an item that replaces `before`. Writing a key detaches it from its
+    /// lease, unless it is that lease's lock.
     pub(super) fn fields(
         &self,
         version: LogIndex,
@@ -98,7 +99,8 @@ impl Store {
         deadline: Option<LogTimeMs>,
     ) -> Fields {
         let created = before.filter(|_| self.keeps_creation).map_or(version, Item::created);
-        Fields { created, deadline, lease: None, database }
+        let lease = before.and_then(|before| self.holder_of(before));
+        Fields { created, deadline, lease, database }
     }
 
     /// Gives a key another deadline, or none; answers whether it exists.

@@ -1,0 +1,62 @@
+//! A state that applies entries directly, without a node.
+
+use std::ops::ControlFlow;
+
+use kvorum::core::SessionBounds;
+use kvorum::core::state::State;
+use kvorum::core::state::apply::{apply, for_each_entry};
+use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, Term};
+
+pub struct Replica {
+    pub state: State,
+    /// The log time of the next entry.
+    pub time_ms: u64,
+}
+
+impl Replica {
+    pub fn at_version(version: u16) -> Replica {
+        let state = State::new(1, SessionBounds::default());
+        let mut replica = Replica { state, time_ms: 1_000_000 };
+        replica.raise(version);
+        replica
+    }
+
+    fn apply(&mut self, op: Op<'_>) {
+        let (index, time) = (self.state.store.applied().next(), LogTimeMs(self.time_ms));
+        let mut builder = BatchBuilder::new(index);
+        builder.push(&Command::new(op));
+        let batch = builder.seal(Term(1), time, 0).expect("it has an entry");
+        let _ = for_each_entry(
+            batch.bytes(),
+            BATCH_HEADER_BYTES,
+            index,
+            &mut self.state,
+            |state| &state.store,
+            |state, entry| {
+                apply(state, time, entry);
+                ControlFlow::Continue(())
+            },
+        );
+    }
+
+    /// Begins a term under a cluster version.
+    pub fn raise(&mut self, version: u16) {
+        self.apply(Op::Raise { version, secret: &[7; 16] });
+    }
+
+    /// Applies a command, and returns its reply with spaces for line ends.
+    pub fn say(&mut self, line: &str) -> String {
+        let (words, mut bytes): (Vec<_>, _) = (line.split(' ').collect(), Vec::new());
+        Call::encode(0, words.into_iter().map(str::as_bytes), &mut bytes);
+        self.apply(Op::Call(Call::written(&bytes)));
+        String::from_utf8_lossy(&self.state.reply).replace("\r\n", " ").trim().to_owned()
+    }
+
+    /// Applies a command that grants a lease, and returns the lease's id.
+    pub fn grant(&mut self, line: &str) -> u64 {
+        assert!(!self.say(line).starts_with('-'), "{line}");
+        self.state.store.applied().0
+    }
+}
