@@ -3,7 +3,7 @@
 use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS, HARDENED, NEWEST};
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::acl::User;
-use kvorum_protocol::resp::{Args, ScriptKeys, run, run_for_script, run_transaction};
+use kvorum_protocol::resp::{Args, ScriptKeys, Writes, run, run_for_script, run_transaction};
 
 use crate::model::Model;
 use crate::table::{check, names};
@@ -42,7 +42,7 @@ fn in_transaction(cluster_version: u16, call: &str) -> String {
 
 fn in_script(cluster_version: u16, user: Option<&User>, call: &str) -> String {
     let (mut model, bytes, mut out) = (model(cluster_version), encoded(call), Vec::new());
-    let (mut keys, mut args) = (ScriptKeys::Change(&mut model, true), Args::new());
+    let (mut keys, mut args) = (ScriptKeys::Change(&mut model, Writes::All), Args::new());
     run_for_script(user, &mut keys, args.load(Call::written(&bytes)), usize::MAX, &mut out);
     String::from_utf8(out).unwrap()
 }
