@@ -26,8 +26,11 @@ pub const LEASES: u8 = DATABASES + 2;
 /// Another one, which has the users.
 pub const USERS: u8 = DATABASES + 3;
 
-/// The databases that a store has, with these four.
-pub const PLACES: usize = DATABASES as usize + 4;
+/// Holds the replicated settings, from cluster version 4 on.
+pub const SETTINGS: u8 = DATABASES + 4;
+
+/// The number of databases in a store, including the internal ones.
+pub const PLACES: usize = SETTINGS as usize + 1;
 
 /// A script, and what it is given.
 #[derive(Clone, Copy, Debug)]
@@ -260,6 +263,9 @@ pub trait KeyspaceMut: Keyspace {
     fn is_memory_full(&self) -> bool {
         false
     }
+
+    /// Reports that the [`SETTINGS`] database has changed.
+    fn reload_settings(&mut self) {}
 
     /// Leases, to change; `None` where there are none, as for scripts.
     fn leases(&mut self) -> Option<&mut dyn Leases> {

@@ -3,6 +3,7 @@
 //! A length from the network or the disk is compared with a bound here before anything is
 //! allocated for it.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The longest key, in bytes: `key_length` is a `u16`.
@@ -52,6 +53,19 @@ pub const SCRIPT_BYTES_MAX_WHEN_FULL: usize = 16 << 10;
 
 /// Reads that a follower reports to the leader in one message, for LRU and LFU eviction.
 pub const REPORTED_READS_MAX: usize = 8192;
+
+/// The default of `script-steps-max`: the steps that the scripts of one entry or one read may take.
+/// It amounts to one to four seconds.
+pub const SCRIPT_STEPS_DEFAULT: i64 = 200_000_000;
+
+/// The values that `script-steps-max` may have. The highest stays within [`LONG_COMMAND_MAX`].
+pub const SCRIPT_STEPS_RANGE: RangeInclusive<i64> = 100_000..=2_000_000_000;
+
+/// The most bytes of keys, values and messages that one script may write.
+pub const SCRIPT_WRITE_BYTES_MAX: usize = 512 << 20;
+
+/// A node whose reactor executes commands for this long without a break stops sending keepalives.
+pub const LONG_COMMAND_MAX: Duration = Duration::from_secs(60);
 
 /// The most leases that a cluster keeps.
 pub const LEASES_MAX: usize = 1 << 20;

@@ -193,7 +193,8 @@ pub struct ServeFlags {
     #[arg(long, value_name = "POLICY")]
     pub evict: Option<String>,
 
-    /// Which things that happen to keys are published, in letters of Redis, such as KEA for all
+    /// Keyspace events to publish, in Redis's letters such as KEA, until CONFIG SET sets them for
+    /// the cluster
     /// [default: none]
     #[arg(long, value_name = "LETTERS")]
     pub notify_keyspace_events: Option<String>,

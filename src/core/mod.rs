@@ -57,6 +57,7 @@ pub use output::{
 };
 pub use raft::audit::Disagreement;
 pub use raft::clock::ClockJump;
+pub use raft::keepalive::Keepalive;
 pub use raft::member_changes::ChangeRefusal;
 pub use raft::room::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use recovery::{Recovery, ReplayError};

@@ -8,6 +8,7 @@
 //! - `log_io`: the threads that write the log and read it back;
 //! - `busy_poll`: how the loop and the log thread stay awake between two writes;
 //! - `snapshots`: those that write snapshots and read them;
+//! - `watchdog`: keeps the node in its cluster during a long command;
 //! - `logs`: what the process says of itself;
 //! - `start`: from a configuration to a running node, or to the line that says why not.
 //!
@@ -29,6 +30,7 @@ mod reactor;
 mod signals;
 mod snapshots;
 mod start;
+mod watchdog;
 
 pub use log_io::{Fetched, LogReader};
 pub use logs::{Style as LogStyle, Tone, finish as finish_log, say, say_event, start as start_log};

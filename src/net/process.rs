@@ -1,5 +1,8 @@
 //! What the kernel knows of this process.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
 use rustix::process::{Resource, getrlimit};
 
 /// What it uses.
@@ -16,7 +19,8 @@ pub struct ProcessUse {
 impl ProcessUse {
     /// As it is now: two files to read.
     pub fn read() -> ProcessUse {
-        let (cpu_user_us, cpu_system_us) = cpu_micros().unwrap_or_default();
+        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+        let (cpu_user_us, cpu_system_us) = cpu_micros(&stat).unwrap_or_default();
         let resident_bytes = resident_bytes().unwrap_or_default();
         ProcessUse { resident_bytes, cpu_user_us, cpu_system_us }
     }
@@ -35,9 +39,33 @@ fn resident_bytes() -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// User and system time of the process; see proc_pid_stat(5), fields 14 and 15.
-fn cpu_micros() -> Option<(u64, u64)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+/// Lets another thread check whether a thread makes progress.
+pub struct ThreadProbe {
+    /// `None` without `/proc`.
+    stat: Option<File>,
+    /// User and system time at the last check.
+    cpu_micros: (u64, u64),
+}
+
+impl ThreadProbe {
+    /// Returns a probe of the calling thread.
+    pub fn current() -> ThreadProbe {
+        ThreadProbe { stat: File::open("/proc/thread-self/stat").ok(), cpu_micros: (0, 0) }
+    }
+
+    /// Whether the thread is runnable, or has used CPU time since the last call. True if the
+    /// kernel does not report it.
+    pub fn is_running(&mut self) -> bool {
+        let mut buffer = [0; 1024];
+        let read = self.stat.as_ref().and_then(|file| file.read_at(&mut buffer, 0).ok());
+        let stat = String::from_utf8_lossy(&buffer[..read.unwrap_or(0)]);
+        let Some(cpu_micros) = cpu_micros(&stat) else { return true };
+        std::mem::replace(&mut self.cpu_micros, cpu_micros) != cpu_micros || stat.contains(") R ")
+    }
+}
+
+/// Returns the user and system time in a stat file; see proc_pid_stat(5), fields 14 and 15.
+fn cpu_micros(stat: &str) -> Option<(u64, u64)> {
     // The name of the process may hold anything, but the last parenthesis closes it.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ').skip(11);
@@ -46,4 +74,28 @@ fn cpu_micros() -> Option<(u64, u64)> {
         Some(ticks * 1_000_000 / rustix::param::clock_ticks_per_second())
     };
     Some((micros()?, micros()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[test]
+    fn a_blocked_thread_is_not_running() {
+        assert!(ThreadProbe::current().is_running());
+        let ((sender, probes), (release, blocked)) = (channel(), channel::<()>());
+        let thread = std::thread::spawn(move || {
+            sender.send(ThreadProbe::current()).unwrap();
+            blocked.recv().unwrap_err();
+        });
+        let (mut probe, start) = (probes.recv().unwrap(), std::time::Instant::now());
+        while probe.is_running() {
+            assert!(start.elapsed().as_secs() < 60, "the thread never counts as blocked");
+            std::thread::yield_now();
+        }
+        drop(release);
+        thread.join().unwrap();
+    }
 }

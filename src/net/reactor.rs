@@ -13,6 +13,8 @@
 
 mod connections;
 mod finish;
+mod isolation;
+mod long_commands;
 mod read_ahead;
 mod sleep;
 mod snapshots;
@@ -35,6 +37,7 @@ use slab::Slab;
 use super::listener::Listener;
 use super::peer::{self, Peers, PeersConfig};
 use super::signals::{Order, Orders};
+use super::watchdog::{Activity, Watchdog};
 use super::{busy_poll, clock};
 use crate::config::Fsync;
 use crate::core::{Disagreement, Instant, Node, Now, Output, SessionBounds};
@@ -82,6 +85,8 @@ pub struct Reactor {
     /// Nobody is accepted before this.
     opens_at: Instant,
     orders: Orders,
+    activity: Arc<Activity>,
+    _watchdog: Watchdog,
     connections: Connections,
     /// Distinguishes the connections that a slot has held, so that neither a late event nor a late
     /// answer reaches a stranger.
@@ -133,6 +138,8 @@ pub struct Reactor {
     members_version: u64,
     /// When this node found that the cluster has removed it.
     retired_at: Option<Instant>,
+    /// When this node counts as isolated; `NEVER` while it has a leader.
+    isolated_at: Instant,
 }
 
 /// What the loop is put together from.
@@ -187,6 +194,8 @@ impl Reactor {
             Peers::start(config, registry, PEER_LISTENER, Arc::clone(&waker))
         };
         let peers = peers.map(start).transpose()?;
+        let (activity, links) = (orders.activity(), peers.as_ref().map(Peers::shared_links));
+        let watchdog = Watchdog::start(Arc::clone(&activity), links, node.config().heartbeat)?;
         Ok(Reactor {
             poll,
             waker,
@@ -194,6 +203,8 @@ impl Reactor {
             accept_at: None,
             opens_at: Instant::default(),
             orders,
+            activity,
+            _watchdog: watchdog,
             connections: Slab::with_capacity(server.connections_max),
             generation: 0,
             resp_listener: None,
@@ -229,6 +240,7 @@ impl Reactor {
             stopping: false,
             members_version: 0,
             retired_at: None,
+            isolated_at: Instant::NEVER,
         })
     }
 
@@ -290,7 +302,8 @@ impl Reactor {
             Err(error) => return Err(Fatal::Poll(error)),
             Ok(()) => {}
         }
-        let now = clock::now();
+        self.activity.begin_turn();
+        let mut now = clock::now();
         self.server.begin_turn(now.monotonic, self.node.state().bytes());
         let is_idle = events.is_empty();
         self.note_events(events, &now);
@@ -310,6 +323,7 @@ impl Reactor {
         if half.is_none() || self.queue.is_empty() || self.node.deadline() <= now.monotonic {
             let applied = self.node.applied();
             self.hear_log(&now)?;
+            self.skip_long_command(&mut now);
             has_answered_half = half.is_some() && self.node.applied() > applied;
         }
         self.hear_peers(&now)?;
@@ -324,12 +338,15 @@ impl Reactor {
             self.submit(&now);
         }
         self.speak(&now);
+        self.skip_long_command(&mut now);
         self.retry_backlog(&now);
         self.resume_slowed(&now);
         self.heed_users(&now);
+        self.check_isolation(&now);
         self.accept(&now);
         self.answer_windows(&now);
-        self.serve_queue(&now, half.filter(|_| !self.log.is_busy()));
+        self.watched(|this| this.serve_queue(&now, half.filter(|_| !this.log.is_busy())));
+        self.skip_long_command(&mut now);
         self.hash_passwords(&now);
         if !self.node.is_alone() {
             // What reads ask the other members leaves in their own turn.
@@ -340,6 +357,7 @@ impl Reactor {
         if !has_answered_half {
             self.hear_log(&now)?;
         }
+        self.skip_long_command(&mut now);
         self.submit(&now);
         self.flush_peers(&now);
         self.tell_audience(&now);
@@ -451,7 +469,8 @@ impl Reactor {
         let is_full_of_reads = |node: &Node| node.is_full_of_reads(LogIndex(0));
         let reads_lack_room = !self.await_backlog.is_empty() && is_full_of_reads(&self.node);
         let applied_before = self.node.applied();
-        while self.node.poll(&mut self.out) {
+        self.node.decide();
+        while self.watched(|this| this.node.poll(&mut this.out)) {
             self.deliver(now);
         }
         let answered = waiting.saturating_sub(self.node.writers().waiting);

@@ -24,6 +24,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::logs::{AuditFile, Tone, finish, say_event};
 use super::peer::{SecretError, read_password, read_secret};
 use super::start::certificates::Loaded;
+use super::watchdog::Activity;
 
 /// What the node may take from the wish to stop to its end, whatever the disk does. With the last
 /// words behind it that makes two seconds.
@@ -54,6 +55,7 @@ pub struct Signals {
     read_again: UnixStream,
     node: ToNode,
     serves: Arc<AtomicBool>,
+    activity: Arc<Activity>,
 }
 
 /// Brings orders to the node.
@@ -79,6 +81,7 @@ pub struct Orders {
     /// Readable when there are any.
     bell: UnixStream,
     serves: Arc<AtomicBool>,
+    activity: Arc<Activity>,
 }
 
 /// From here on signals do not end the process by themselves.
@@ -100,8 +103,9 @@ pub fn register() -> io::Result<(Signals, Orders)> {
     let (sender, orders) = channel();
     let serves = Arc::new(AtomicBool::new(false));
     let node = ToNode { orders: sender, bell: Arc::new(ours) };
-    let signals = Signals { stop, read_again, node, serves: Arc::clone(&serves) };
-    Ok((signals, Orders { orders, bell, serves }))
+    let activity = Arc::<Activity>::default();
+    let orders = Orders { orders, bell, serves: serves.clone(), activity: activity.clone() };
+    Ok((Signals { stop, read_again, node, serves, activity }, orders))
 }
 
 impl Signals {
@@ -121,10 +125,7 @@ impl Signals {
     ) {
         let mut asked_at: Option<Instant> = None;
         loop {
-            let left = asked_at.map(|at| STOP_MAX.saturating_sub(at.elapsed()));
-            if left.is_some_and(|left| left.is_zero()) {
-                end(1, "stopped without the last writes: the disk does not answer");
-            }
+            let left = asked_at.map(|at| self.time_left(at));
             if self.wait(left) {
                 return;
             }
@@ -154,6 +155,22 @@ impl Signals {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Returns how long to wait for a node that was asked to stop at `asked_at`, or ends the
+    /// process if its time is over.
+    fn time_left(&self, asked_at: Instant) -> Duration {
+        let left = |since: Instant| STOP_MAX.checked_sub(since.elapsed());
+        if let Some(left) = left(asked_at) {
+            return left;
+        }
+        if self.activity.is_busy() {
+            // Nothing is lost: the log has every acknowledged write, and is replayed at the start.
+            end(0, "stopped during a long command");
+        }
+        // The time that the reactor spent in a long command is not the disk's fault.
+        let left = self.activity.busy_at().and_then(left);
+        left.unwrap_or_else(|| end(1, "stopped without the last writes: the disk does not answer"))
     }
 
     /// Sleeps until there is something to do, or `left` is over; answers whether the node ended.
@@ -198,6 +215,11 @@ impl Orders {
     /// From now on there may be something to finish before the end.
     pub fn begin(&self) {
         self.serves.store(true, Ordering::Release);
+    }
+
+    /// The reactor's activity, which the signal thread reads.
+    pub fn activity(&self) -> Arc<Activity> {
+        Arc::clone(&self.activity)
     }
 
     /// Readable when there are orders.

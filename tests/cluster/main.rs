@@ -8,6 +8,8 @@ mod examples;
 mod kills;
 mod large_values;
 mod libraries;
+mod listeners;
+mod long_commands;
 mod many_keys;
 mod membership;
 mod messages;

@@ -1,6 +1,7 @@
 //! Pipelines of endless scripts: the members and other clients are served between two of them.
 
 use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
 use crate::support::until;
 
 const SCRIPTS: usize = 60;
@@ -9,6 +10,8 @@ const SCRIPTS: usize = 60;
 #[test]
 fn a_node_answers_between_the_scripts_of_one_pipeline() {
     let cluster = Cluster::start_with(1, 1, &["--quorum-timeout-ms", "60000"]);
+    let mut admin = Resp::connect(cluster.address(cluster.leader()));
+    assert_eq!(admin.ask(&["CONFIG", "SET", "script-steps-max", "5000000"]), ["+OK "]);
     for (id, name) in [(cluster.leader(), "EVAL"), (1, "EVAL_RO"), (2, "EVAL_RO")] {
         cluster.wait_until_applied(&[1, 2]);
         let command =

@@ -122,6 +122,18 @@ impl World {
     }
 
     fn speak(&self, process: &mut Process, said: &mut Said) {
+        process.core.decide();
+        // Some entries count as long: the watchdog sends a keepalive while they are applied.
+        let (applied, committed) = (process.core.applied(), process.core.status().committed);
+        if applied < committed
+            && committed.0.is_multiple_of(4)
+            && let Some(keepalive) = process.core.keepalive()
+        {
+            let members = process.core.members().members().iter().map(|member| member.id);
+            let others = members.filter(|id| *id != process.core.config().id);
+            let recipients = others.filter(|id| keepalive.is_for(*id));
+            said.messages.extend(recipients.map(|id| (id, keepalive.message.clone())));
+        }
         while process.core.poll(&mut process.out) {
             said.take(&mut process.out, &self.members);
         }

@@ -50,6 +50,8 @@ pub struct Facts<'a> {
     pub log_level: LogLevel,
     /// What is published of the things that happen to keys.
     pub notices: Notices,
+    /// The step limit of scripts that is in force.
+    pub script_steps_max: i64,
     /// What connections may still subscribe to, in bytes: see
     /// [`SUBSCRIPTION_BYTES_MAX`](crate::limits::SUBSCRIPTION_BYTES_MAX).
     pub subscription_room_bytes: usize,

@@ -62,7 +62,8 @@ pub use args::{Args, Arguments};
 pub use command_error::code_of_refusal;
 pub(crate) use commands::cluster_version_of;
 pub use commands::{
-    ExportCommand, ExportOptions, REDIS_VERSION, credentials, data_commands, delete_one, lists_keys,
+    ExportCommand, ExportOptions, REDIS_VERSION, credentials, data_commands, delete_one,
+    is_subscription, lists_keys, replicate_call,
 };
 pub use connection_state::ConnectionState;
 pub use decimal::{encode_number, parse_integer};
@@ -77,13 +78,13 @@ pub use glob::matches;
 pub use hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use memory::{MemoryNeed, OUT_OF_MEMORY};
 pub use observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work};
-pub use orders::{LogLevel, Order, Setting};
+pub use orders::{LogLevel, NOTIFY_KEYSPACE_EVENTS, Order, SCRIPT_STEPS_MAX, Setting};
 pub use push::Push;
 pub use run::{
-    check_call, grows_data, is_alone, is_message, is_read, look, look_at_all, run, run_slice,
-    run_transaction,
+    check_call, grows_data, is_alone, is_forwardable, is_message, is_read, look, look_at_all, run,
+    run_slice, run_transaction,
 };
-pub use script::{ScriptKeys, Writes, run_for_script};
+pub use script::{ScriptKeys, Writes, run_for_script, table_work};
 pub use shape::Shape;
 pub use slice::Slice;
 pub use slow_log::SlowLog;

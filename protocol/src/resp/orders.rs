@@ -6,6 +6,12 @@ use super::subscriptions::SubscriptionKind;
 use super::tracking::Tracking;
 use crate::notices::Notices;
 
+/// The name of the replicated setting that selects the keyspace events to publish.
+pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
+
+/// The name of the replicated setting that limits the steps of scripts.
+pub const SCRIPT_STEPS_MAX: &str = "script-steps-max";
+
 /// What the node does once the command is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
@@ -53,24 +59,43 @@ pub enum Setting {
     SlowerThan(Option<u64>),
     /// `notify-keyspace-events`.
     Notices(Notices),
+    /// `script-steps-max`.
+    ScriptStepsMax(i64),
     /// `slowlog-max-len`.
     SlowLogLength(usize),
     /// `loglevel`.
     LogLevel(LogLevel),
 }
 
-/// The name and the value, as `CONFIG SET` takes them.
+impl Setting {
+    /// Whether it is a setting of the cluster, which is stored in the log, and not one of a node.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        matches!(self, Setting::Notices(_) | Setting::ScriptStepsMax(_))
+    }
+
+    /// Returns the name and the value, as `CONFIG SET` takes them.
+    pub(super) fn pair(&self) -> (&'static str, String) {
+        match self {
+            Setting::ClientOutputMax(bytes) => ("client-output-max", bytes.to_string()),
+            Setting::ConnectionsMax(count) => ("maxclients", count.to_string()),
+            Setting::MemoryMax(bytes) => ("maxmemory", bytes.unwrap_or(0).to_string()),
+            Setting::SlowerThan(us) => {
+                ("slowlog-log-slower-than", us.map_or_else(|| "-1".into(), |us| us.to_string()))
+            }
+            Setting::Notices(notices) => (NOTIFY_KEYSPACE_EVENTS, notices.to_string()),
+            Setting::ScriptStepsMax(steps) => (SCRIPT_STEPS_MAX, steps.to_string()),
+            Setting::SlowLogLength(length) => ("slowlog-max-len", length.to_string()),
+            Setting::LogLevel(level) => ("loglevel", level.word().into()),
+        }
+    }
+}
+
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Setting::ClientOutputMax(bytes) => write!(f, "client-output-max {bytes}"),
-            Setting::ConnectionsMax(count) => write!(f, "maxclients {count}"),
-            Setting::MemoryMax(bytes) => write!(f, "maxmemory {}", bytes.unwrap_or(0)),
-            Setting::SlowerThan(None) => f.write_str("slowlog-log-slower-than -1"),
-            Setting::SlowerThan(Some(us)) => write!(f, "slowlog-log-slower-than {us}"),
-            Setting::Notices(notices) => write!(f, "notify-keyspace-events \"{notices}\""),
-            Setting::SlowLogLength(length) => write!(f, "slowlog-max-len {length}"),
-            Setting::LogLevel(level) => write!(f, "loglevel {}", level.word()),
+        match (self, self.pair()) {
+            (Setting::Notices(_), (name, value)) => write!(f, "{name} \"{value}\""),
+            (_, (name, value)) => write!(f, "{name} {value}"),
         }
     }
 }

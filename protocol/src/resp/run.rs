@@ -66,6 +66,13 @@ pub fn is_message(call: Call<'_>) -> bool {
     resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Run::Publish(_)))
 }
 
+/// Whether a follower forwards a call to the leader: a message, or a change of replicated settings.
+/// The follower can give the reply to both without running them.
+#[must_use]
+pub fn is_forwardable(call: Call<'_>) -> bool {
+    is_message(call) || super::commands::sets_valid_settings(Args::new().load(call))
+}
+
 /// Whether a call only reads the state. What is no command at all changes nothing either.
 #[must_use]
 pub fn is_read(call: Call<'_>) -> bool {

@@ -7,10 +7,10 @@ use super::commands::resolve_in;
 use super::commands::row::{Row, State};
 use super::commands::words::{database, integer, is};
 use super::encode::Reply;
-use crate::cluster_version::COUNTED_LOOPS;
+use crate::cluster_version::{COUNTED_LOOPS, HARDENED};
 use crate::error::DecodeError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::limits::{KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::LogTimeMs;
 
 /// The state as a script has it.
@@ -73,6 +73,24 @@ pub fn run_for_script(
 /// What it takes to look at one key among all.
 const KEY_WORK: usize = 256;
 
+/// Returns the work of one pass over the hash table in search of a database's keys. The table holds
+/// the keys of all databases; an empty database needs no pass.
+#[must_use]
+pub fn table_work(keys: &dyn Keyspace, database: u8) -> usize {
+    const EMPTY_TABLE_WORK: usize = 32 << 10;
+    if keys.count(database).keys == 0 {
+        return 0;
+    }
+    EMPTY_TABLE_WORK + 32 * (0..DATABASES).map(|number| keys.count(number).keys).sum::<usize>()
+}
+
+/// Returns the largest `COUNT` of a `SCAN`.
+fn scan_count(args: Arguments<'_>) -> usize {
+    let is_count = |at: &usize| is(args.get(*at), "COUNT");
+    let counts = (2..args.len() - 1).filter(is_count).map(|at| integer(args.get(at + 1)));
+    counts.flatten().max().map_or(10, |count| usize::try_from(count).unwrap_or(0))
+}
+
 /// Some commands look at whole values, and answer with a number.
 fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let length = |at: usize| {
@@ -88,13 +106,17 @@ fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
         // It compares each byte with each.
         ("lcs", _) => are_keys.map(length).fold(16, usize::saturating_mul),
         // Where keys can change, their draft counts how many are looked at.
-        ("keys", ScriptKeys::Look(keys, number)) => KEY_WORK * keys.count(*number).keys,
-        ("scan", ScriptKeys::Look(keys, number)) => {
-            let is_count = |at: &usize| is(args.get(*at), "COUNT");
-            let counts = (2..args.len() - 1).filter(is_count).map(|at| integer(args.get(at + 1)));
-            let count =
-                counts.flatten().max().map_or(10, |count| usize::try_from(count).unwrap_or(0));
-            KEY_WORK * keys.count(*number).keys.min(count)
+        (name @ ("keys" | "scan" | "randomkey"), ScriptKeys::Look(keys, number)) => {
+            let all = keys.count(*number).keys;
+            let visited = match name {
+                "keys" => all,
+                "scan" => all.min(scan_count(args)),
+                _ => 1,
+            };
+            let work = if name == "randomkey" { 0 } else { KEY_WORK * visited };
+            // The fewer keys a database has, the more of the table lies between two of them.
+            let is_counted = keys.cluster_version() >= HARDENED;
+            work + if is_counted { table_work(*keys, *number) / all.max(1) * visited } else { 0 }
         }
         _ => 0,
     }
@@ -104,6 +126,8 @@ fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
 fn further_work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let ScriptKeys::Change(keys, _) = keys else { return 0 };
     match row.name {
+        // The draft counts its index, and the keys that are visited.
+        "scan" | "randomkey" if keys.cluster_version() >= HARDENED => 0,
         // All keys are put in order.
         "keys" | "scan" | "randomkey" => KEY_WORK * keys.count(keys.database()).keys,
         "set" if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) => {

@@ -87,6 +87,7 @@ pub fn facts() -> Facts<'static> {
         connections_room: 10_000,
         client_output_max: 256 << 20,
         notices: Notices::default(),
+        script_steps_max: kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT,
         log_level: LogLevel::Notice,
         subscription_room_bytes: 1 << 20,
     }

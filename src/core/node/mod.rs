@@ -126,6 +126,8 @@ pub struct Node {
     pub(super) removal: LogIndex,
     /// The log has no room to remove keys that are due.
     pub(super) removes_later: bool,
+    /// No waiting request times out before this: see [`Node::note_long_command`].
+    pub(super) timeouts_resume_at: Instant,
     /// The time of the last tick.
     pub(super) ticked_at: Instant,
     /// For [`time_writes`](Node::time_writes).
@@ -205,6 +207,7 @@ impl Node {
             eviction: LogIndex(0),
             evictor: Evictor::default(),
             removes_later: false,
+            timeouts_resume_at: Instant::default(),
             ticked_at: Instant::default(),
             stopwatch: Stopwatch::default(),
             lease_clock: LeaseClock::default(),
@@ -274,7 +277,9 @@ impl Node {
         } else {
             self.tick_election();
         }
-        self.refuse_late_requests();
+        if self.now >= self.timeouts_resume_at {
+            self.refuse_late_requests();
+        }
         self.look_at_log_time(now);
         seeded!(self, OwnClockEndsKeys, self.end_keys_by(now.wall_ms));
         self.end_due_keys(now);
@@ -301,13 +306,19 @@ impl Node {
 
     // Speech
 
+    /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
+    /// [`poll`](Node::poll) must follow before any request.
+    pub fn decide(&mut self) {
+        self.win_election();
+        self.advance_commit();
+    }
+
     /// Decides, applies, answers and sends. True when there is more to say than one output should
     /// hold: deliver this one and poll again.
     pub fn poll(&mut self, out: &mut Output) -> bool {
         self.answer_waits(None);
         out.replies.append(&mut self.replies);
-        self.win_election();
-        self.advance_commit();
+        self.decide();
         self.answer_other_writes(out);
         self.settle_asks();
         let mut more = self.apply_committed(out);
@@ -397,20 +408,23 @@ impl Node {
     /// When the shell should call [`tick`](Node::tick) next, if nothing else happens.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        let waits = self.waits.deadline();
-        let requests = self.writes.deadline().min(self.reads.deadline()).min(waits);
-        let requests = requests.min(self.forwards.deadline());
         if self.state.store.has_chores() || self.applying.is_paused || self.is_eviction_due() {
             return self.now;
         }
+        let requests = self.writes.deadline().min(self.reads.deadline());
+        let requests = requests.min(match &self.leading {
+            Some(leading) => leading.rounds.deadline(),
+            None => self.asks.deadline(self.ask_patience()),
+        });
+        let requests = requests.max(self.timeouts_resume_at);
+        let requests = requests.min(self.waits.deadline()).min(self.forwards.deadline());
         match &self.leading {
             Some(leading) => requests.min(leading.deadline(self.is_alone())).min(self.ends_at()),
             None => {
-                let asks = self.asks.deadline(self.ask_patience());
                 let votes = self.raft.vote_lsn() > self.log.durable_lsn();
                 let election = self.election_deadline.unwrap_or_default();
                 let election = if votes { Instant::NEVER } else { election };
-                requests.min(asks).min(election)
+                requests.min(election)
             }
         }
     }

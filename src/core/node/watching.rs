@@ -5,6 +5,7 @@ use kvorum_protocol::{LogIndex, Notices};
 use super::Node;
 use crate::core::seeded::seeded;
 use crate::core::state::history::{Position, Step, Told};
+use crate::core::state::settings;
 
 impl Node {
     /// Where to read what comes behind the entry at `told`; `None` when that is not all kept any
@@ -48,8 +49,9 @@ impl Node {
         self.state.history.notices()
     }
 
-    /// From now on these are.
-    pub fn set_notices(&mut self, notices: Notices) {
+    /// Sets this node's own `notify-keyspace-events`, unless the cluster has the setting.
+    pub fn set_notices(&mut self, default: Notices) {
+        let notices = settings::keyspace_events(&self.state.store).unwrap_or(default);
         self.state.history.set_notices(notices);
     }
 

@@ -267,6 +267,7 @@ impl Node {
         // All nodes of a cluster order their keys alike, so that a SCAN can go on at any of them.
         state.store.rekey(self.state.store.secret());
         self.state = state;
+        self.set_notices(self.notices());
         seeded!(self.seed_state());
     }
 

@@ -92,14 +92,13 @@ impl Leading {
         }
     }
 
-    /// When there is something to do.
+    /// The next heartbeat, check-quorum or transfer timeout.
     pub fn deadline(&self, is_alone: bool) -> Instant {
-        let reads = self.rounds.deadline();
         if is_alone {
-            return reads;
+            return Instant::NEVER;
         }
         let transfer = self.transfer.as_ref().map_or(Instant::NEVER, |transfer| transfer.deadline);
-        self.next_heartbeat().min(self.count_at).min(transfer).min(reads)
+        self.next_heartbeat().min(self.count_at).min(transfer)
     }
 
     fn next_heartbeat(&self) -> Instant {

@@ -7,6 +7,7 @@
 //!   side. `receive` looks at each message first, `install` sends snapshots and takes them.
 //! - `membership`: the list in force; `member_changes`: how it changes.
 //! - `versions`: what the members' programs know of each other; `clock`: what time it is.
+//! - `keepalive`: staying in the cluster during a long command.
 //! - [`audit`]: whether all nodes have the same state.
 //!
 //! Here stands who leads: terms, votes and roles (Raft paper, section 5.2), with pre-vote (thesis,
@@ -17,6 +18,7 @@ pub(in crate::core) mod clock;
 mod election;
 pub(in crate::core) mod following;
 mod install;
+pub(in crate::core) mod keepalive;
 pub(in crate::core) mod leading;
 pub mod log;
 pub(in crate::core) mod member_changes;

@@ -32,6 +32,12 @@ impl Node {
         self.versions.learn(id, cluster_version);
     }
 
+    /// Whether a cluster version is in force, or all members are known to support it.
+    #[must_use]
+    pub fn supports(&self, version: u16) -> bool {
+        self.state.charter.version >= version || self.oldest_members(version).next().is_none()
+    }
+
     /// The members by the list in force, voters and learners without this node, that are not known
     /// to know `version`, by their ids. Each with the highest that it knows, or `None` when this
     /// process has never met it.

@@ -34,6 +34,8 @@ pub enum Bug {
     CountsStaleAcks,
     /// A follower commits what the leader has committed, though its own entries may differ.
     CommitsUnmatched,
+    /// A busy leader announces the end of its log as the commit index.
+    KeepaliveCommitsEarly,
     /// After a truncation the durable mark still covers the entries that were cut.
     DurableMarkSurvivesTruncation,
     /// A follower does not look whether the entry before an Append is its own.
@@ -146,7 +148,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every one.
-    pub const ALL: [Bug; 67] = [
+    pub const ALL: [Bug; 68] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -160,6 +162,7 @@ impl Bug {
         Bug::TruncatesBehindAppend,
         Bug::CountsStaleAcks,
         Bug::CommitsUnmatched,
+        Bug::KeepaliveCommitsEarly,
         Bug::DurableMarkSurvivesTruncation,
         Bug::SkipsLogCheck,
         Bug::ReadsBeforeNoop,

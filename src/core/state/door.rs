@@ -13,6 +13,7 @@ use crate::core::state::charter::Charter;
 use crate::core::state::history::History;
 use crate::core::state::leases;
 use crate::core::state::scripts::Scripts;
+use crate::core::state::settings;
 use crate::core::state::store::{Item, KeyHash, Store};
 
 /// One database, to look at.
@@ -127,7 +128,7 @@ impl Keyspace for View<'_> {
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.look(script, self, reply);
+        self.scripts.limited(self.store).look(script, self, reply);
     }
 }
 
@@ -345,15 +346,15 @@ impl Keyspace for Door<'_> {
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.look(script, self, reply);
+        self.scripts.limited(self.store).look(script, self, reply);
     }
 
     fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {
-        self.scripts.library(code, reply)
+        self.scripts.limited(self.store).library(code, reply)
     }
 
     fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
-        self.scripts.compiles(source, reply)
+        self.scripts.limited(self.store).compiles(source, reply)
     }
 }
 
@@ -436,12 +437,18 @@ impl KeyspaceMut for Door<'_> {
         self.store.is_full
     }
 
+    fn reload_settings(&mut self) {
+        if let Some(notices) = settings::keyspace_events(self.store) {
+            self.history.set_notices(notices);
+        }
+    }
+
     fn leases(&mut self) -> Option<&mut dyn Leases> {
         Some(self)
     }
 
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
-        let (scripts, version) = (self.scripts, self.version);
+        let (scripts, version) = (self.scripts.limited(self.store), self.version);
         scripts.change(script, self, version, reply)
     }
 }

@@ -17,6 +17,7 @@ pub mod outcome;
 pub mod replies;
 pub mod scripts;
 pub mod sessions;
+pub mod settings;
 pub mod snapshot;
 pub mod store;
 
@@ -128,6 +129,12 @@ impl State {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.store.bytes() + self.sessions.bytes() + self.replies.bytes()
+    }
+
+    /// Returns the step limit of scripts that is in force.
+    #[must_use]
+    pub fn script_steps_max(&self) -> i64 {
+        scripts::steps_max(self.charter.version, &self.store)
     }
 
     /// How many steps scripts have taken on this state, those that only read among them.

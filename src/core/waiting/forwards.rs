@@ -1,5 +1,5 @@
-//! Messages that clients publish at a node that does not lead. The leader makes an entry of each,
-//! and says which one it is; this node answers when it has applied that entry.
+//! Messages and replicated settings that a follower forwards to the leader. The leader appends an
+//! entry for each and returns its index; the follower replies when it has applied that entry.
 //!
 //! Nothing is sent twice: it might be published twice. What is lost on its way, or with its leader,
 //! is answered as a write whose outcome is open.
@@ -7,7 +7,7 @@
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{FORWARDED_BYTES_MAX, Limits};
 use kvorum_protocol::peer::Message;
-use kvorum_protocol::resp::{check_call, is_message};
+use kvorum_protocol::resp::{check_call, is_forwardable, is_message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 
 use crate::core::node::{Node, Options, Violation, WriteOutcome};
@@ -16,9 +16,6 @@ use crate::core::time::{Instant, Now};
 
 /// How many may wait at once.
 const FORWARDS_MAX: usize = 4096;
-
-/// The first cluster version whose nodes take them.
-const SINCE_CLUSTER_VERSION: u16 = 2;
 
 /// The answer to what another node has forwarded goes there and not to a connection: none has this
 /// name.
@@ -34,6 +31,8 @@ struct Forward {
     term: Term,
     /// The entry; `None` until the leader has said so.
     index: Option<LogIndex>,
+    /// The reply once the entry is applied.
+    reply: &'static [u8],
 }
 
 /// All that wait.
@@ -62,8 +61,8 @@ impl Node {
     ) -> Option<WriteOutcome> {
         let leader = self.raft.leader().filter(|leader| *leader != self.config.id)?;
         let Command { session: None, op: Op::Call(call) } = *command else { return None };
-        let is_known = self.versions.of(leader).is_some_and(|known| known >= SINCE_CLUSTER_VERSION);
-        if !is_known || call.as_bytes().len() > FORWARDED_BYTES_MAX || !is_message(call) {
+        let is_known = self.versions.of(leader) >= Some(command.op.cluster_version());
+        if !is_known || call.as_bytes().len() > FORWARDED_BYTES_MAX || !is_forwardable(call) {
             return None;
         }
         if self.forwards.waiting.len() >= FORWARDS_MAX {
@@ -72,7 +71,8 @@ impl Node {
         let (id, term) = (self.forwards.next_id, self.raft.term());
         let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
         let deadline = now.monotonic.after(timeout);
-        self.forwards.waiting.push(Forward { id, to, deadline, term, index: None });
+        let reply: &[u8] = if is_message(call) { b":0\r\n" } else { b"+OK\r\n" };
+        self.forwards.waiting.push(Forward { id, to, deadline, term, index: None, reply });
         self.forwards.next_id += 1;
         let call = call.as_bytes().to_vec().into();
         self.send(leader, Message::PublishRequest { term, id, call });
@@ -88,7 +88,7 @@ impl Node {
         call: &[u8],
     ) -> Result<(), Violation> {
         let call = Call::decode(call).map_err(|_| Violation("what it publishes is no call"))?;
-        if !is_message(call) || check_call(call, &Limits::MAX).is_err() {
+        if !is_forwardable(call) || check_call(call, &Limits::MAX).is_err() {
             return Err(Violation("what it publishes is no message"));
         }
         let command = Command::new(Op::Call(call));
@@ -121,12 +121,12 @@ impl Node {
         }
         let (applied, now, present) = (self.log.applied(), self.now, self.raft.term());
         let terms = self.log.terms();
-        self.forwards.waiting.retain(|Forward { to, deadline, term, index, .. }| {
+        self.forwards.waiting.retain(|Forward { to, deadline, term, index, reply, .. }| {
             let answer = match index {
                 Some(index) if *index <= applied => match terms.term_at(*index) == Some(*term) {
                     true => {
                         let start = out.values.bytes.len();
-                        out.values.bytes.extend_from_slice(b":0\r\n");
+                        out.values.bytes.extend_from_slice(reply);
                         Answer::Reply { version: *index, start, end: out.values.bytes.len() }
                     }
                     false => Answer::Refused(Refusal::LeaderChanged),

@@ -142,6 +142,7 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
             turn.node.set_memory_max(bytes);
         }
         Setting::Notices(notices) => turn.node.set_notices(notices),
+        Setting::ScriptStepsMax(_) => unreachable!("it is only set through the log"),
         Setting::ConnectionsMax(count) => server.connections_max = count,
         Setting::SlowerThan(threshold_us) => server.control.slow_log.threshold_us = threshold_us,
         Setting::LogLevel(level) => logs::set_level(match level {

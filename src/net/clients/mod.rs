@@ -16,6 +16,7 @@ mod ahead;
 mod audience;
 mod backups;
 mod binary;
+mod catch_up;
 mod connection;
 mod control;
 mod facts;

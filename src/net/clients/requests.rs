@@ -483,6 +483,11 @@ impl ClientState {
         }
     }
 
+    /// Whether the connection's R is 1. `default` is the node's read quorum.
+    pub fn reads_locally(&self, default: Quorum) -> bool {
+        self.read_quorum.unwrap_or(default) == Quorum::Count(1)
+    }
+
     /// Whether so much waits that nothing should be added to it.
     #[inline]
     pub fn waits_for_much(&self) -> bool {

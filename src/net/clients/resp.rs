@@ -1,25 +1,24 @@
 //! Serving RESP: replies in order, commands that concern the node behind everything before them.
 
+mod barrier;
+
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use kvorum_protocol::resp::{
-    Action, After, Args, Arguments, BULK_END, ConnectionState, Decoded, Decoder, Facts, Observed,
-    Order, ProtocolError, Push, Shape, Version, Wait, Work, code_of_refusal, credentials, dispatch,
-    each_read_key, encode, encode_bulk_head, execute,
+    Action, Args, Arguments, BULK_END, ConnectionState, Decoded, Decoder, Observed, ProtocolError,
+    Push, Shape, Version, Wait, Work, code_of_refusal, dispatch, each_read_key, encode,
+    encode_bulk_head,
 };
 use kvorum_protocol::{ErrorCode, Limits, Quorum, Read, Request, Response};
 
 use super::ahead::Next;
-use super::control::obey;
-use super::facts::with_facts;
+use super::catch_up::CatchUp;
 use super::observers::{ACCEPTED, Carried, DONE, show_request};
-use super::opening::{TOO_MANY_OF_USER, refusal};
 use super::replies::Replies;
 use super::requests::{ClientState, Outcome, Terms};
 use super::slots::Slots;
 use super::turn::{Pause, Served, Turn};
-use super::users::Login;
 use crate::config::Fsync;
 use crate::core::state::store::{Item, KeyHash};
 
@@ -41,6 +40,7 @@ pub struct RespSide {
     /// Bytes of the `OK` of `MULTI` and the `QUEUED`s behind it that went to the outbox when the
     /// connection was last served.
     queued_bytes: usize,
+    catch_up: CatchUp,
 }
 
 impl RespSide {
@@ -53,6 +53,7 @@ impl RespSide {
             state: ConnectionState::default(),
             addresses: [peer.to_string(), local],
             queued_bytes: 0,
+            catch_up: CatchUp::Idle,
         }
     }
 
@@ -387,61 +388,6 @@ impl RespSide {
         self.slots.settle(outcome, (version, shape))
     }
 
-    fn barrier(
-        &mut self,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
-        args: Arguments<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Pause> {
-        if !self.slots.is_empty() {
-            return Err(Pause::Answers);
-        }
-        let login = match credentials(args) {
-            Some((user, password)) => {
-                Some(client.log_in(turn, user, password.0).ok_or(Pause::Password)?)
-            }
-            None => None,
-        };
-        if login == Some(Login::TooMany) {
-            turn.server.latencies.refuse_with(ErrorCode::Busy);
-            if self.state.hears() {
-                out.extend_from_slice(refusal(b"*", ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes());
-            }
-            return Ok(());
-        }
-        let login = login.map(|login| login == Login::Done);
-        let [peer, local] = &self.addresses;
-        let addresses = [peer.as_str(), local.as_str()];
-        let state = &mut self.state;
-        let wants_process = [&b"INFO"[..], b"MEMORY"];
-        let wants_process = wants_process.iter().any(|name| args.get(0).eq_ignore_ascii_case(name));
-        let start = out.len();
-        let run = |facts: &Facts<'_>| execute(state, args, facts, out);
-        let after = with_facts(client, addresses, turn, login, wants_process, run);
-        if let Some(code) = code_of_refusal(&out[start..]) {
-            turn.server.latencies.refuse_with(code);
-        }
-        // What a client listens to it is told also when it wants no replies.
-        let is_told = matches!(after, After::Obey(Order::Subscribe(..) | Order::Unsubscribe(..)));
-        if !self.state.hears() && !is_told {
-            out.truncate(start);
-        }
-        if args.get(0).eq_ignore_ascii_case(b"RESET") {
-            client.access = turn.server.users.welcome();
-            crate::crash::set_user(client.id, client.user());
-        }
-        match after {
-            After::Continue => Ok(()),
-            After::Obey(order) => obey(client, turn, order),
-            After::Snapshot => {
-                turn.save_snapshot();
-                Ok(())
-            }
-            After::Close => Err(Pause::Close),
-        }
-    }
-
     /// Tells the client something that it has not asked for now.
     pub fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
         let RespSide { slots, state, .. } = self;
@@ -461,7 +407,8 @@ impl RespSide {
         item: Option<&Item>,
         out: &mut Replies<'_>,
     ) {
-        let RespSide { slots, state, .. } = self;
+        let RespSide { slots, state, catch_up, .. } = self;
+        catch_up.on_response(response);
         out.is_last = slots.len() == 1;
         if let Some(item) = item.filter(|item| out.sends(item.value().len()))
             && slots.is_oldest(tag)

@@ -20,7 +20,9 @@ pub fn live(view: &View) -> Vec<Check> {
     let found = match view.silent_for {
         _ if !view.has_begun => Ok("the node is starting".to_owned()),
         None => Ok("it turns".to_owned()),
-        Some(silent_for) if silent_for < STUCK => Ok(format!("busy for {}", seconds(silent_for))),
+        Some(silent_for) if silent_for < STUCK || view.is_busy => {
+            Ok(format!("busy for {}", seconds(silent_for)))
+        }
         Some(silent_for) => Err(format!("it has not turned for {}", seconds(silent_for))),
     };
     vec![("loop", found)]
@@ -87,6 +89,7 @@ mod tests {
         View {
             has_begun: true,
             silent_for: Some(Duration::from_secs(seconds)),
+            is_busy: false,
             moment: None,
             read: Err(Refusal::ReadTimeout),
             disk_busy_for: Duration::ZERO,
@@ -104,6 +107,7 @@ mod tests {
         let stuck = answer("livez", &live(&silent_for(7)), false);
         assert_eq!(stuck.status, "503 Service Unavailable");
         assert_eq!(stuck.body, "it has not turned for 7.0 s\n");
+        assert!(live(&View { is_busy: true, ..silent_for(7) })[0].1.is_ok(), "a long command");
         let ready = answer("readyz", &ready(&silent_for(2)), false);
         assert_eq!(ready.status, "503 Service Unavailable", "nobody is served meanwhile");
     }

@@ -15,6 +15,7 @@ use crate::core::Refusal;
 use crate::net::clients::Report;
 use crate::net::log_io::SyncTimes;
 use crate::net::reactor::Ending;
+use crate::net::watchdog::Activity;
 use crate::storage::SnapshotCounts;
 
 /// For so long an answer is as good as a new one.
@@ -61,6 +62,7 @@ pub struct Sight {
 struct Beginning {
     waker: Arc<Waker>,
     times: Arc<SyncTimes>,
+    activity: Arc<Activity>,
 }
 
 #[derive(Default)]
@@ -111,9 +113,9 @@ pub fn inquiry(bell: Arc<Waker>) -> (Informant, Inquirer) {
 
 impl Informant {
     /// From now on there is somebody to ask.
-    pub fn begin(&self, waker: Arc<Waker>, times: Arc<SyncTimes>) {
+    pub fn begin(&self, waker: Arc<Waker>, times: Arc<SyncTimes>, activity: Arc<Activity>) {
         // There is one reactor, and it begins once.
-        let _ = self.shared.beginning.set(Beginning { waker, times });
+        let _ = self.shared.beginning.set(Beginning { waker, times, activity });
     }
 
     /// Takes note of who leads in this turn.
@@ -151,6 +153,11 @@ impl Inquirer {
     /// Whether the node has come so far that there is a loop.
     pub fn has_begun(&self) -> bool {
         self.shared.beginning.get().is_some()
+    }
+
+    /// Whether the reactor is executing a long command that makes progress.
+    pub fn is_busy(&self) -> bool {
+        self.shared.beginning.get().is_some_and(|beginning| beginning.activity.is_busy())
     }
 
     /// How long its disk takes.

@@ -21,6 +21,8 @@ pub struct View {
     pub has_begun: bool,
     /// The loop does not answer, for so long.
     pub silent_for: Option<Duration>,
+    /// The loop is executing a long command that makes progress.
+    pub is_busy: bool,
     /// What it has told last.
     pub moment: Option<Moment>,
     /// What became of the last linearizable read.

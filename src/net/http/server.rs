@@ -210,6 +210,7 @@ impl Windows {
         View {
             has_begun: self.inquirer.has_begun(),
             silent_for: self.inquirer.silent_for(Topic::Report, now),
+            is_busy: self.inquirer.is_busy(),
             moment: self.moment(),
             read: match self.inquirer.silent_for(Topic::Read, now) {
                 Some(_) => Err(Refusal::ReadTimeout),

@@ -6,6 +6,7 @@
 //! `outbox`, and `security` its TLS. What is said on it stands in `protocol/src/peer/PEER.md`.
 
 mod inbox;
+mod keepalive;
 mod known;
 mod known_file;
 mod link;
@@ -21,6 +22,7 @@ mod secret_file;
 mod security;
 mod socket;
 
+pub use keepalive::SharedLinks;
 pub use known_file::{KnownError, load as load_known};
 pub use peers::{Peers, PeersConfig, descriptors, is_peer};
 pub use roster::list_members;

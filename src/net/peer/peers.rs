@@ -11,6 +11,7 @@ use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use mio::event::Event;
 use mio::{Interest, Registry, Token, Waker};
 
+use super::keepalive::SharedLinks;
 use super::known::Known;
 use super::known_file::KnownFile;
 use super::link::{End, Link, Origin, Stage};
@@ -124,6 +125,8 @@ pub struct Peers {
     /// One for each other member.
     pub(super) routes: BTreeMap<NodeId, Route>,
     pub(super) links: BTreeMap<u64, Box<Link>>,
+    /// Holds `links` while they are lent to the watchdog.
+    pub(super) shared_links: SharedLinks,
     /// Who is no member any more, but leads until it has handed over.
     pub(super) leaving: Vec<NodeId>,
     links_made: u32,
@@ -178,6 +181,7 @@ impl Peers {
             accept_at: None,
             resolver: Resolver::new(waker),
             links: BTreeMap::new(),
+            shared_links: SharedLinks::default(),
             leaving: Vec::new(),
             links_made: 0,
             queue: VecDeque::new(),

@@ -213,6 +213,7 @@ impl Reactor {
             if self.server.buffers_are_full()
                 || writes_max.is_some_and(|max| self.node.writers().open >= max)
                 || self.node.state().script_steps() >= script_steps_end
+                || self.activity.is_long()
                 || looks_up && clock::monotonic().since(now.monotonic) > TURN_MAX
             {
                 break;

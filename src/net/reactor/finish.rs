@@ -85,7 +85,7 @@ impl Reactor {
         }
         while self.log.is_busy() || self.node.has_records() {
             self.turn(events)?;
-            if clock::monotonic() > deadline {
+            if clock::monotonic() > deadline && !self.activity.is_busy() {
                 return Err(Fatal::LogStuck(FINISH_MAX));
             }
         }

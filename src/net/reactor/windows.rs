@@ -24,7 +24,8 @@ pub enum Ending {
 impl Reactor {
     /// From now on answers what the windows ask.
     pub fn inform(&mut self, informant: Informant) {
-        informant.begin(Arc::clone(&self.waker), self.log_thread.times());
+        let (waker, activity) = (Arc::clone(&self.waker), Arc::clone(&self.activity));
+        informant.begin(waker, self.log_thread.times(), activity);
         self.informant = Some(informant);
     }
 

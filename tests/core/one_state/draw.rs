@@ -3,6 +3,7 @@
 use kvorum::core::state::State;
 use kvorum::core::state::store::HashSecret;
 use kvorum::core::state::store::leases::id_of;
+use kvorum_protocol::cluster_version;
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };
@@ -236,6 +237,7 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
     let (mut log, mut seen): (Vec<Batch>, Vec<_>) = (Vec::new(), Vec::new());
     // Some begin as clusters of the first release, with plain keys.
     let raised_at = draw.rng.random_range(0..6);
+    let upgraded_at = raised_at + draw.rng.random_range(1..BATCHES / 2);
     let mut time = LogTimeMs(1000);
     for number in 0..BATCHES {
         time.0 += draw.rng.random_range(0..150);
@@ -247,6 +249,15 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
         if number == raised_at {
             let secret: [u8; 16] = draw.rng.random();
             builder.push(&Command::new(Op::Raise { version: 2, secret: &secret }));
+        }
+        if number == upgraded_at {
+            let (version, secret) = (cluster_version::NEWEST, draw.rng.random::<[u8; 16]>());
+            builder.push(&Command::new(Op::Raise { version, secret: &secret }));
+            // A low step limit keeps the endless scripts short.
+            let mut call = Vec::new();
+            let words = ["CONFIG", "REPLICATE", "script-steps-max", "500000"];
+            Call::encode(0, words.into_iter().map(str::as_bytes), &mut call);
+            builder.push(&Command::new(Op::Call(Call::written(&call))));
         }
         if draw.rng.random_bool(0.05) {
             builder.push(&Command::new(Op::Noop));

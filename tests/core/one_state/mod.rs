@@ -19,7 +19,7 @@ use kvorum::core::state::store::{Fields, HashSecret};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::keyspace::{FUNCTIONS, LEASES, LIBRARY, USERS};
+use kvorum_protocol::keyspace::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::{
     Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, MemberList, NodeId, Op, Term,
 };
@@ -55,7 +55,7 @@ struct Seen {
 
 fn keys_of(state: &State) -> Vec<Key> {
     let mut keys = Vec::new();
-    for place in (0..PLACES).chain([LIBRARY, FUNCTIONS, LEASES, USERS]) {
+    for place in (0..PLACES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
         state.store.each(place, |item| {
             let (key, value) = (item.key().to_vec(), item.value().to_vec());
             keys.push((place, key, item.version(), item.fields(), value));

@@ -5,6 +5,7 @@
 mod advisories;
 mod beside;
 mod bounds;
+mod commands;
 mod draw;
 mod functions;
 mod hostile;

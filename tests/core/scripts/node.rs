@@ -28,7 +28,16 @@ impl Node {
         let state = State::new(secret, SessionBounds::default());
         let mut node = Node { state, next: LogIndex(1), version: Version::Resp2 };
         node.apply(Op::Raise { version, secret: &[7; 16] });
+        if version >= cluster_version::HARDENED {
+            // Endless scripts end as soon as under the older versions.
+            node.set_steps_max(5_000_000);
+        }
         node
+    }
+
+    pub fn set_steps_max(&mut self, steps: i64) {
+        let reply = self.say(&["CONFIG", "REPLICATE", "script-steps-max", &steps.to_string()]);
+        assert_eq!(reply, r"+OK\r\n");
     }
 
     fn apply(&mut self, op: Op<'_>) {

@@ -1,18 +1,23 @@
 //! `CONFIG`: the settings that clients and tools ask for, under the names of Redis, and those that
-//! Redis does not have. A few can be changed while the node runs, until it starts again.
+//! Redis does not have. `CONFIG SET` changes a node's own settings until its next start. Replicated
+//! settings go through the log, as a `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
 
 use super::command::help;
-use super::row::{About, Answered, Kind, Row, Run, Scene, argument, many};
+use super::row::{About, Answered, Argument, Kind, Row, Run, Scene, argument, many};
 use super::server::SERVER;
 use super::words::{integer, is};
-use crate::limits::DATABASES;
+use crate::cluster_version::HARDENED;
+use crate::command::Call;
+use crate::keyspace::{KeyspaceMut, SETTINGS, within};
+use crate::limits::{DATABASES, SCRIPT_STEPS_RANGE};
 use crate::notices::Notices;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
+use crate::resp::encode::Reply;
 use crate::resp::facts::{Facts, Fsync};
 use crate::resp::glob;
-use crate::resp::orders::{LogLevel, Order, Setting};
+use crate::resp::orders::{LogLevel, NOTIFY_KEYSPACE_EVENTS, Order, SCRIPT_STEPS_MAX, Setting};
 use crate::size;
 
 pub(super) const ROWS: &[Row] = &[Row {
@@ -36,6 +41,11 @@ const ADMIN: About = About {
     ..SERVER
 };
 
+const PAIRS: &[Argument] = &[many(argument(
+    "data",
+    Kind::Block(&[argument("parameter", Kind::String), argument("value", Kind::String)]),
+))];
+
 const SUBCOMMANDS: &[Row] = &[
     Row {
         name: "config|get",
@@ -53,17 +63,23 @@ const SUBCOMMANDS: &[Row] = &[
         name: "config|set",
         arity: -4,
         run: Run::Barrier(set),
-        summary: "Changes settings of this node until it starts again; all of them or none.",
+        summary: "Changes replicated settings, or those of this node until it restarts.",
         about: About {
             since: "2.0.0",
             complexity: "O(N) where N is the number of settings",
-            arguments: &[many(argument(
-                "data",
-                Kind::Block(&[
-                    argument("parameter", Kind::String),
-                    argument("value", Kind::String),
-                ]),
-            ))],
+            arguments: PAIRS,
+            ..ADMIN
+        },
+    },
+    Row {
+        name: "config|replicate",
+        arity: -4,
+        run: Run::Alone(replicate),
+        summary: "Changes replicated settings; the log entry that CONFIG SET makes for them.",
+        about: About {
+            cluster_version: HARDENED,
+            complexity: "O(N) where N is the number of settings",
+            arguments: PAIRS,
             ..ADMIN
         },
     },
@@ -133,6 +149,64 @@ fn set<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
+/// `CONFIG REPLICATE parameter value [parameter value ...]`.
+fn replicate<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let pairs: Vec<_> = parse_replicate(args)?.iter().map(Setting::pair).collect();
+    within(keys, SETTINGS, |settings| {
+        pairs
+            .iter()
+            .for_each(|(name, value)| settings.set(name.as_bytes(), value.as_bytes(), None));
+    });
+    keys.reload_settings();
+    reply.simple("OK");
+    Ok(())
+}
+
+fn parse_replicate(args: Arguments<'_>) -> Result<Vec<Setting>, CommandError<'_>> {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let parse = |(name, value)| {
+        let setting = replicated(name, value).and_then(|it| it.ok_or("not a replicated setting"));
+        setting.map_err(|why| CommandError::NoSetting { name, why })
+    };
+    args.pairs_from(2).map(parse).collect()
+}
+
+/// Whether a command is a `CONFIG REPLICATE` that will succeed.
+pub(in crate::resp) fn sets_valid_settings(args: Arguments<'_>) -> bool {
+    super::resolve(args).is_ok_and(|row| row.name == "config|replicate")
+        && parse_replicate(args).is_ok()
+}
+
+/// Encodes the `CONFIG REPLICATE` for these settings into `scratch`, which must be empty.
+pub fn replicate_call<'a>(settings: &[Setting], scratch: &'a mut Vec<u8>) -> Call<'a> {
+    let pairs: Vec<_> = settings.iter().map(Setting::pair).collect();
+    let mut words = vec!["CONFIG", "REPLICATE"];
+    words.extend(pairs.iter().flat_map(|(name, value)| [*name, value.as_str()]));
+    Call::encode(0, words.into_iter().map(str::as_bytes), scratch);
+    Call::written(scratch)
+}
+
+/// Parses the value of a replicated setting; `None` for any other name.
+fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str> {
+    if is(name, NOTIFY_KEYSPACE_EVENTS) {
+        let notices = Notices::read(value);
+        let notices = notices.ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
+        return Ok(Some(Setting::Notices(notices)));
+    }
+    if is(name, SCRIPT_STEPS_MAX) {
+        let steps = integer(value).ok().filter(|steps| SCRIPT_STEPS_RANGE.contains(steps));
+        let steps = steps.ok_or("argument must be between 100000 and 2000000000 inclusive")?;
+        return Ok(Some(Setting::ScriptStepsMax(steps)));
+    }
+    Ok(None)
+}
+
 /// A setting with another value; `None` for one that only a start can change.
 fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>, &'static str> {
     let number = || integer(value).map_err(|_| "argument couldn't be parsed into an integer");
@@ -158,15 +232,12 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
             count => Setting::ConnectionsMax(count),
         },
         "maxmemory" => Setting::MemoryMax(Some(memory()?).filter(|bytes| *bytes > 0)),
-        "notify-keyspace-events" => Setting::Notices(
-            Notices::read(value).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?,
-        ),
         "slowlog-log-slower-than" => Setting::SlowerThan(match number()? {
             -1 => None,
             us => Some(u64::try_from(us).map_err(|_| "argument must be -1 or more")?),
         }),
         "slowlog-max-len" => Setting::SlowLogLength(size()?),
-        _ => return Ok(None),
+        _ => return replicated(name.as_bytes(), value),
     }))
 }
 
@@ -197,12 +268,13 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         ("maxclients", server.connections_max.to_string()),
         ("maxmemory", server.memory_max.unwrap_or(0).to_string()),
         ("maxmemory-policy", server.memory_policy.to_owned()),
-        ("notify-keyspace-events", facts.notices.to_string()),
+        (NOTIFY_KEYSPACE_EVENTS, facts.notices.to_string()),
         ("port", server.tcp_port.to_string()),
         ("proto-max-bulk-len", server.value_bytes_max.to_string()),
         ("read-quorum", facts.cluster.read_quorum.to_string()),
         ("replica-read-only", "yes".to_owned()),
         ("save", String::new()),
+        (SCRIPT_STEPS_MAX, facts.script_steps_max.to_string()),
         ("slave-read-only", "yes".to_owned()),
         ("slowlog-log-slower-than", slower_than),
         ("slowlog-max-len", facts.slow_log.length_max.to_string()),

@@ -43,12 +43,15 @@ mod version_3;
 pub(super) mod words;
 
 pub(super) use absent::absent_rows;
+pub use config::replicate_call;
+pub(super) use config::sets_valid_settings;
 pub use connection::REDIS_VERSION;
 pub use connection::credentials;
 pub use export::{ExportCommand, ExportOptions};
 pub use keys::delete_one;
 pub use lists::lists_keys;
 pub(super) use publish::check_channel;
+pub use publish::is_subscription;
 pub(super) use replication::host_and_port;
 
 use super::args::{Args, Arguments};

@@ -347,3 +347,9 @@ fn numpat<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     scene.reply.unsigned(patterns as u64);
     Ok(())
 }
+
+/// Whether a command subscribes to channels or patterns.
+#[must_use]
+pub fn is_subscription(args: Arguments<'_>) -> bool {
+    ["subscribe", "psubscribe", "ssubscribe"].iter().any(|name| super::words::is(args.get(0), name))
+}

@@ -4,13 +4,18 @@
 //! ended within its limits ([`Draft::keep`]), and otherwise hears nothing of them.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Index, IndexMut};
 
+use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
-use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
+use kvorum_protocol::resp::table_work;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
+
+use super::scan_index::ScanIndex;
+use crate::core::state::digest::mix;
 
 /// What has become of a key; `None`: it was removed.
 type Change = Option<Value>;
@@ -32,28 +37,26 @@ struct Place {
     /// How many keys there are more or fewer than the state has, or than none if it was flushed.
     keys: isize,
     with_deadline: isize,
+    /// Built by the first `SCAN` or `RANDOMKEY`, and kept up to date from then on.
+    index: OnceCell<ScanIndex>,
 }
 
-/// The changes of all databases. Most scripts change one, and pay for no other.
+/// The changes of all databases. Most scripts use one, and pay for no other.
 #[derive(Default)]
-struct Changed(Vec<Place>);
+struct Changed([OnceCell<Box<Place>>; DATABASES as usize]);
 
 impl Index<usize> for Changed {
     type Output = Place;
 
     fn index(&self, place: usize) -> &Place {
-        static UNCHANGED: Place =
-            Place { is_flushed: false, changes: BTreeMap::new(), keys: 0, with_deadline: 0 };
-        self.0.get(place).unwrap_or(&UNCHANGED)
+        self.0[place].get_or_init(Box::default)
     }
 }
 
 impl IndexMut<usize> for Changed {
     fn index_mut(&mut self, place: usize) -> &mut Place {
-        if self.0.len() <= place {
-            self.0.resize_with(place + 1, Place::default);
-        }
-        &mut self.0[place]
+        self.0[place].get_or_init(Box::default);
+        self.0[place].get_mut().expect("it was just initialized")
     }
 }
 
@@ -101,6 +104,7 @@ impl<'a> Layer<'a> {
             each(key);
         };
         if !self.place.is_flushed {
+            self.charge_table();
             self.state.each(&mut |key| {
                 while let Some((new, change)) = changes.next_if(|(new, _)| &***new < key) {
                     change.iter().for_each(|_| tell(new));
@@ -115,11 +119,47 @@ impl<'a> Layer<'a> {
         self.tire(count);
     }
 
-    /// All keys at once, and no further cursor: how far a part of them reaches may differ between
-    /// nodes, and what a script does must not.
-    fn scan(self, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
-        self.each(&mut |key| each(key, &self.find(key).expect("it was just there")));
-        Some(0)
+    fn is_hardened(self) -> bool {
+        self.state.cluster_version() >= HARDENED
+    }
+
+    /// Counts a pass over the state's hash table, which holds the keys of all databases.
+    fn charge_table(self) {
+        if self.is_hardened() {
+            self.effort.update(|effort| effort + table_work(self.state, self.state.database()));
+        }
+    }
+
+    fn index(self) -> &'a ScanIndex {
+        let each_key = |each: &mut dyn FnMut(&[u8])| {
+            let mut add = |key: &[u8]| {
+                self.effort.update(|effort| effort + 2 * KEY_EFFORT + key.len());
+                each(key);
+            };
+            let changes = &self.place.changes;
+            if !self.place.is_flushed {
+                self.charge_table();
+                // A read-only view, which does not sort the keys first.
+                let state = self.state.of(self.state.database());
+                state.each(&mut |key| _ = (!changes.contains_key(key)).then(|| add(key)));
+            }
+            changes.iter().filter(|(_, change)| change.is_some()).for_each(|(key, _)| add(key));
+        };
+        self.place.index.get_or_init(|| ScanIndex::new(each_key))
+    }
+
+    /// Visits one page, and returns the next cursor. Before cluster version 4 the first page holds
+    /// all keys.
+    fn scan(self, cursor: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> u64 {
+        let mut visit = |key: &[u8]| each(key, &self.find(key).expect("it was just there"));
+        if !self.is_hardened() {
+            self.each(&mut visit);
+            return 0;
+        }
+        self.index().scan(cursor, count, |key| {
+            self.effort.update(|effort| effort + KEY_EFFORT + key.len());
+            visit(key);
+        })
     }
 
     /// Passes over all keys, whatever the node could do: scripts have limits, and what they count
@@ -139,7 +179,11 @@ impl<'a> Layer<'a> {
         });
     }
 
-    fn any(self) -> Option<Cow<'a, [u8]>> {
+    /// Returns the key that `random` selects; before cluster version 4, the first key.
+    fn any(self, random: u64) -> Option<Cow<'a, [u8]>> {
+        if self.is_hardened() {
+            return self.index().pick(random).map(Cow::Borrowed);
+        }
         let mut first = None;
         if self.place.changes.is_empty() && !self.place.is_flushed {
             self.tire(self.state.count(self.state.database()).keys);
@@ -175,6 +219,9 @@ enum Said {
 /// What it costs to look at a key among all, in bytes that are copied in the same time.
 const KEY_EFFORT: usize = 256;
 
+/// The bookkeeping for one changed key or one message, in bytes.
+const CHANGE_BYTES: usize = 128;
+
 /// The state with the changes of a script.
 pub struct Draft<'a> {
     /// Its database is the place of `database`.
@@ -188,6 +235,10 @@ pub struct Draft<'a> {
     /// In their order, with the database that was chosen.
     said: Vec<(u8, Said)>,
     version: LogIndex,
+    /// The state of the generator for `RANDOMKEY`.
+    random: Cell<u64>,
+    /// The bytes of keys, values and messages that the draft holds, at most.
+    bytes: usize,
     /// What the script has made the state do, beyond its arguments and replies, in bytes.
     effort: &'a Cell<usize>,
 }
@@ -197,21 +248,37 @@ impl<'a> Draft<'a> {
     pub fn new(
         state: &'a mut dyn KeyspaceMut,
         version: LogIndex,
+        seed: u64,
         effort: &'a Cell<usize>,
     ) -> Draft<'a> {
         let places = std::array::from_fn(|place| u8::try_from(place).expect("below DATABASES"));
         let (database, changed) = (state.database(), Changed::default());
-        let (swaps, said) = (Vec::new(), Vec::new());
-        Draft { state, database, places, changed, swaps, said, version, effort }
+        let (swaps, said, random) = (Vec::new(), Vec::new(), Cell::new(seed));
+        Draft { state, database, places, changed, swaps, said, version, random, bytes: 0, effort }
+    }
+
+    fn next_random(&self) -> u64 {
+        self.random.update(|random| random.wrapping_add(super::PATTERN));
+        mix(self.random.get(), self.random.get().rotate_left(32) | 1)
+    }
+
+    /// Counts bytes that the draft holds from now on, in place of `freed` others. Beyond the limit
+    /// the script is charged more steps than it has, which ends it.
+    fn hold(&mut self, bytes: usize, freed: usize) {
+        self.bytes = self.bytes + bytes - freed;
+        if self.bytes > SCRIPT_WRITE_BYTES_MAX {
+            self.effort.set(usize::MAX / 2);
+        }
     }
 
     /// Gives the changes to the state.
     pub fn keep(self) {
         let Draft { state, changed, swaps, said, .. } = self;
         for (number, place) in (0..).zip(changed.0) {
-            if !place.is_flushed && place.changes.is_empty() {
+            let is_changed = |place: &Place| place.is_flushed || !place.changes.is_empty();
+            let Some(place) = place.into_inner().filter(|place| is_changed(place)) else {
                 continue;
-            }
+            };
             state.select(number);
             if place.is_flushed {
                 state.flush(number);
@@ -266,12 +333,18 @@ impl<'a> Draft<'a> {
         let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
         place.keys += isize::from(value.is_some()) - isize::from(existed);
         place.with_deadline += isize::from(has_deadline) - isize::from(had_deadline);
-        match earlier {
-            Some(change) => *change = value,
-            None => {
-                place.changes.insert(key.into(), value);
-            }
+        if let Some(index) = place.index.get_mut().filter(|_| existed != value.is_some()) {
+            index.update(key, !existed);
         }
+        let size = |change: &Change| {
+            CHANGE_BYTES + key.len() + change.as_ref().map_or(0, |value| value.bytes.len())
+        };
+        let bytes = size(&value);
+        let replaced = match earlier {
+            Some(change) => Some(std::mem::replace(change, value)),
+            None => place.changes.insert(key.into(), value),
+        };
+        self.hold(bytes, replaced.as_ref().map_or(0, size));
     }
 }
 
@@ -306,8 +379,8 @@ impl Keyspace for Draft<'_> {
         Layer { place: &self.changed[usize::from(number)], ..self.layer() }.count(number)
     }
 
-    fn scan(&self, _: u64, _: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
-        self.layer().scan(each)
+    fn scan(&self, at: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
+        Some(self.layer().scan(at, count, each))
     }
 
     fn range(
@@ -324,7 +397,7 @@ impl Keyspace for Draft<'_> {
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.layer().any()
+        self.layer().any(self.next_random())
     }
 
     fn chance(&self) -> u64 {
@@ -342,10 +415,11 @@ impl KeyspaceMut for Draft<'_> {
         let place = self.place();
         if let Some(Some(value)) = self.changed[place].changes.get_mut(key) {
             // Without a copy: scripts append in loops.
-            self.effort.set(self.effort.get() + end.saturating_sub(value.bytes.len()));
+            let growth = end.saturating_sub(value.bytes.len());
+            self.effort.set(self.effort.get() + growth);
             value.bytes.resize(value.bytes.len().max(end), 0);
             value.bytes[at..end].copy_from_slice(bytes);
-            return;
+            return self.hold(growth, 0);
         }
         let before = self.find(key);
         let deadline = before.and_then(|found| found.deadline);
@@ -397,6 +471,7 @@ impl KeyspaceMut for Draft<'_> {
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.effort.set(self.effort.get() + message.len());
+        self.hold(CHANGE_BYTES + channel.len() + message.len(), 0);
         let (channel, message) = (channel.into(), message.into());
         self.said.push((self.database, Said::Published { channel, message, is_sharded }));
     }
@@ -446,8 +521,8 @@ impl Keyspace for Other<'_, '_> {
         self.draft.count(database)
     }
 
-    fn scan(&self, _: u64, _: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
-        self.layer().scan(each)
+    fn scan(&self, at: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
+        Some(self.layer().scan(at, count, each))
     }
 
     fn range(
@@ -464,7 +539,7 @@ impl Keyspace for Other<'_, '_> {
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.layer().any()
+        self.layer().any(self.draft.next_random())
     }
 
     fn chance(&self) -> u64 {

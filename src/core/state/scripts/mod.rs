@@ -9,11 +9,13 @@ mod json;
 mod lua;
 mod numbers;
 mod pattern;
+mod scan_index;
 mod shebang;
 
 use std::cell::Cell;
 
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_protocol::resp::{Args, OUT_OF_MEMORY, ScriptKeys, Writes};
 use rustix::io::Errno;
@@ -23,21 +25,33 @@ use lua::{Ended, Machine, Start};
 use shebang::{LibraryHead, Shebang};
 
 use crate::core::state::digest::mix;
+use crate::core::state::settings;
+use crate::core::state::store::Store;
 
-/// How many steps the scripts of one entry, or of one read, may take together: some 100 ms at most.
-/// An instruction of Lua is one.
-const STEPS_MAX: i64 = 5_000_000;
+/// The step limit before cluster version 4, which made it a setting.
+const FIXED_STEPS_MAX: i64 = 5_000_000;
 
 const OVER: &[u8] = b"-ERR the script is over the limits of steps and memory; nothing of it is \
     applied, do it in smaller parts\r\n";
+
+/// Replaces [`OVER`] from cluster version 4 on.
+const OVER_SETTING: &[u8] = b"-ERR the script is over the limits of steps and memory, and nothing \
+    was applied; split it, or raise script-steps-max with CONFIG SET\r\n";
+
+/// Returns how many steps the scripts of one entry, or of one read, may take together. A Lua
+/// instruction is one step.
+#[must_use]
+pub fn steps_max(cluster_version: u16, store: &Store) -> i64 {
+    if cluster_version < HARDENED { FIXED_STEPS_MAX } else { settings::script_steps_max(store) }
+}
 
 /// Runs scripts. What it keeps between two of them has no part in what they do.
 #[derive(Default)]
 pub struct Scripts {
     /// Made by [`reserve`](Scripts::reserve), or else for the first script.
     machine: Cell<Option<Box<Machine>>>,
-    /// How many steps are left to the entry or the read.
-    steps: Cell<i64>,
+    /// The steps left to the entry or the read; `None` until its first script.
+    steps: Cell<Option<i64>>,
     /// How many all scripts have taken.
     steps_total: Cell<u64>,
     /// The cluster version in force.
@@ -48,7 +62,7 @@ impl Scripts {
     /// Another entry, or another read, has all steps again.
     #[inline]
     pub fn begin(&self, cluster_version: u16) {
-        self.steps.set(STEPS_MAX);
+        self.steps.set(None);
         self.cluster_version.set(cluster_version);
     }
 
@@ -64,6 +78,24 @@ impl Scripts {
     /// Takes over the interpreter of a state that is being replaced.
     pub fn inherit(&mut self, former: &mut Scripts) {
         self.machine.swap(&former.machine);
+    }
+
+    /// Looks up the step limit for the first script of an entry or a read. Other commands do not
+    /// pay for that.
+    pub fn limited(&self, store: &Store) -> &Scripts {
+        if self.steps.get().is_none() {
+            self.steps.set(Some(steps_max(self.cluster_version.get(), store)));
+        }
+        self
+    }
+
+    fn steps_left(&self) -> i64 {
+        self.steps.get().expect("the limit is looked up before a script runs")
+    }
+
+    /// Returns a random seed. It includes the steps left, so that no two scripts get the same.
+    fn seed(&self, chance: u64) -> u64 {
+        mix(chance ^ PATTERN, self.steps_left().unsigned_abs() | 1)
     }
 
     /// How many steps all scripts have taken.
@@ -133,14 +165,13 @@ impl Scripts {
             lua::put_error(out, &[OUT_OF_MEMORY.as_bytes()]);
             return false;
         };
-        let ended = with_draft(keys, version, writes, |keys, effort| {
+        let ended = with_draft(keys, (version, self.seed(version.0)), writes, |keys, effort| {
             self.run(script, source, Some(keys), version.0, effort, out)
         });
         ended != Ended::NotCompiled
     }
 
-    /// `chance` is where the random numbers begin, with what is left of the steps: no two scripts
-    /// get the same.
+    /// Runs a script, or only compiles it without `keys`. `chance` seeds its random numbers.
     fn run(
         &self,
         script: &Script<'_>,
@@ -153,15 +184,14 @@ impl Scripts {
         let mut machine = self.machine.take().unwrap_or_else(|| {
             Box::new(Machine::new().expect("no address space is left for scripts (ulimit -v)"))
         });
-        let (steps, cluster_version) = (self.steps.get(), self.cluster_version.get());
-        let random = mix(chance ^ PATTERN, steps.unsigned_abs() | 1);
-        let start = Start { cluster_version, steps, random };
+        let (steps, cluster_version) = (self.steps_left(), self.cluster_version.get());
+        let start = Start { cluster_version, steps, random: self.seed(chance) };
         let (ended, left) = machine.run(script, source, keys, effort, start, out);
         self.machine.set(Some(machine));
-        self.steps.set(left);
+        self.steps.set(Some(left));
         self.steps_total.update(|total| total + steps.abs_diff(left));
         if ended == Ended::Over {
-            out.extend_from_slice(OVER);
+            out.extend_from_slice(if cluster_version < HARDENED { OVER } else { OVER_SETTING });
         }
         ended
     }
@@ -170,12 +200,12 @@ impl Scripts {
 /// Lets a script change a draft of the state, which is kept if the script answers.
 fn with_draft(
     keys: &mut dyn KeyspaceMut,
-    version: LogIndex,
+    (version, seed): (LogIndex, u64),
     writes: Writes,
     run: impl FnOnce(ScriptKeys<'_>, &Cell<usize>) -> Ended,
 ) -> Ended {
     let (database, effort) = (keys.database(), Cell::new(0));
-    let mut draft = Draft::new(keys, version, &effort);
+    let mut draft = Draft::new(keys, version, seed, &effort);
     let ended = run(ScriptKeys::Change(&mut draft, writes), &effort);
     if ended == Ended::Answered {
         draft.keep();

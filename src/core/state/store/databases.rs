@@ -79,6 +79,13 @@ impl Store {
         self.databases[usize::from(database)].digest.print()
     }
 
+    /// Whether a database has any item, even an expired one.
+    #[inline]
+    #[must_use]
+    pub fn has_items(&self, database: u8) -> bool {
+        self.databases[usize::from(database)].keys > 0
+    }
+
     /// How many keys exist in a database, and how many of them have a deadline.
     #[must_use]
     pub fn count(&self, database: u8) -> (usize, usize) {

@@ -14,7 +14,7 @@
 //! database than 0, bit 3 that it ends with a lease; each of these fields is there only then.
 //! Before cluster version 2 no flag is set.
 
-use kvorum_protocol::keyspace::{LEASES, USERS};
+use kvorum_protocol::keyspace::{LEASES, SETTINGS};
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
@@ -119,7 +119,7 @@ fn decode_fields(
         let database;
         (database, rest) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
         match *database {
-            [number @ 1..=USERS, 0, 0, 0] => fields.database = number,
+            [number @ 1..=SETTINGS, 0, 0, 0] => fields.database = number,
             _ => return Err(DecodeError::Invalid("database of an item")),
         }
     }

@@ -43,6 +43,9 @@ impl Store {
         count: usize,
         mut each: impl FnMut(&'a Item),
     ) -> Option<u64> {
+        if !self.has_items(database) {
+            return Some(0);
+        }
         if !self.is_settled() {
             return None;
         }
@@ -77,6 +80,9 @@ impl Store {
 
     /// Calls `each` with the items of all keys of a database.
     pub fn each<'a>(&'a self, database: u8, each: impl FnMut(&'a Item)) {
+        if !self.has_items(database) {
+            return;
+        }
         let former = self.former.iter().flat_map(|former| former.shards.iter());
         let items = self.shards.iter().chain(former).flat_map(Shard::iter);
         items.filter(|item| self.exists_in(database, item)).for_each(each);
@@ -111,6 +117,9 @@ impl Store {
     /// Any key of a database, as `chance` has it; `None` when it is empty.
     #[must_use]
     pub fn any(&self, database: u8, chance: u64) -> Option<&Item> {
+        if !self.has_items(database) {
+            return None;
+        }
         let exists = |item: &&Item| self.exists_in(database, item);
         let former = self.former.iter().flat_map(|former| former.shards.iter());
         for shard in self.shards_from(chance).chain(former) {

@@ -1,9 +1,9 @@
 //! What a client is told that it has not asked for now.
 
-use kvorum_protocol::Response;
 use kvorum_protocol::binary::encode_response;
 use kvorum_protocol::resp::Push;
 use kvorum_protocol::text::{self, Shape};
+use kvorum_protocol::{ErrorCode, Quorum, Response};
 
 use super::{Connection, Protocol};
 use crate::net::clients::frames::Fanout;
@@ -66,6 +66,31 @@ impl Connection {
                 unreachable!("none of its requests has more than one answer")
             }
         }
+    }
+
+    /// Whether the client reads with R = 1. `default` is the node's read quorum.
+    pub fn accepts_stale_reads(&self, default: Quorum) -> bool {
+        self.client.reads_locally(default)
+            || self.resp().is_some_and(|it| it.state().is_read_only())
+    }
+
+    /// Invalidates the client's cache, and closes the connection if it subscribes or `watches`.
+    /// Returns whether it is closed.
+    pub fn notify_of_isolation(&mut self, watches: bool, pool: &mut OutboxPool) -> bool {
+        let state = self.resp().map(|resp| resp.state());
+        let listens = watches || state.is_some_and(|state| state.is_subscribed());
+        if state.is_some_and(|state| state.tracking().is_some()) {
+            self.push(pool, &Push::Invalid { key: None, is_redirected: false });
+        }
+        if listens && matches!(self.protocol, Protocol::Text(_)) {
+            let message = "this node cannot reach a leader; watch at another node";
+            let error = Response::Error { code: ErrorCode::NoLeader, message };
+            self.tell(pool, |out| text::encode(out, Shape::Done, &error));
+        }
+        if listens {
+            self.end();
+        }
+        listens
     }
 
     /// Whether its client reads so far that it can be told more; `is_over_output_max`: only if it

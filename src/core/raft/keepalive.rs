@@ -1,0 +1,65 @@
+//! The core's part in surviving a long command: the message that proves the node alive meanwhile,
+//! and the timeouts afterwards.
+
+use std::time::Duration;
+
+use kvorum_protocol::NodeId;
+use kvorum_protocol::peer::Message;
+
+use crate::core::node::Node;
+use crate::core::seeded::seeded;
+use crate::core::time::Now;
+
+/// A message that may be sent any number of times while the node executes commands: a leader's
+/// heartbeat, or a follower's acknowledgement.
+///
+/// The message is true when it is made, and Raft tolerates delayed and duplicated messages. So
+/// repeating it affects only liveness: followers start no election, and the leader's check-quorum
+/// passes.
+#[derive(Clone, Debug)]
+pub struct Keepalive {
+    /// The only recipient; `None` for all members.
+    to: Option<NodeId>,
+    /// The message to repeat.
+    pub message: Message,
+}
+
+impl Keepalive {
+    /// Whether `member` is a recipient.
+    #[must_use]
+    pub fn is_for(&self, member: NodeId) -> bool {
+        self.to.is_none_or(|to| to == member)
+    }
+}
+
+impl Node {
+    /// Returns the current keepalive; `None` without a leader, or before the term is durable.
+    ///
+    /// A leader should [`decide`](Node::decide) first. Its heartbeat then carries the commit index
+    /// of the entries that it is about to apply, so the followers apply them at the same time.
+    #[must_use]
+    pub fn keepalive(&self) -> Option<Keepalive> {
+        if self.raft.vote_lsn() > self.log.durable_lsn() {
+            return None;
+        }
+        let term = self.raft.term();
+        if let Some(leading) = &self.leading {
+            let (commit, round) = (self.log.committed(), leading.rounds.begun());
+            seeded!(self, KeepaliveCommitsEarly, commit = self.log.end().index);
+            let message = Message::Heartbeat { term, commit, round };
+            return Some(Keepalive { to: None, message });
+        }
+        let following = &self.following;
+        let (round, matched, durable) =
+            (following.round, following.matched, following.acked_durable);
+        let message = Message::Ack { term, round, matched, durable };
+        Some(Keepalive { to: Some(self.raft.leader()?), message })
+    }
+
+    /// Reports that commands have kept the node busy for `took`, until `now`. No waiting request
+    /// times out for as long again: it could not be served meanwhile, and the other members may
+    /// still be applying the same entry.
+    pub fn note_long_command(&mut self, now: &Now, took: Duration) {
+        self.timeouts_resume_at = self.timeouts_resume_at.max(now.monotonic.after(took));
+    }
+}

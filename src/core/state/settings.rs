@@ -1,0 +1,24 @@
+//! Reads the replicated settings, which `CONFIG SET` stores in the [`SETTINGS`] database.
+
+use kvorum_protocol::Notices;
+use kvorum_protocol::keyspace::SETTINGS;
+use kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT;
+use kvorum_protocol::resp::{NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, parse_integer};
+
+use crate::core::state::store::Store;
+
+fn value<'a>(store: &'a Store, name: &str) -> Option<&'a [u8]> {
+    store.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?.map(|it| it.value())
+}
+
+/// Returns `script-steps-max`, which applies from cluster version 4 on.
+#[must_use]
+pub fn script_steps_max(store: &Store) -> i64 {
+    value(store, SCRIPT_STEPS_MAX).and_then(parse_integer).unwrap_or(SCRIPT_STEPS_DEFAULT)
+}
+
+/// Returns `notify-keyspace-events`; `None` until it is set for the cluster.
+#[must_use]
+pub fn keyspace_events(store: &Store) -> Option<Notices> {
+    value(store, NOTIFY_KEYSPACE_EVENTS).and_then(Notices::read)
+}

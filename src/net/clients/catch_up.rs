@@ -1,0 +1,82 @@
+//! Delays a subscription until the node has applied every message published before it.
+//!
+//! A subscriber receives the messages that its node applies after `SUBSCRIBE`. A follower that
+//! lags, or replays its log after a restart, would deliver messages that were acknowledged earlier.
+//! So `SUBSCRIBE` first makes a linearizable read, whose reply the client does not see.
+
+use kvorum_protocol::{Quorum, Read, Request, Response};
+
+use super::requests::{ClientState, Outcome, Terms};
+use super::turn::Turn;
+use crate::core::Instant;
+
+/// The state of that read, for one connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CatchUp {
+    /// No subscription is waiting.
+    #[default]
+    Idle,
+    /// The read is in flight. It is not retried after this deadline.
+    Reading(Instant),
+    /// The read was refused, and is retried until this deadline.
+    Refused(Instant),
+    /// The read has succeeded.
+    Done,
+}
+
+/// The next step for a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Execute it now.
+    Subscribe,
+    /// Wait for the response to the read.
+    AwaitRead,
+    /// Try again later: there is no leader yet.
+    Retry,
+    /// Refuse it: the quorum timeout has passed.
+    Refuse,
+}
+
+impl CatchUp {
+    /// Starts or continues the read, which waits under `tag`. A client that `accepts_stale` data
+    /// subscribes even if the read is refused.
+    pub fn advance(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        accepts_stale: bool,
+    ) -> Step {
+        let now = turn.now.monotonic;
+        let deadline = match std::mem::take(self) {
+            CatchUp::Done => return Step::Subscribe,
+            CatchUp::Idle if turn.node.is_alone() => return Step::Subscribe,
+            CatchUp::Idle => now.after(turn.node.config().quorum_timeout),
+            CatchUp::Refused(_) if accepts_stale => return Step::Subscribe,
+            CatchUp::Refused(deadline) if now >= deadline => return Step::Refuse,
+            CatchUp::Refused(deadline) | CatchUp::Reading(deadline) => deadline,
+        };
+        *self = CatchUp::Reading(deadline);
+        let terms = Terms { level: Some(Quorum::Majority), is_judged: true, ..Terms::default() };
+        let read = Request::Read(Read::Length(b""));
+        let outcome = match turn.node.leader() {
+            Some(_) => client.carry_out(turn, tag, &read, &terms, |it, _| self.on_response(it)),
+            None => Outcome::Later,
+        };
+        match (outcome, *self) {
+            (Outcome::Waiting, _) => return Step::AwaitRead,
+            (_, CatchUp::Done) => *self = CatchUp::Idle,
+            _ => *self = CatchUp::Refused(deadline),
+        }
+        if *self == CatchUp::Idle { Step::Subscribe } else { Step::Retry }
+    }
+
+    /// Takes the response to the read, if one is in flight.
+    #[inline]
+    pub fn on_response(&mut self, response: &Response<'_>) {
+        if let CatchUp::Reading(deadline) = *self {
+            let is_served = matches!(response, Response::Number(_));
+            *self = if is_served { CatchUp::Done } else { CatchUp::Refused(deadline) };
+        }
+    }
+}

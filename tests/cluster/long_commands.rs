@@ -1,0 +1,90 @@
+//! A command that runs for many election timeouts delays clients, and does nothing else.
+
+use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+use crate::support::until;
+
+const ENDLESS: &str = "while true do end";
+const OVER: &str = "-ERR the script is over the limits";
+
+/// What a node logs after a second or more in commands.
+const BLOCKED: &str = "long commands blocked all clients";
+
+fn ask(client: &mut Resp, words: &[&str]) -> String {
+    client.send(words);
+    client.next()
+}
+
+/// Runs an endless script under a growing step limit, until it has lasted longer than a follower
+/// waits for a heartbeat. The limit is found by trial, because machines differ in speed.
+fn run_long(leader: &mut Resp, client: &mut Resp, command: &str) {
+    for steps in (0..8).map(|doublings| 15_000_000_u64 << doublings) {
+        assert_eq!(ask(leader, &["CONFIG", "SET", "script-steps-max", &steps.to_string()]), "+OK ");
+        let start = std::time::Instant::now();
+        client.send(&[command, ENDLESS, "0"]);
+        client.send(&["GET", "k"]);
+        assert!(client.next().starts_with(OVER));
+        assert_eq!(client.next(), "$1 v ", "the next request has waited, and not timed out");
+        if start.elapsed().as_secs() >= 3 {
+            return;
+        }
+    }
+    panic!("no script lasts for three seconds");
+}
+
+#[test]
+fn long_entries_and_reads_cause_no_election() {
+    let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms", "1000"]);
+    let leader = cluster.leader();
+    let term = cluster.node(leader).status_number("term");
+    let connect = |id| Resp::connect(cluster.address(id));
+    let mut admin = connect(leader);
+    assert_eq!(ask(&mut admin, &["SET", "k", "v"]), "+OK ");
+    run_long(&mut admin, &mut connect(leader), "EVAL");
+    run_long(&mut admin, &mut connect(leader), "EVAL_RO");
+
+    // The leader's majority now depends on the one follower that is busy.
+    let followers = cluster.followers();
+    let mut follower = connect(followers[0]);
+    cluster.kill(followers[1]);
+    run_long(&mut admin, &mut follower, "EVAL_RO");
+
+    assert_eq!(cluster.leader(), leader);
+    assert_eq!(cluster.node(leader).status_number("term"), term);
+    assert!(cluster.terminate(leader).stderr.contains(BLOCKED));
+}
+
+/// Starts a script that outlasts the test, and waits until the node executes it.
+fn occupy(server: &Server) -> Resp {
+    let mut client = Resp::connect(server.address());
+    assert_eq!(ask(&mut client, &["CONFIG", "SET", "script-steps-max", "2000000000"]), "+OK ");
+    let cpu_ticks = || {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap();
+        stat.rsplit_once(") ").unwrap().1.split(' ').nth(11).unwrap().parse::<u64>().unwrap()
+    };
+    let before = cpu_ticks();
+    client.send(&["EVAL_RO", "while true do string.rep('x', 64):find('%d') end", "0"]);
+    until("the script runs", || (cpu_ticks() > before + 30).then_some(()));
+    client
+}
+
+#[test]
+fn a_leader_that_freezes_in_a_long_command_is_replaced() {
+    let cluster = Cluster::start(3);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let _client = occupy(cluster.node(leader));
+    cluster.pause(leader);
+    until("a follower leads", || {
+        followers.iter().find(|id| cluster.node(**id).status("role") == "leader")
+    });
+}
+
+#[test]
+fn sigterm_stops_a_node_in_a_long_command() {
+    let mut server = Server::start(&[]);
+    let _client = occupy(&server);
+    let exit = server.terminate();
+    assert_eq!(exit.code, Some(0), "{}", exit.stderr);
+    assert!(exit.stderr.contains("stopped during a long command"), "{}", exit.stderr);
+}

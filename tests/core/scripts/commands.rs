@@ -1,0 +1,156 @@
+//! Commands that iterate over keys in scripts, and the limits of scripts.
+
+use kvorum_protocol::cluster_version::COUNTED_LOOPS;
+use kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT;
+
+use super::node::Node;
+
+const OVER: &str = "-ERR the script is over the limits";
+
+fn eval(node: &mut Node, script: &str) -> String {
+    node.say(&["EVAL", script, "0"])
+}
+
+/// Creates the keys `prefix:1` to `prefix:count` in a database.
+fn fill(node: &mut Node, database: u8, prefix: &str, count: usize) {
+    let script = format!(
+        "redis.call('SELECT', {database})
+         for i = 1, {count} do redis.call('SET', '{prefix}:' .. i, 'v') end return 1"
+    );
+    assert_eq!(eval(node, &script), r":1\r\n");
+}
+
+#[test]
+fn the_default_limit_lets_a_script_delete_50000_keys_by_prefix() {
+    let by_keys = "local n = 0
+        for _, k in ipairs(redis.call('KEYS', 'view:*')) do n = n + redis.call('DEL', k) end
+        return n";
+    let by_scan = "local at, n = '0', 0
+        repeat
+            local page = redis.call('SCAN', at, 'MATCH', 'view:*', 'COUNT', 1000)
+            at = page[1]
+            if #page[2] > 0 then n = n + redis.call('UNLINK', unpack(page[2])) end
+        until at == '0'
+        return n";
+    let mut node = Node::new(1);
+    node.set_steps_max(SCRIPT_STEPS_DEFAULT);
+    fill(&mut node, 0, "other", 10_000);
+    for script in [by_keys, by_scan] {
+        fill(&mut node, 0, "view", 50_000);
+        let before = node.state.script_steps();
+        assert_eq!(eval(&mut node, script), r":50000\r\n");
+        let steps = node.state.script_steps() - before;
+        assert!(steps * 10 < SCRIPT_STEPS_DEFAULT.unsigned_abs(), "ten times as many fit: {steps}");
+    }
+}
+
+#[test]
+fn scan_pages_honour_count_and_are_equal_on_all_nodes() {
+    let page = "local page = redis.call('SCAN', ARGV[1], 'COUNT', 7)
+        return page[1] .. ' ' .. table.concat(page[2], ' ')";
+    let [one, other] = [1, 2].map(|secret| {
+        let mut node = Node::new(secret);
+        fill(&mut node, 0, "k", 100);
+        // Each page comes from another script, and a key is added between two of them.
+        let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+        loop {
+            let reply = node.say(&["EVAL", page, "0", &cursor]);
+            let mut words = reply.split(r"\r\n").nth(1).unwrap().split(' ').map(str::to_owned);
+            cursor = words.next().unwrap();
+            let page: Vec<String> = words.collect();
+            assert!(page.len() == 7 || page.len() < 7 && cursor == "0", "{reply}");
+            keys.extend(page.into_iter().filter(|key| key.starts_with("k:")));
+            if cursor == "0" {
+                return keys;
+            }
+            node.say(&["SET", &format!("new:{cursor}"), "v"]);
+        }
+    });
+    assert_eq!(one, other);
+    let distinct: std::collections::BTreeSet<_> = one.iter().collect();
+    assert_eq!((one.len(), distinct.len()), (100, 100));
+
+    let mut old = Node::of_version(COUNTED_LOOPS, 1);
+    fill(&mut old, 0, "k", 100);
+    assert_eq!(eval(&mut old, "return #redis.call('SCAN', 0, 'COUNT', 7)[2]"), r":100\r\n");
+}
+
+#[test]
+fn scan_sees_the_writes_of_its_script() {
+    let script = "local function all()
+            local keys = redis.call('SCAN', 0, 'COUNT', 100)[2]
+            table.sort(keys)
+            return table.concat(keys)
+        end
+        redis.call('SET', 'b', 1)
+        local seen = {all()}
+        for _, command in ipairs({{'SET', 'c', 1}, {'DEL', 'a'}, {'SWAPDB', 0, 1}, {'SET', 'd', 1},
+                                  {'SELECT', 1}, {'FLUSHDB'}, {'SET', 'e', 1}}) do
+            redis.call(unpack(command))
+            seen[#seen + 1] = all()
+        end
+        return {ok = table.concat(seen, ',')}";
+    let mut node = Node::new(1);
+    node.say(&["SET", "a", "1"]);
+    assert_eq!(eval(&mut node, script), r"+ab,abc,bc,,d,bc,,e\r\n");
+}
+
+#[test]
+fn randomkey_varies_and_is_equal_on_all_nodes() {
+    let script = "local picks = {}
+        for i = 1, 200 do picks[i] = redis.call('RANDOMKEY') end
+        return picks";
+    let [one, other] = [1, 2].map(|secret| {
+        let mut node = Node::new(secret);
+        assert_eq!(eval(&mut node, "return redis.call('RANDOMKEY')"), r"$-1\r\n");
+        fill(&mut node, 0, "k", 9);
+        [(); 2].map(|()| eval(&mut node, script))
+    });
+    assert_eq!(one, other);
+    assert_ne!(one[0], one[1], "each entry has its own seed");
+    assert!((1..=9).all(|number| one[0].contains(&format!("k:{number}"))), "{}", one[0]);
+}
+
+#[test]
+fn passing_over_the_keys_of_other_databases_is_counted() {
+    let mut node = Node::new(1);
+    fill(&mut node, 1, "other", 20_000);
+    node.say(&["SET", "only", "v"]);
+    for (name, command) in [
+        ("EVAL", "'KEYS', '*'"),
+        ("EVAL_RO", "'KEYS', '*'"),
+        ("EVAL_RO", "'SCAN', 0"),
+        ("EVAL_RO", "'RANDOMKEY'"),
+    ] {
+        let script = format!("for i = 1, 500 do redis.call({command}) end");
+        assert!(node.say(&[name, &script, "0"]).starts_with(OVER), "{name} {command}");
+    }
+}
+
+#[test]
+fn the_step_limit_is_a_setting_of_cluster_version_4() {
+    let (mut node, script) = (Node::new(1), "for i = 1, 200000 do end return 1");
+    assert_eq!(eval(&mut node, script), r":1\r\n");
+    node.set_steps_max(100_000);
+    assert!(eval(&mut node, script).contains("raise script-steps-max"));
+    for (name, value) in [("script-steps-max", "0"), ("script-steps-max", "x"), ("port", "1")] {
+        assert!(node.say(&["CONFIG", "REPLICATE", name, value]).starts_with("-ERR CONFIG SET"));
+    }
+    assert_eq!(node.state.script_steps_max(), 100_000);
+    assert_eq!(node.say(&["FLUSHALL"]), r"+OK\r\n");
+    assert_eq!(node.state.script_steps_max(), 100_000);
+
+    let mut old = Node::of_version(COUNTED_LOOPS, 1);
+    let reply = old.say(&["CONFIG", "REPLICATE", "script-steps-max", "100000"]);
+    assert!(reply.starts_with("-ERR unknown subcommand"), "{reply}");
+    assert_eq!(eval(&mut old, script), r":1\r\n");
+}
+
+#[test]
+fn a_script_that_writes_too_much_applies_nothing() {
+    let mut node = Node::new(1);
+    node.set_steps_max(SCRIPT_STEPS_DEFAULT);
+    let script = "for i = 1, 130 do redis.call('SETRANGE', 'k' .. i, 4 * 2 ^ 20, 'x') end";
+    assert!(eval(&mut node, script).starts_with(OVER));
+    assert_eq!(node.say(&["DBSIZE"]), r":0\r\n");
+}
