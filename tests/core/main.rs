@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod features;
 mod golden;
 mod leases;
 mod linearizability;

@@ -23,11 +23,13 @@ impl Replica {
         replica
     }
 
-    fn apply(&mut self, op: Op<'_>) {
+    /// Applies one entry, and records it in the history.
+    pub fn apply(&mut self, op: Op<'_>) {
         let (index, time) = (self.state.store.applied().next(), LogTimeMs(self.time_ms));
         let mut builder = BatchBuilder::new(index);
         builder.push(&Command::new(op));
         let batch = builder.seal(Term(1), time, 0).expect("it has an entry");
+        self.state.history.follow(&batch, index, BATCH_HEADER_BYTES);
         let _ = for_each_entry(
             batch.bytes(),
             BATCH_HEADER_BYTES,

@@ -18,7 +18,7 @@ use super::{BOUNDS, SEEDS, draw};
 /// The keys of one database, with their versions and values.
 type Keys = BTreeMap<Vec<u8>, (LogIndex, Vec<u8>)>;
 
-struct Mirror {
+pub struct Mirror {
     databases: Vec<Keys>,
     position: Position,
 }
@@ -34,7 +34,7 @@ fn keys_of(state: &State, database: u8) -> Keys {
 
 impl Mirror {
     /// Lists everything, at `applied`.
-    fn of(state: &State, applied: LogIndex) -> Mirror {
+    pub fn of(state: &State, applied: LogIndex) -> Mirror {
         let position = state.history.position(applied, applied).expect("the end is there");
         Mirror {
             databases: (0..DATABASES).map(|number| keys_of(state, number)).collect(),
@@ -43,7 +43,7 @@ impl Mirror {
     }
 
     /// Reads all that is told; answers how much that was.
-    fn read(&mut self, state: &State, applied: LogIndex) -> usize {
+    pub fn read(&mut self, state: &State, applied: LogIndex) -> usize {
         let (mut replaced, mut count) = (Vec::new(), 0);
         let Mirror { databases, position } = self;
         loop {
@@ -80,7 +80,7 @@ impl Mirror {
         count
     }
 
-    fn check(&self, state: &State, seed: u64) {
+    pub fn check(&self, state: &State, seed: u64) {
         for (number, keys) in (0..).zip(&self.databases) {
             let mut there = keys.clone();
             // Nobody was told yet that these have ended.

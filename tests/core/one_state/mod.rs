@@ -4,7 +4,7 @@
 //! other slices, and with the work that a node does besides at other moments.
 
 mod draw;
-mod mirror;
+pub mod mirror;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

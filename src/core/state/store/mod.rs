@@ -45,6 +45,7 @@ mod key_set;
 pub mod leases;
 mod load;
 mod order;
+mod recount;
 mod rekeying;
 mod scan;
 mod shard;

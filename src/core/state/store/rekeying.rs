@@ -16,7 +16,7 @@ pub(super) struct Former {
     /// The first shard that may hold any item.
     next: usize,
     /// What all of them ask of the allocator, until they are dropped.
-    table_bytes: usize,
+    pub(super) table_bytes: usize,
 }
 
 impl Former {

@@ -1,0 +1,108 @@
+//! What must hold after every step.
+
+use std::collections::BTreeMap;
+
+use kvorum::core::raft::log::LogEnd;
+use kvorum::core::state::State;
+use kvorum::core::state::leases::look;
+use kvorum::core::state::store::Item;
+use kvorum::core::state::store::leases::id_of;
+use kvorum::core::{SessionBounds, SnapshotHead};
+use kvorum::snapshot::{self, Export};
+use kvorum_protocol::keyspace::LEASES;
+use kvorum_protocol::resp::ExportOptions;
+use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
+
+use super::DATABASES;
+use super::model::{Key, Model, Name, Value};
+use crate::support::memory_disk::MemoryDisk;
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8(bytes.to_vec()).expect("the test writes text")
+}
+
+fn key_of(item: &Item) -> Key {
+    Key {
+        value: Value::String(text(item.value())),
+        version: item.version().0,
+        created: item.created().0,
+        expires_at: item.deadline().map(|deadline| deadline.0),
+        lease: item.lease().map(|lease| lease.0),
+    }
+}
+
+pub fn keys_are_those_of_the_model(state: &State, model: &Model) {
+    let mut keys = BTreeMap::new();
+    for database in 0..DATABASES {
+        state.store.each(state.charter.place(database), |item| {
+            keys.insert((database, text(item.key())), key_of(item));
+        });
+    }
+    assert_eq!(keys, model.keys);
+}
+
+pub fn leases_are_those_of_the_model(state: &State, model: &Model) {
+    let mut ids = Vec::new();
+    state.store.each(LEASES, |item| ids.extend(id_of(item.key()).map(|id| id.0)));
+    ids.sort_unstable();
+    assert!(ids.iter().eq(model.leases.keys()), "{ids:?} against {:?}", model.leases);
+    for (id, expected) in &model.leases {
+        let lease = look(&state.store, LogIndex(*id), state.store.time()).expect("it is listed");
+        let keys = model.keys.values().filter(|key| key.lease == Some(*id)).count();
+        let left_ms = expected.expires_at - model.time;
+        assert_eq!((lease.token.0, lease.keys, lease.left_ms), (expected.token, keys, left_ms));
+    }
+}
+
+/// Uses only the names of the locks from the model, so that a fault in both would show.
+pub fn each_lock_has_one_holder(state: &State, model: &Model) {
+    for name in model.locks() {
+        let token = |id| look(&state.store, LogIndex(id), state.store.time()).unwrap().token;
+        let leases = model.queue(&name).map(|(id, _)| (Some(LogIndex(id)), token(id)));
+        let holders: Vec<_> = leases.filter(|(_, token)| *token > LogIndex(0)).collect();
+        let item = state.store.item(state.charter.place(name.0), name.1.as_bytes());
+        let item = item.expect("no lease holds or waits for a lock without a key");
+        assert!(holders.is_empty() || holders == [(item.lease(), item.created())], "{name:?}");
+    }
+}
+
+/// `loaded` has counted the same items anew, from a snapshot.
+pub fn memory_and_hash_are_counted_right(state: &State, loaded: &State) {
+    assert_eq!(state.store.bytes(), state.store.bytes_from_scratch());
+    assert_eq!(state.store.data_bytes(), loaded.store.data_bytes());
+    assert_eq!(state.hash(), loaded.hash());
+}
+
+/// Writes a snapshot and checks its export. Returns the state that the snapshot loads as.
+pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
+    let (disk, cluster) = (MemoryDisk::new().handle(), ClusterId(1));
+    let (index, time) = (state.store.applied(), state.store.time());
+    let head = SnapshotHead {
+        end: LogEnd { index, time, term: Term(1), crc: 0 },
+        members: MemberList::lone(NodeId(1), "a:1").unwrap(),
+        members_index: LogIndex(1),
+        terms: vec![(LogIndex(1), Term(1))],
+        hash_seed: 0,
+        state_hash: state.hash(),
+        keys: state.store.len() as u64,
+        charter: state.charter,
+    };
+    let info = snapshot::write(disk.clone(), cluster, &head, state, |_| {}).unwrap();
+    drop((state.sessions.end_walk(), state.store.end_walk()));
+    let (name, mut lines) = (info.path.file_name().unwrap().to_str().unwrap(), Vec::new());
+    let mut export = Export::open(&*disk, name, ExportOptions::default(), None).unwrap();
+    while export.append_next(&mut lines).unwrap() {}
+    let exported: BTreeMap<_, _> = text(&lines).lines().map(parse_line).collect();
+    let unleased = model.keys.iter().filter(|(_, key)| key.lease.is_none());
+    let expected = unleased.map(|(name, key)| (name.clone(), (key.value.clone(), key.expires_at)));
+    assert_eq!(exported, expected.collect());
+    let (secret, bounds) = (state.store.secret(), SessionBounds::default());
+    snapshot::load(&*disk, &info, Some(cluster), 1, secret, bounds).unwrap().1
+}
+
+fn parse_line(line: &str) -> (Name, (Value, Option<u64>)) {
+    let line: serde_json::Value = serde_json::from_str(line).unwrap();
+    let string = |field: &str| line[field].as_str().unwrap().to_owned();
+    let database = line["database"].as_u64().unwrap_or(0).try_into().unwrap();
+    ((database, string("key")), (Value::String(string("value")), line["expires_at_ms"].as_u64()))
+}
