@@ -2,6 +2,7 @@
 
 use super::args::Arguments;
 use super::command_error::CommandError;
+use super::commands::flag::Flag;
 use super::commands::row::Row;
 use super::commands::words::database;
 use super::encode::Version;
@@ -23,20 +24,6 @@ pub(super) enum Hearing {
     AllButThis,
     Nothing,
 }
-
-/// What a client may send that has subscribed to something and speaks RESP2, in which it could not
-/// tell other replies from messages.
-const FOR_SUBSCRIBERS: [&str; 9] = [
-    "ping",
-    "subscribe",
-    "unsubscribe",
-    "psubscribe",
-    "punsubscribe",
-    "ssubscribe",
-    "sunsubscribe",
-    "quit",
-    "reset",
-];
 
 /// The state of one RESP connection; five words until the client names itself.
 #[derive(Debug, Default)]
@@ -182,9 +169,7 @@ impl ConnectionState {
     /// Whether a command has to wait until the client listens to nothing any more.
     #[inline]
     pub(super) fn refuses(&self, row: &Row) -> bool {
-        self.is_subscribed()
-            && self.version == Version::Resp2
-            && !FOR_SUBSCRIBERS.contains(&row.name)
+        self.is_subscribed() && self.version == Version::Resp2 && !row.has(Flag::ForSubscribers)
     }
 
     /// Answers whether that is new.

@@ -5,14 +5,12 @@ use std::collections::VecDeque;
 
 use super::args::Arguments;
 use super::command_error::CommandError;
+use super::commands::flag::Flag;
 use super::commands::row::{Row, State};
 use crate::command::{Check, Expected, Transaction, TransactionBuilder};
 use crate::limits::{CHECKS_MAX, Limits, TRANSACTION_CALLS_MAX};
 use crate::response::Response;
 use crate::types::LogIndex;
-
-/// Commands that are carried out at once, also behind `MULTI`.
-const AT_ONCE: [&str; 6] = ["multi", "exec", "discard", "watch", "quit", "reset"];
 
 /// A key whose version `WATCH` has asked for.
 #[derive(Debug)]
@@ -74,7 +72,7 @@ impl Queue {
 
     /// Whether a command is to be queued.
     pub(super) fn takes(&self, row: &Row) -> bool {
-        self.commands.is_some() && !AT_ONCE.contains(&row.name)
+        self.commands.is_some() && !row.has(Flag::NotQueued)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::args::Args;
+use super::commands::flag::Flag;
 use super::commands::resolve;
 use crate::command::{Call, Op};
 use crate::request::{Read, Request};
@@ -88,7 +89,7 @@ fn keys_of_call(call: Call<'_>, each: &mut dyn FnMut(&[u8])) {
     let mut args = Args::new();
     let args = args.load(call);
     let Ok(row) = resolve(args) else { return };
-    if row.reads() || row.has_movable_keys() {
+    if row.reads() || row.has(Flag::RunsScript) {
         row.keys(args).for_each(|(at, _)| each(args.get(at)));
     }
 }

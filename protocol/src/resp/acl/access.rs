@@ -1,6 +1,7 @@
 //! Which channels and key prefixes a command names.
 
 use crate::resp::args::Arguments;
+use crate::resp::commands::flag::Flag;
 use crate::resp::commands::row::Row;
 
 /// Gives `each` the channels of a command until it fails, and whether they are patterns.
@@ -9,20 +10,18 @@ pub(super) fn each_channel<'a, E>(
     args: Arguments<'a>,
     mut each: impl FnMut(usize, &'a [u8], bool) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (last, are_patterns) = match row.name {
-        "publish" | "spublish" => (1.min(args.len() - 1), false),
-        "subscribe" | "ssubscribe" => (args.len() - 1, false),
-        "psubscribe" => (args.len() - 1, true),
-        _ => return Ok(()),
+    let are_patterns = row.has(Flag::ChannelPatterns);
+    let last = match are_patterns || row.has(Flag::Channels) {
+        true => args.len() - 1,
+        false => usize::from(row.has(Flag::OneChannel) && args.len() > 1),
     };
     (1..=last).try_for_each(|at| each(at, args.get(at), are_patterns))
 }
 
-/// What all keys begin with that a command reads, if it takes them by that.
+/// Returns the prefix of the keys that a command reads without naming them.
 pub(super) fn prefix<'a>(row: &Row, args: Arguments<'a>) -> Option<&'a [u8]> {
-    match row.name {
-        "list" => Some(args.from(1).next().unwrap_or_default()),
-        "export" | "backup" => Some(b""),
-        _ => None,
+    if row.has(Flag::AllKeys) {
+        return Some(b"");
     }
+    row.has(Flag::KeyPrefix).then(|| args.from(1).next().unwrap_or_default())
 }

@@ -5,6 +5,7 @@ use super::{Denial, User};
 use crate::command::{Call, Command, Op, Transaction, TransactionBuilder};
 use crate::request::{Read, Request};
 use crate::resp::args::Args;
+use crate::resp::commands::flag::Flag;
 use crate::resp::commands::leases::owners::needs_owner;
 use crate::resp::commands::resolve;
 use crate::resp::commands::row::Run;
@@ -109,9 +110,8 @@ pub fn in_name_of<'s>(
 }
 
 fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
-    // Only scripts have movable keys.
     resolve(Args::new().load(call))
-        .is_ok_and(|row| row.has_movable_keys() || with_leases && needs_owner(row))
+        .is_ok_and(|row| row.has(Flag::RunsScript) || with_leases && needs_owner(row))
 }
 
 /// The words of a call that runs in the name of a user.

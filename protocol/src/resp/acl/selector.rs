@@ -5,6 +5,7 @@ use super::user::ModifierError;
 use super::{CATEGORIES, Reason};
 use crate::cluster_version::{HARDENED, NEWEST};
 use crate::resp::args::Arguments;
+use crate::resp::commands::flag::Flag;
 use crate::resp::commands::key_spec::KeyUse;
 use crate::resp::commands::row::Row;
 use crate::resp::commands::{absent_rows, find};
@@ -152,7 +153,8 @@ impl Selector {
             return Err((Reason::Command, 0, row.name.as_bytes()));
         }
         // `+backup` suffices alone. A category such as `+@admin` must not reveal further keys.
-        if row.name == "backup" && self.rules.iter().any(|rule| &**rule == "+backup") {
+        let names_it = |rule: &str| rule.strip_prefix('+') == Some(row.name);
+        if row.has(Flag::GrantedByName) && self.rules.iter().any(|rule| names_it(rule)) {
             return Ok(());
         }
         if !self.all_keys {

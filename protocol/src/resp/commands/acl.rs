@@ -5,6 +5,7 @@
 //! Everybody who has not logged in is `default`, who is there before anybody has changed it.
 
 use super::command::help;
+use super::flag::Flag;
 use super::leases::owners::Owned;
 use super::options::word;
 use super::row::{
@@ -24,7 +25,7 @@ use crate::resp::encode::Reply;
 use crate::resp::orders::Order;
 
 const ADMIN: About = About {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous"],
     since: "6.0.0",
     group: "server",
@@ -34,7 +35,7 @@ const ADMIN: About = About {
 
 /// For everybody who may ask anything.
 const TELL: About =
-    About { flags: &["noscript", "loading", "stale"], categories: &["@slow"], ..ADMIN };
+    About { flags: &[Flag::NoScript, Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
 const NAME: Argument = argument("username", Kind::String);
 
@@ -105,7 +106,7 @@ const ACL: &[Row] = &[
         run: Run::Change(run_script),
         summary: "Runs a script with the rights of a user; nodes do so for users with limits.",
         about: About {
-            flags: &["denyoom", "admin", "noscript", "skip_monitor"],
+            flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
             since: "8.4.0",
             arguments: CALL,
             ..ADMIN
@@ -117,7 +118,7 @@ const ACL: &[Row] = &[
         run: Run::Look(run_reading_script),
         summary: "The same for a script that only reads.",
         about: About {
-            flags: &["readonly", "admin", "noscript", "skip_monitor"],
+            flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
             since: "8.4.0",
             arguments: CALL,
             ..ADMIN
@@ -176,7 +177,7 @@ const ACL: &[Row] = &[
         arity: 2,
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
-        about: About { flags: &["loading", "stale"], ..TELL },
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..TELL },
     },
 ];
 

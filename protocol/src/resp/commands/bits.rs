@@ -1,5 +1,6 @@
 //! Strings that are bits: number 0 is the highest one of the first byte.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::word;
@@ -14,7 +15,7 @@ use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
 
 const READ_BITS: About = About {
-    flags: &["readonly", "fast"],
+    flags: &[Flag::ReadOnly, Flag::Fast],
     categories: &["@read", "@bitmap", "@fast"],
     since: "2.2.0",
     group: "bitmap",
@@ -22,7 +23,7 @@ const READ_BITS: About = About {
 };
 
 const COUNT_BITS: About = About {
-    flags: &["readonly"],
+    flags: &[Flag::ReadOnly],
     categories: &["@read", "@bitmap", "@slow"],
     since: "2.6.0",
     complexity: "O(N) where N is the length of the value",

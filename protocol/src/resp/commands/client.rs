@@ -5,6 +5,7 @@ use std::fmt::Write;
 use super::command::help;
 use super::connection::{CONNECTION, connection_name};
 use super::control::{KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNPAUSE, is_of_other_nodes};
+use super::flag::Flag;
 use super::row::{
     About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional, token,
 };
@@ -17,7 +18,7 @@ use crate::resp::subscriptions::SubscriptionKind;
 use crate::resp::tracking::TrackingMode;
 
 pub(super) const CLIENT: About = About {
-    flags: &["noscript", "loading", "stale"],
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@slow", "@connection"],
     ..CONNECTION
 };
@@ -93,7 +94,7 @@ const SUBCOMMANDS: &[Row] = &[
         run: Run::Barrier(list),
         summary: "Tells about the RESP connections of the node, one a line.",
         about: About {
-            flags: &["admin", "noscript", "loading", "stale"],
+            flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
             categories: &["@admin", "@slow", "@dangerous", "@connection"],
             since: "2.4.0",
             complexity: "O(N) where N is the number of connections",

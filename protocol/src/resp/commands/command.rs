@@ -1,5 +1,6 @@
 //! `COMMAND` and its subcommands: the table, printed.
 
+use super::flag::Flag;
 use super::key_spec::{Find, KeySpec, KeyUse};
 use super::row::{About, Answered, Argument, Kind, Row, Run, argument, many, optional, token};
 use super::server::SERVER;
@@ -15,7 +16,7 @@ use crate::resp::glob;
 const NAMES_MAX: usize = 256;
 
 const COMMAND: About = About {
-    flags: &["loading", "stale"],
+    flags: &[Flag::Loading, Flag::Stale],
     categories: &["@slow", "@connection"],
     since: "2.8.13",
     ..SERVER
@@ -257,7 +258,7 @@ fn entry(reply: &mut Reply<'_>, row: &Row) {
     reply.array(10);
     reply.bulk(row.name.as_bytes());
     reply.signed(i64::from(row.arity));
-    words(reply, about.flags);
+    words(reply, &about.flags.iter().filter_map(|flag| flag.name()).collect::<Vec<_>>());
     let specs = row.reported_keys(reply.cluster_version);
     key_range(specs).into_iter().for_each(|number| reply.signed(number));
     words(reply, about.categories);

@@ -1,5 +1,6 @@
 //! Changes that depend on what is there: by its value, its digest or its version.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::{
@@ -16,7 +17,7 @@ use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
 
 const READ: About = About {
-    flags: &["readonly", "fast"],
+    flags: &[Flag::ReadOnly, Flag::Fast],
     categories: &["@read", "@string", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Read)],
     since: "8.4.0",
@@ -26,7 +27,7 @@ const READ: About = About {
 };
 
 const DELETE: About = About {
-    flags: &["write", "fast"],
+    flags: &[Flag::Write, Flag::Fast],
     categories: &["@write", "@string", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Remove)],
     ..READ
@@ -73,7 +74,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(cas),
         summary: "Stores a value if the key has this version, or returns the one it has.",
         about: About {
-            flags: &["write", "denyoom", "fast"],
+            flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
             keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
             arguments: &[
                 KEY,

@@ -3,6 +3,7 @@
 //! settings go through the log, as a `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
 
 use super::command::help;
+use super::flag::Flag;
 use super::row::{About, Answered, Argument, Kind, Row, Run, Scene, argument, many};
 use super::server::SERVER;
 use super::words::{integer, is};
@@ -36,7 +37,7 @@ pub(super) const ROWS: &[Row] = &[Row {
 }];
 
 const ADMIN: About = About {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous"],
     ..SERVER
 };
@@ -96,7 +97,7 @@ const SUBCOMMANDS: &[Row] = &[
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
         about: About {
-            flags: &["loading", "stale"],
+            flags: &[Flag::Loading, Flag::Stale],
             categories: &["@slow"],
             since: "5.0.0",
             ..ADMIN

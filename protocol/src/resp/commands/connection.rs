@@ -1,5 +1,6 @@
 //! The connection itself: version, name, end.
 
+use super::flag::Flag;
 use super::row::{
     ABOUT, About, Answered, Kind, Row, Run, Scene, Secrets, State, argument, optional, token,
 };
@@ -18,7 +19,7 @@ use crate::resp::orders::Order;
 pub const REDIS_VERSION: &str = "7.4.0";
 
 pub(super) const CONNECTION: About = About {
-    flags: &["noscript", "loading", "stale", "fast"],
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
     categories: &["@fast", "@connection"],
     group: "connection",
     ..ABOUT
@@ -26,7 +27,22 @@ pub(super) const CONNECTION: About = About {
 
 /// Also for those who have not said who they are.
 const FOR_ALL: About = About {
-    flags: &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"],
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
+    ..CONNECTION
+};
+
+/// Ends whatever the connection is doing, so it is allowed in every state.
+const ENDING: About = About {
+    flags: &[
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::Fast,
+        Flag::NoAuth,
+        Flag::AllowBusy,
+        Flag::NotQueued,
+        Flag::ForSubscribers,
+    ],
     ..CONNECTION
 };
 
@@ -37,7 +53,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Session(ping_subscriber, Some(State::Answer(ping))),
         summary: "Answers PONG, or the message.",
         about: About {
-            flags: &["fast"],
+            flags: &[Flag::Fast, Flag::ForSubscribers],
             arguments: &[optional(argument("message", Kind::String))],
             ..CONNECTION
         },
@@ -48,7 +64,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Answer(echo),
         summary: "Returns its argument.",
         about: About {
-            flags: &["loading", "stale", "fast"],
+            flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
             arguments: &[argument("message", Kind::String)],
             ..CONNECTION
         },
@@ -105,14 +121,14 @@ pub(super) const ROWS: &[Row] = &[
         arity: -1,
         run: Run::Barrier(quit),
         summary: "Closes the connection after all replies are sent.",
-        about: FOR_ALL,
+        about: ENDING,
     },
     Row {
         name: "reset",
         arity: 1,
         run: Run::Barrier(reset),
         summary: "Returns the connection to its first state.",
-        about: About { since: "6.2.0", ..FOR_ALL },
+        about: About { since: "6.2.0", ..ENDING },
     },
 ];
 

@@ -1,6 +1,7 @@
 //! `CLIENT` subcommands by which a connection stops others, or what it hears itself.
 
 use super::client::{CLIENT, TYPES};
+use super::flag::Flag;
 use super::options::word;
 use super::row::{
     About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional, token,
@@ -15,7 +16,7 @@ use crate::resp::facts::ClientFacts;
 use crate::resp::orders::Order;
 
 const ADMIN: About = About {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous", "@connection"],
     ..CLIENT
 };

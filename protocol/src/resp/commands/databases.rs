@@ -1,5 +1,6 @@
 //! All keys of a database at once, and what moves between databases.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::{READ, copied};
 use super::options::word;
@@ -15,14 +16,14 @@ use crate::resp::encode::{Reply, Version};
 use crate::resp::glob;
 
 pub(super) const LOOK: About = About {
-    flags: &["readonly"],
+    flags: &[Flag::ReadOnly],
     categories: &["@keyspace", "@read", "@slow"],
     arguments: &[],
     ..READ
 };
 
 const FLUSH: About = About {
-    flags: &["write"],
+    flags: &[Flag::Write],
     categories: &["@keyspace", "@write", "@slow", "@dangerous"],
     group: "server",
     arguments: &[optional(argument(
@@ -77,7 +78,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Look(dbsize),
         summary: "Returns the number of keys.",
         about: About {
-            flags: &["readonly", "fast"],
+            flags: &[Flag::ReadOnly, Flag::Fast],
             categories: &["@keyspace", "@read", "@fast"],
             group: "server",
             ..LOOK
@@ -103,7 +104,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(move_key),
         summary: "Moves a key to another database, where it must not exist.",
         about: About {
-            flags: &["write", "fast"],
+            flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast"],
             keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
             arguments: &[KEY, argument("db", Kind::Integer)],
@@ -116,7 +117,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(swapdb),
         summary: "Exchanges the keys of two databases.",
         about: About {
-            flags: &["write", "fast"],
+            flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast", "@dangerous"],
             since: "4.0.0",
             group: "server",

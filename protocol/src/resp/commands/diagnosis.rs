@@ -2,6 +2,7 @@
 //! which is refused.
 
 use super::command::help;
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::row::{
     ABOUT, About, Answered, KEY, Kind, Row, Run, Scene, argument, many, optional, token,
@@ -17,12 +18,12 @@ use crate::resp::orders::Order;
 const FAMILY: About = About { categories: &["@slow"], group: "server", ..ABOUT };
 
 const ADMIN: About = About {
-    flags: &["admin", "loading", "stale"],
+    flags: &[Flag::Admin, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous"],
     ..FAMILY
 };
 
-const HELP: About = About { flags: &["loading", "stale"], categories: &["@slow"], ..ADMIN };
+const HELP: About = About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
 pub(super) const ROWS: &[Row] = &[
     Row {
@@ -157,7 +158,7 @@ const MEMORY: &[Row] = &[
         run: Run::Look(usage),
         summary: "Returns how many bytes of memory a key takes, about.",
         about: About {
-            flags: &["readonly"],
+            flags: &[Flag::ReadOnly],
             categories: &["@read", "@slow"],
             keys: &[KeySpec::one(2, KeyUse::Inspect)],
             since: "4.0.0",

@@ -1,5 +1,6 @@
 //! Keys that end.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::row::{
@@ -14,7 +15,7 @@ use crate::resp::encode::Reply;
 use crate::types::LogTimeMs;
 
 const WRITE: About = About {
-    flags: &["write", "fast"],
+    flags: &[Flag::Write, Flag::Fast],
     categories: &["@keyspace", "@write", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Update)],
     group: "generic",
@@ -23,7 +24,7 @@ const WRITE: About = About {
 };
 
 const READ: About = About {
-    flags: &["readonly", "fast"],
+    flags: &[Flag::ReadOnly, Flag::Fast],
     categories: &["@keyspace", "@read", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Read)],
     ..WRITE

@@ -1,5 +1,6 @@
 //! `EXPORT` and `BACKUP`, which copy all data of one moment.
 
+use super::flag::Flag;
 use super::row::{ABOUT, About, Kind, Row, Run, argument, optional, token};
 use super::words::is;
 use crate::cluster_version::HARDENED;
@@ -27,7 +28,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Request(export),
         summary: "Starts an export of all keys as JSON lines, or returns its next part.",
         about: About {
-            flags: &["readonly", "noscript", "no_multi"],
+            flags: &[Flag::ReadOnly, Flag::NoScript, Flag::NoMulti, Flag::AllKeys],
             categories: &["@read", "@slow"],
             arguments: &[
                 argument(
@@ -49,7 +50,13 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Request(backup),
         summary: "Takes a snapshot and returns its index; its permission also allows the download.",
         about: About {
-            flags: &["admin", "noscript", "no_multi"],
+            flags: &[
+                Flag::Admin,
+                Flag::NoScript,
+                Flag::NoMulti,
+                Flag::AllKeys,
+                Flag::GrantedByName,
+            ],
             categories: &["@admin", "@slow", "@dangerous"],
             ..FAMILY
         },

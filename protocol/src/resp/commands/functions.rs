@@ -11,6 +11,7 @@
 //! | `f` and a function | `w` or `r`, whether it may write, and its library |
 
 use super::command::help;
+use super::flag::Flag;
 use super::options::word;
 use super::row::{ABOUT, About, Answered, Argument, Kind, Row, Run, argument, optional, token};
 use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_place, kill};
@@ -27,15 +28,15 @@ use crate::resp::memory::OOM;
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "7.0.0", group: "scripting", ..ABOUT };
 
-const READ: About = About { flags: &["noscript"], ..FAMILY };
+const READ: About = About { flags: &[Flag::NoScript], ..FAMILY };
 
 const WRITE: About = About {
-    flags: &["write", "noscript"],
+    flags: &[Flag::Write, Flag::NoScript],
     categories: &["@write", "@slow", "@scripting"],
     ..FAMILY
 };
 
-const GROW: About = About { flags: &["write", "denyoom", "noscript"], ..WRITE };
+const GROW: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript], ..WRITE };
 
 const CALL: &[Argument] =
     &[argument("function", Kind::String), scripts::CALL[1], scripts::CALL[2], scripts::CALL[3]];
@@ -116,7 +117,7 @@ const FUNCTION: &[Row] = &[
         arity: 2,
         run: Run::Look(stats),
         summary: "Returns how many libraries and functions there are.",
-        about: About { flags: &["noscript", "allow_busy"], ..READ },
+        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
     },
     Row {
         name: "function|dump",
@@ -150,14 +151,14 @@ const FUNCTION: &[Row] = &[
         arity: 2,
         run: Run::Answer(kill),
         summary: "Always an error: no function runs for long, and nothing else runs meanwhile.",
-        about: About { flags: &["noscript", "allow_busy"], ..READ },
+        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
     },
     Row {
         name: "function|help",
         arity: 2,
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
-        about: About { flags: &["loading", "stale"], ..FAMILY },
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
     },
 ];
 

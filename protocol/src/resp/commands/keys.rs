@@ -1,5 +1,6 @@
 //! Keys, whatever their values are.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::requests::{key, keys, logged_keys, read, write};
 use super::row::{
@@ -19,14 +20,14 @@ use crate::resp::shape::Shape;
 use crate::types::LogTimeMs;
 
 pub(super) const READ: About = About {
-    flags: &["readonly", "fast"],
+    flags: &[Flag::ReadOnly, Flag::Fast],
     categories: &["@keyspace", "@read", "@fast"],
     group: "generic",
     ..ABOUT
 };
 
 const DELETE: About = About {
-    flags: &["write"],
+    flags: &[Flag::Write],
     categories: &["@keyspace", "@write", "@slow"],
     keys: &[KeySpec::range(1, -1, 1, KeyUse::Remove)],
     group: "generic",
@@ -49,7 +50,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Quick(QUICK_DELETE, State::Change(delete)),
         summary: "The same as DEL.",
         about: About {
-            flags: &["write", "fast"],
+            flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast"],
             since: "4.0.0",
             ..DELETE
@@ -93,7 +94,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(copy),
         summary: "Copies a value and its deadline to another key.",
         about: About {
-            flags: &["write", "denyoom"],
+            flags: &[Flag::Write, Flag::DenyOom],
             keys: &[KeySpec::one(1, KeyUse::Read), KeySpec::one(2, KeyUse::Overwrite)],
             since: "6.2.0",
             complexity: "O(N) where N is the length of the value",
@@ -119,7 +120,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(renamenx),
         summary: "Gives a key another name that no key has.",
         about: About {
-            flags: &["write", "fast"],
+            flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast"],
             keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Create)],
             ..RENAME

@@ -1,5 +1,6 @@
 //! `LCS`: what two strings have in common, in the same order.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
 use super::row::{About, Answered, KEY, Kind, Row, Run, argument, optional, token};
@@ -17,7 +18,7 @@ pub(super) const ROWS: &[Row] = &[Row {
     run: Run::Look(lcs),
     summary: "Finds the longest common subsequence of two values.",
     about: About {
-        flags: &["readonly"],
+        flags: &[Flag::ReadOnly],
         categories: &["@read", "@string", "@slow"],
         keys: &[KeySpec::range(1, 2, 1, KeyUse::Read)],
         since: "7.0.0",

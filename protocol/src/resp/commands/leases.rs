@@ -3,6 +3,7 @@
 pub(in crate::resp) mod owners;
 
 use super::command::help;
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many};
 use super::strings::store;
@@ -18,7 +19,7 @@ use crate::resp::encode::Reply;
 use crate::types::LogIndex;
 
 const FAMILY: About = About {
-    flags: &["noscript"],
+    flags: &[Flag::NoScript],
     categories: &["@slow"],
     since: "7.0.0",
     group: "generic",
@@ -26,9 +27,9 @@ const FAMILY: About = About {
 };
 
 const WRITE: About =
-    About { flags: &["write", "noscript"], categories: &["@write", "@slow"], ..FAMILY };
+    About { flags: &[Flag::Write, Flag::NoScript], categories: &["@write", "@slow"], ..FAMILY };
 
-const GROW: About = About { flags: &["write", "denyoom", "noscript"], ..WRITE };
+const GROW: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript], ..WRITE };
 
 const ID: Argument = argument("id", Kind::Integer);
 const TTL: Argument = argument("ttl-ms", Kind::Integer);
@@ -121,7 +122,7 @@ const LEASE: &[Row] = &[
         arity: 2,
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
-        about: About { flags: &["loading", "stale"], ..FAMILY },
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
     },
 ];
 

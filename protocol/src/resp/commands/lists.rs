@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::databases::LOOK;
+use super::flag::Flag;
 use super::row::{About, Answered, Kind, Row, Run, argument, optional, token};
 use super::words::{integer, is};
 use crate::command::Call;
@@ -18,6 +19,7 @@ pub(super) const ROWS: &[Row] = &[Row {
     run: Run::Look(list),
     summary: "Returns keys that begin with a prefix, in order and page by page.",
     about: About {
+        flags: &[Flag::ReadOnly, Flag::KeyPrefix],
         since: "8.4.0",
         complexity: "O(log(N)+M) where N is the number of keys and M that of the page",
         arguments: &[

@@ -20,6 +20,7 @@ mod databases;
 mod diagnosis;
 mod expiry;
 mod export;
+pub(super) mod flag;
 mod functions;
 pub(super) mod key_spec;
 mod keys;

@@ -1,6 +1,7 @@
 //! `OBJECT`: what Redis tells of how a value is kept.
 
 use super::command::help;
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::READ;
 use super::row::{About, Answered, KEY, Row, Run};
@@ -27,7 +28,7 @@ pub(super) const ROWS: &[Row] = &[Row {
 }];
 
 const ABOUT_KEY: About = About {
-    flags: &["readonly"],
+    flags: &[Flag::ReadOnly],
     categories: &["@keyspace", "@read", "@slow"],
     keys: &[KeySpec::one(2, KeyUse::Inspect)],
     since: "2.2.3",
@@ -70,7 +71,7 @@ const SUBCOMMANDS: &[Row] = &[
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
         about: About {
-            flags: &["loading", "stale"],
+            flags: &[Flag::Loading, Flag::Stale],
             categories: &["@keyspace", "@slow"],
             keys: &[],
             since: "6.2.0",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::flag::Flag;
 use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument, optional};
 use super::words::integer;
 use crate::resp::args::Arguments;
@@ -10,7 +11,7 @@ use crate::resp::dispatch::After;
 use crate::resp::orders::Order;
 
 const FAMILY: About = About {
-    flags: &["admin", "noscript", "loading", "stale"],
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous"],
     group: "server",
     ..ABOUT

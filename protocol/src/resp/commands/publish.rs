@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::command::help;
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::row::{
     ABOUT, About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional,
@@ -22,7 +23,7 @@ use crate::resp::orders::Order;
 use crate::resp::subscriptions::SubscriptionKind;
 
 const PUBLISH: About = About {
-    flags: &["pubsub", "loading", "stale", "fast"],
+    flags: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast, Flag::OneChannel],
     categories: &["@pubsub", "@fast"],
     since: "2.0.0",
     group: "pubsub",
@@ -32,11 +33,24 @@ const PUBLISH: About = About {
 };
 
 const LISTEN: About = About {
-    flags: &["pubsub", "noscript", "loading", "stale"],
+    flags: &[
+        Flag::PubSub,
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::ForSubscribers,
+        Flag::Channels,
+    ],
     categories: &["@pubsub", "@slow"],
     complexity: "O(N) where N is the number of channels",
     arguments: &[many(CHANNEL)],
     ..PUBLISH
+};
+
+/// Unsubscribing needs no channel permission.
+const STOP: About = About {
+    flags: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ForSubscribers],
+    ..LISTEN
 };
 
 /// Redis Cluster finds the node of a shard channel as it finds that of a key.
@@ -78,21 +92,32 @@ pub(super) const ROWS: &[Row] = &[
         arity: -1,
         run: Run::Barrier(|args, scene| stop(SubscriptionKind::Channel, args, scene)),
         summary: "Undoes SUBSCRIBE, for all channels unless some are named.",
-        about: About { arguments: &[optional(many(CHANNEL))], ..LISTEN },
+        about: About { arguments: &[optional(many(CHANNEL))], ..STOP },
     },
     Row {
         name: "psubscribe",
         arity: -2,
         run: Run::Barrier(|args, scene| listen(SubscriptionKind::Pattern, args, scene)),
         summary: "Listens to the messages of all channels whose names match patterns.",
-        about: About { arguments: &[many(PATTERN)], ..LISTEN },
+        about: About {
+            flags: &[
+                Flag::PubSub,
+                Flag::NoScript,
+                Flag::Loading,
+                Flag::Stale,
+                Flag::ForSubscribers,
+                Flag::ChannelPatterns,
+            ],
+            arguments: &[many(PATTERN)],
+            ..LISTEN
+        },
     },
     Row {
         name: "punsubscribe",
         arity: -1,
         run: Run::Barrier(|args, scene| stop(SubscriptionKind::Pattern, args, scene)),
         summary: "Undoes PSUBSCRIBE, for all patterns unless some are named.",
-        about: About { arguments: &[optional(many(PATTERN))], ..LISTEN },
+        about: About { arguments: &[optional(many(PATTERN))], ..STOP },
     },
     Row {
         name: "ssubscribe",
@@ -110,7 +135,7 @@ pub(super) const ROWS: &[Row] = &[
             keys: SHARDED,
             since: "7.0.0",
             arguments: &[optional(many(SHARD_CHANNEL))],
-            ..LISTEN
+            ..STOP
         },
     },
     Row {
@@ -131,7 +156,7 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 const TELL: About = About {
-    flags: &["pubsub", "loading", "stale"],
+    flags: &[Flag::PubSub, Flag::Loading, Flag::Stale],
     since: "2.8.0",
     complexity: "O(N) where N is the number of connections and of what they listen to",
     ..LISTEN
@@ -179,7 +204,7 @@ const SUBCOMMANDS: &[Row] = &[
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
         about: About {
-            flags: &["loading", "stale"],
+            flags: &[Flag::Loading, Flag::Stale],
             categories: &["@slow"],
             since: "6.2.0",
             arguments: &[],

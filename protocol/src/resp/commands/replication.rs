@@ -1,5 +1,6 @@
 //! The connection's part in the cluster: copies of its writes, the age of its reads, the leader.
 
+use super::flag::Flag;
 use super::requests::number;
 use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument};
 use crate::limits::Limits;
@@ -12,7 +13,7 @@ use crate::resp::shape::Shape;
 const WAIT: About = About { categories: &["@slow", "@connection"], group: "generic", ..ABOUT };
 
 const CLUSTER: About = About {
-    flags: &["loading", "stale", "fast"],
+    flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     categories: &["@fast", "@connection"],
     since: "3.0.0",
     group: "cluster",
@@ -69,7 +70,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Barrier(role),
         summary: "Returns the node's role in the cluster.",
         about: About {
-            flags: &["noscript", "loading", "stale", "fast"],
+            flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
             categories: &["@admin", "@fast", "@dangerous"],
             since: "2.8.12",
             group: "server",

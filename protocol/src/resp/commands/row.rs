@@ -1,5 +1,6 @@
 //! What a row of the table is: all that is known of one command.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use crate::cluster_version::COMMANDS;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -133,7 +134,7 @@ pub(in crate::resp) struct Scene<'s> {
 /// most of them.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::resp) struct About {
-    pub(super) flags: &'static [&'static str],
+    pub(super) flags: &'static [Flag],
     pub(super) categories: &'static [&'static str],
     pub(super) keys: &'static [KeySpec],
     /// The version of Redis that brought the command.
@@ -188,6 +189,12 @@ pub(super) enum Kind {
 }
 
 impl Row {
+    /// Whether the command has a flag.
+    #[inline]
+    pub(in crate::resp) fn has(&self, flag: Flag) -> bool {
+        self.about.flags.contains(&flag)
+    }
+
     /// Whether the command exists under a cluster version. Reads need no log entry, so the commands
     /// of [`COMMANDS`] also exist before the first write has raised the version.
     #[inline]
@@ -221,17 +228,12 @@ impl Row {
 
     /// Whether the command may make the data larger, so that it needs memory to be left.
     pub(in crate::resp) fn grows_data(&self) -> bool {
-        self.about.flags.contains(&"denyoom")
-    }
-
-    /// Whether the command says itself how many of its arguments are keys, as scripts do.
-    pub(in crate::resp) fn has_movable_keys(&self) -> bool {
-        self.about.flags.contains(&"movablekeys")
+        self.has(Flag::DenyOom)
     }
 
     /// Whether everybody may send it, also before a login.
     pub(in crate::resp) fn is_for_all(&self) -> bool {
-        self.about.flags.contains(&"no_auth")
+        self.has(Flag::NoAuth)
     }
 
     /// Whether it is in a category (`@read`).
@@ -246,17 +248,17 @@ impl Row {
 
     /// Whether the command only reads keys.
     pub(in crate::resp) fn reads(&self) -> bool {
-        self.about.flags.contains(&"readonly")
+        self.has(Flag::ReadOnly)
     }
 
     /// Whether it is for those who run the node.
     pub(in crate::resp) fn is_for_administrators(&self) -> bool {
-        self.about.flags.contains(&"admin")
+        self.has(Flag::Admin)
     }
 
     /// Whether a script may call the command.
     pub(in crate::resp) fn is_for_scripts(&self) -> bool {
-        !self.about.flags.contains(&"noscript")
+        !self.has(Flag::NoScript)
     }
 
     /// `client` of `client|id`.

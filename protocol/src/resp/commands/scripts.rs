@@ -16,6 +16,7 @@ use std::borrow::Cow;
 use sha1::{Digest, Sha1};
 
 use super::command::help;
+use super::flag::Flag;
 use super::functions::{fcall_as, fcall_ro_as};
 use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
@@ -35,7 +36,15 @@ const FAMILY: About =
 
 /// A script may need memory. [`MemoryNeed`](crate::resp::MemoryNeed) says when it is refused.
 pub(super) const EVAL: About = About {
-    flags: &["denyoom", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    flags: &[
+        Flag::DenyOom,
+        Flag::NoScript,
+        Flag::Stale,
+        Flag::SkipMonitor,
+        Flag::NoMandatoryKeys,
+        Flag::MovableKeys,
+        Flag::RunsScript,
+    ],
     keys: &[KeySpec::counted(2, KeyUse::ReadUpdate)],
     complexity: "Depends on the script that is executed.",
     arguments: CALL,
@@ -43,7 +52,15 @@ pub(super) const EVAL: About = About {
 };
 
 pub(super) const EVAL_RO: About = About {
-    flags: &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"],
+    flags: &[
+        Flag::ReadOnly,
+        Flag::NoScript,
+        Flag::Stale,
+        Flag::SkipMonitor,
+        Flag::NoMandatoryKeys,
+        Flag::MovableKeys,
+        Flag::RunsScript,
+    ],
     keys: &[KeySpec::counted(2, KeyUse::Read)],
     since: "7.0.0",
     ..EVAL
@@ -96,7 +113,7 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
-const ABOUT_SCRIPTS: About = About { flags: &["noscript"], ..FAMILY };
+const ABOUT_SCRIPTS: About = About { flags: &[Flag::NoScript], ..FAMILY };
 
 const SCRIPT: &[Row] = &[
     Row {
@@ -105,7 +122,7 @@ const SCRIPT: &[Row] = &[
         run: Run::Change(load),
         summary: "Keeps a script, and returns the SHA-1 by which EVALSHA calls it.",
         about: About {
-            flags: &["denyoom", "noscript", "stale"],
+            flags: &[Flag::DenyOom, Flag::NoScript, Flag::Stale],
             complexity: "O(N) where N is the length of the script",
             arguments: &[argument("script", Kind::String)],
             ..ABOUT_SCRIPTS
@@ -140,14 +157,14 @@ const SCRIPT: &[Row] = &[
         arity: 2,
         run: Run::Answer(kill),
         summary: "Always an error: no script runs for long, and nothing else runs meanwhile.",
-        about: About { flags: &["noscript", "allow_busy"], ..ABOUT_SCRIPTS },
+        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..ABOUT_SCRIPTS },
     },
     Row {
         name: "script|help",
         arity: 2,
         run: Run::Answer(help),
         summary: "Lists the subcommands.",
-        about: About { flags: &["loading", "stale"], since: "5.0.0", ..FAMILY },
+        about: About { flags: &[Flag::Loading, Flag::Stale], since: "5.0.0", ..FAMILY },
     },
 ];
 

@@ -1,5 +1,6 @@
 //! The node: its figures, its clock, its snapshots.
 
+use super::flag::Flag;
 use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument, many, optional, token};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
@@ -7,7 +8,7 @@ use crate::resp::dispatch::After;
 use crate::resp::info;
 
 pub(super) const SERVER: About = About {
-    flags: &["loading", "stale", "fast"],
+    flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     categories: &["@fast"],
     group: "server",
     ..ABOUT
@@ -20,7 +21,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Barrier(info),
         summary: "Returns the state and the statistics of the server.",
         about: About {
-            flags: &["loading", "stale"],
+            flags: &[Flag::Loading, Flag::Stale],
             categories: &["@slow", "@dangerous"],
             arguments: &[optional(many(argument("section", Kind::String)))],
             ..SERVER
@@ -32,7 +33,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Barrier(bgsave),
         summary: "Begins a snapshot of the node.",
         about: About {
-            flags: &["admin", "noscript", "no_async_loading"],
+            flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
             categories: &["@admin", "@slow", "@dangerous"],
             arguments: &[optional(token("SCHEDULE", "schedule", Kind::PureToken))],
             ..SERVER

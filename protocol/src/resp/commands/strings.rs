@@ -1,5 +1,6 @@
 //! Strings.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::{
@@ -23,7 +24,7 @@ use crate::resp::shape::Shape;
 use crate::types::LogTimeMs;
 
 pub(super) const READ: About = About {
-    flags: &["readonly", "fast"],
+    flags: &[Flag::ReadOnly, Flag::Fast],
     categories: &["@read", "@string", "@fast"],
     keys: &[KeySpec::one(1, KeyUse::Read)],
     group: "string",
@@ -32,7 +33,7 @@ pub(super) const READ: About = About {
 };
 
 pub(super) const WRITE: About = About {
-    flags: &["write", "denyoom"],
+    flags: &[Flag::Write, Flag::DenyOom],
     categories: &["@write", "@string", "@slow"],
     keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
     group: "string",
@@ -41,7 +42,7 @@ pub(super) const WRITE: About = About {
 };
 
 pub(super) const COUNTER: About = About {
-    flags: &["write", "denyoom", "fast"],
+    flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     categories: &["@write", "@string", "@fast"],
     ..WRITE
 };
@@ -127,7 +128,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(getdel),
         summary: "Removes a key and returns its value.",
         about: About {
-            flags: &["write", "fast"],
+            flags: &[Flag::Write, Flag::Fast],
             keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
             since: "6.2.0",
             ..COUNTER
@@ -139,7 +140,7 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::Change(getex),
         summary: "Returns a value and gives its key another deadline.",
         about: About {
-            flags: &["write", "fast"],
+            flags: &[Flag::Write, Flag::Fast],
             since: "6.2.0",
             arguments: &[KEY, lifetime(&[EX, PX, EXAT, PXAT, word("persist", "PERSIST")])],
             ..COUNTER
@@ -239,7 +240,7 @@ const MSET: About = About {
 };
 
 const PART: About = About {
-    flags: &["readonly"],
+    flags: &[Flag::ReadOnly],
     categories: &["@read", "@string", "@slow"],
     since: "2.4.0",
     complexity: "O(N) where N is the length of the returned string",

@@ -1,5 +1,6 @@
 //! What holds for every row of the table, also for those to come.
 
+use super::flag::Flag;
 use super::*;
 use crate::cluster_version::COUNTED_LOOPS;
 use crate::limits::Limits;
@@ -85,5 +86,25 @@ fn a_row_is_unknown_before_its_cluster_version() {
             let is_known = with_args(&words, |args| named(args, version).is_ok());
             assert_eq!(is_known, version >= needed, "{} under version {version}", row.name);
         }
+    }
+}
+
+/// Rows inherit flags from the constants of their family, so a wrong one is easily overlooked.
+#[test]
+fn internal_flags_are_on_the_commands_that_need_them() {
+    let scripts = "eval evalsha eval_ro evalsha_ro fcall fcall_ro";
+    let for_subscribers = "ping quit reset subscribe unsubscribe psubscribe punsubscribe \
+                           ssubscribe sunsubscribe";
+    for (flag, expected) in [
+        (Flag::RunsScript, scripts),
+        (Flag::NotQueued, "quit reset multi exec discard watch"),
+        (Flag::ForSubscribers, for_subscribers),
+        (Flag::OneChannel, "publish spublish"),
+        (Flag::Channels, "subscribe ssubscribe"),
+        (Flag::ChannelPatterns, "psubscribe"),
+        (Flag::KeyPrefix, "list"),
+    ] {
+        let flagged = all_in(RELEASED_VERSION).filter(|row| row.has(flag)).map(|row| row.name);
+        assert_eq!(flagged.collect::<Vec<_>>().join(" "), expected, "{flag:?}");
     }
 }

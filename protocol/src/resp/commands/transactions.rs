@@ -1,6 +1,7 @@
 //! Commands that take effect together, if the keys that were watched are as they were.
 
 use super::connection::CONNECTION;
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::row::{About, Answered, KEY, Row, Run, State, many};
 use crate::command::{Call, Command, Op};
@@ -17,7 +18,14 @@ use crate::resp::run::watch_stamp;
 use crate::resp::shape::Shape;
 
 const TRANSACTION: About = About {
-    flags: &["noscript", "loading", "stale", "fast", "allow_busy"],
+    flags: &[
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::Fast,
+        Flag::AllowBusy,
+        Flag::NotQueued,
+    ],
     categories: &["@fast", "@transaction"],
     group: "transactions",
     ..CONNECTION
@@ -37,7 +45,13 @@ pub(super) const ROWS: &[Row] = &[
         run: Run::SessionRequest(exec, None),
         summary: "Carries out the queued commands, all at one point of the log.",
         about: About {
-            flags: &["noscript", "loading", "stale", "skip_slowlog"],
+            flags: &[
+                Flag::NoScript,
+                Flag::Loading,
+                Flag::Stale,
+                Flag::SkipSlowLog,
+                Flag::NotQueued,
+            ],
             categories: &["@slow", "@transaction"],
             since: "1.2.0",
             complexity: "Depends on commands in the transaction",
@@ -73,7 +87,11 @@ pub(super) const ROWS: &[Row] = &[
         arity: 1,
         run: Run::Session(unwatch, Some(State::Answer(done))),
         summary: "Forgets the watched keys.",
-        about: About { since: "2.2.0", ..TRANSACTION },
+        about: About {
+            flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
+            since: "2.2.0",
+            ..TRANSACTION
+        },
     },
 ];
 

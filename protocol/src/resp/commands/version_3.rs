@@ -1,6 +1,7 @@
 //! Key specifications as they were up to cluster version 3, where they differed from Redis's.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
+use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::row::Row;
 use crate::cluster_version::HARDENED;
@@ -20,7 +21,7 @@ impl Row {
             "copy" => const { &[KeySpec::range(1, 2, 1, KeyUse::Overwrite)] },
             "rename" | "renamenx" => const { &[KeySpec::range(1, 2, 1, KeyUse::ReadDelete)] },
             "move" => const { &[KeySpec::one(1, KeyUse::ReadDelete)] },
-            _ if self.has_movable_keys() => &[],
+            _ if self.has(Flag::MovableKeys) => &[],
             _ => self.about.keys,
         }
     }
