@@ -101,6 +101,7 @@ fn carry_out<'a>(
             op => panic!("no client asks for {op:?}"),
         },
         Request::Read(read) => return answer(model, &read, room),
+        Request::Snapshot => return Response::Number(version.0),
         request => panic!("no command asks for {request:?}"),
     }
     Response::Written { version }
