@@ -91,7 +91,7 @@ impl Model {
     pub fn end_broken_lock(&mut self, name: &Name) {
         let holder = self.queue(name).find(|(_, lease)| lease.token > 0);
         let Some((id, token)) = holder.map(|(id, lease)| (id, lease.token)) else { return };
-        if !self.keys.get(name).is_some_and(|key| (key.lease, key.created) == (Some(id), token)) {
+        if self.keys.get(name).is_none_or(|key| (key.lease, key.created) != (Some(id), token)) {
             self.end_lease(id);
         }
     }
