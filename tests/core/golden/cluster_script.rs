@@ -186,6 +186,8 @@ pub enum Step {
     Elapse(u64),
     /// Time passes, and the timers are looked at.
     Tick(u64),
+    /// The node is in a long command, and its watchdog sends one keepalive.
+    Keepalive,
     Status,
     /// Who waits for an answer.
     Waiting,
@@ -385,6 +387,10 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
             return Ok(String::new());
         }
         Step::Status => return Ok(cluster.machine(id).status()),
+        Step::Keepalive => {
+            cluster.machine(id).send_keepalive();
+            return Ok(cluster.turn(id));
+        }
         Step::Log => return Ok(cluster.machine(id).log()),
         Step::Waiting => return Ok(cluster.machine(id).waiting()),
         Step::Serve => return Ok(cluster.serve(id)),

@@ -410,6 +410,14 @@ impl Machine {
         said
     }
 
+    /// Sends the node's keepalive, if it has one.
+    pub fn send_keepalive(&mut self) {
+        let Some(keepalive) = self.node.keepalive() else { return };
+        let members = self.node.members().members().iter().map(|member| member.id);
+        let recipients = members.filter(|id| *id != self.node.config().id && keepalive.is_for(*id));
+        self.messages.extend(recipients.map(|id| (id, keepalive.message.clone())));
+    }
+
     fn take_messages(&mut self) {
         self.messages.append(&mut self.out.messages);
         self.fetches.append(&mut self.out.fetches);

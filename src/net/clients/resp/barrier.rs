@@ -107,8 +107,8 @@ impl RespSide {
         }
     }
 
-    /// Executes a `CONFIG SET` with replicated settings. These become a log entry, whose response is
-    /// the reply. The node's own settings change once that entry is admitted.
+    /// Executes a `CONFIG SET` with replicated settings. These become a log entry, whose response
+    /// is the reply. The node's own settings change once that entry is admitted.
     fn replicate_settings(
         &mut self,
         client: &mut ClientState,
