@@ -78,6 +78,7 @@ impl Commands {
     pub fn new(docs: &'static Value) -> Commands {
         let named = |map: &'static Value| map.list().chunks(2).map(|it| (it[0].text(), &it[1]));
         let mut all: Vec<_> = named(docs).collect();
+        all.retain(|(_, doc)| doc.field("subcommands").list().is_empty());
         all.extend(named(docs).flat_map(|(_, doc)| named(doc.field("subcommands"))));
         let is_data = |name: &str| data_commands().any(|it| name.split('|').next() == Some(it.0));
         let data: Vec<_> = all.iter().copied().filter(|(name, _)| is_data(name)).collect();
@@ -135,8 +136,8 @@ pub fn key(choices: &mut Choices<'_>) -> Vec<u8> {
 
 fn integer(choices: &mut Choices<'_>) -> Vec<u8> {
     match choices.below(4) {
-        // Also the indexes of the entries so far, which are versions and lease ids.
-        0 => choices.below(48).to_string().into_bytes(),
+        // Also the indexes of the first entries, which are versions and lease ids.
+        0 => choices.below(12).to_string().into_bytes(),
         1 => choices.below(4).to_string().into_bytes(),
         _ => choices.word(INTEGERS).into(),
     }

@@ -29,7 +29,17 @@ use choices::Choices;
 use commands::{Commands, Value, Words};
 use scripts::{Drawer, LIST_FUNCTIONS};
 
-const ENTRIES: usize = 24;
+/// Each log begins with these commands, so that drawn ones find keys, leases and a user.
+const START: [&str; 5] = [
+    "LEASE GRANT 5000",
+    "LOCK k3 100000000 a",
+    "LEASE GRANT 100000000",
+    "MSET k0 10 k1 abc",
+    "ACL SETUSER user on nopass ~k[01] &a* +@all -del",
+];
+
+/// How many drawn entries follow.
+const ENTRIES: usize = 32;
 
 /// What both replicas together may allocate.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
@@ -42,13 +52,25 @@ static FUNCTIONS: LazyLock<Value> = LazyLock::new(|| ask(&["EVAL_RO", LIST_FUNCT
 fuzz_target!(|input: &[u8]| bounded(MEMORY_BYTES_MAX, || {
     let choices = &mut Choices::new(input);
     let mut cluster = Cluster::new(COMMANDS + *choices.pick(&[0, 1, NEWEST - COMMANDS]));
+    START.iter().for_each(|line| cluster.call(0, &words(&Vec::from_iter(line.split(' ')))));
     for _ in 0..ENTRIES {
         cluster.time.0 += choices.pick(&[0, 0, 1, 1000, 10_000_000]);
         let (database, version) = (*choices.pick(&[0, 0, 0, 1]), cluster.version);
         match choices.below(64) {
             0 if version < NEWEST => cluster.raise(version + 1),
             1..4 => cluster.expire(),
-            4..12 => {
+            4 => {
+                let dump = read(&cluster.replicas[0], 0, &words(&["FUNCTION", "DUMP"]));
+                let payload = dump.splitn(2, |byte| *byte == b'\n').nth(1).expect("a string");
+                let mut command = words(&["FUNCTION", "RESTORE", "", choices.word("FLUSH APPEND")]);
+                command[2] = payload[..payload.len() - 2].to_vec();
+                cluster.call(0, &command);
+            }
+            5..8 => {
+                let command = [words(&["ACL", "RUN", "user"]), draw(choices, version)].concat();
+                cluster.call(database, &command);
+            }
+            8..16 => {
                 let calls: Vec<_> = (0..3).map(|_| draw(choices, version)).collect();
                 cluster.transact(database, &calls);
             }
@@ -69,7 +91,7 @@ fn ask(command: &[&str]) -> Value {
 }
 
 fn draw(choices: &mut Choices<'_>, version: u16) -> Words {
-    let kind = choices.below(32);
+    let kind = choices.below(40);
     let (key, value) = (commands::key(choices), commands::string(choices));
     let mut command = match kind {
         0..4 => words(&["EVAL", &script(choices, version), "1"]),

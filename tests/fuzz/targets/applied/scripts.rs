@@ -42,7 +42,7 @@ const STATEMENTS: &str = "a = $X
     $F = $X
     if $X then $B else $B end
     for i = 1, 20 do $B end
-    for i = $N, $N, $N do note(i) a = (tonumber(a) or 0) + 1 if a % 5 < 1 or a > 9 then break end end
+    local n = 0 for i = $N, $N, $N do note(i) n = n + 1 if n > 5 then break end end
     for k, v in pairs($T) do note(k, v) $B end
     for k in pairs(t) do t[k] = nil collectgarbage() end
     for k, v in $X, $V, $V do note(k, v) break end
