@@ -1,6 +1,7 @@
 //! Bounds that do not depend on the step limit, and work that must not depend on the data.
 
 use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS, NEWEST};
+use kvorum_protocol::limits::SCRIPT_STEPS_RANGE;
 
 use super::node::Node;
 
@@ -10,7 +11,7 @@ const OVER: &str = "-ERR the script is over the limits";
 #[test]
 fn buffers_outside_the_arena_are_bounded() {
     let mut node = Node::new(1);
-    node.say(&["CONFIG", "REPLICATE", "script-steps-max", "2000000000"]);
+    node.set_steps_max(*SCRIPT_STEPS_RANGE.end());
     let start = "local s, t = ('x'):rep(1e7), {} for i = 1, 300 do t[i] = s end";
     for rest in [
         "s:rep(300)",

@@ -17,9 +17,10 @@ use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum_fuzz::{bounded, reply};
-use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{COMMANDS, HARDENED, NEWEST};
 use kvorum_protocol::command::{Call, Reason, Removal, Removed, Transaction, TransactionBuilder};
+use kvorum_protocol::keyspace::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::{Args, Shape, Version, encode, is_read, look};
 use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
@@ -47,18 +48,24 @@ const MEMORY_BYTES_MAX: usize = 1 << 30;
 static SHOWS: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KVORUM_FUZZ_SHOW").is_some());
 static DOCS: LazyLock<Value> = LazyLock::new(|| ask(&["COMMAND", "DOCS"]));
 static TABLE: LazyLock<Commands> = LazyLock::new(|| Commands::new(&DOCS));
-static FUNCTIONS: LazyLock<Value> = LazyLock::new(|| ask(&["EVAL_RO", LIST_FUNCTIONS, "0"]));
+static NAMES: LazyLock<Value> = LazyLock::new(|| ask(&["EVAL_RO", LIST_FUNCTIONS, "0"]));
 
 fuzz_target!(|input: &[u8]| bounded(MEMORY_BYTES_MAX, || {
     let choices = &mut Choices::new(input);
     let mut cluster = Cluster::new(COMMANDS + *choices.pick(&[0, 1, NEWEST - COMMANDS]));
     START.iter().for_each(|line| cluster.call(0, &words(&Vec::from_iter(line.split(' ')))));
+    if choices.one_in(4) {
+        let when_full = [WhenFull::Refuse, WhenFull::EvictVolatile, WhenFull::EvictAny];
+        let bytes = *choices.pick(&[0, 500, 2000, 20_000]);
+        cluster.memory_limit = MemoryLimit::new(bytes, *choices.pick(&when_full));
+    }
     for _ in 0..ENTRIES {
         cluster.time.0 += choices.pick(&[0, 0, 1, 1000, 10_000_000]);
         let (database, version) = (*choices.pick(&[0, 0, 0, 1]), cluster.version);
         match choices.below(64) {
             0 if version < NEWEST => cluster.raise(version + 1),
-            1..4 => cluster.expire(),
+            1..3 => cluster.expire(),
+            3 if version >= HARDENED => cluster.pause(*choices.pick(&[1, 5000, 10_000_000])),
             4 => {
                 let dump = read(&cluster.replicas[0], 0, &words(&["FUNCTION", "DUMP"]));
                 let payload = dump.splitn(2, |byte| *byte == b'\n').nth(1).expect("a string");
@@ -119,7 +126,7 @@ fn draw(choices: &mut Choices<'_>, version: u16) -> Words {
 fn script(choices: &mut Choices<'_>, version: u16) -> String {
     // Version 2 does not count the elements that an insertion at -2^31 moves, which takes minutes.
     let is_bounded = |name: &&str| version > COMMANDS || *name != "table.insert";
-    let functions: Vec<_> = FUNCTIONS.list().iter().map(Value::text).filter(is_bounded).collect();
+    let functions: Vec<_> = NAMES.list().iter().map(Value::text).filter(is_bounded).collect();
     let mut drawer =
         Drawer { choices, functions: &functions, commands: &TABLE, out: String::new() };
     drawer.script();
@@ -163,14 +170,15 @@ struct Cluster {
     version: u16,
     next: LogIndex,
     time: LogTimeMs,
+    memory_limit: MemoryLimit,
 }
 
 impl Cluster {
     fn new(version: u16) -> Cluster {
         let mut replicas = [1, 2].map(|secret: u64| State::new(secret, SessionBounds::default()));
         replicas[1].slice.set_keys_max(1);
-        let time = LogTimeMs(1_700_000_000_000);
-        let mut cluster = Cluster { replicas, version, next: LogIndex(1), time };
+        let (time, memory_limit) = (LogTimeMs(1_700_000_000_000), MemoryLimit::default());
+        let mut cluster = Cluster { replicas, version, next: LogIndex(1), time, memory_limit };
         cluster.raise(version);
         cluster
     }
@@ -223,9 +231,17 @@ impl Cluster {
         self.apply(Op::Remove(Removal::decode(&bytes).expect("it was just encoded")));
     }
 
+    /// Records that the leader has paused, which extends leases.
+    fn pause(&mut self, ms: u64) {
+        let (record, mut bytes) = (Removed::pause(LogTimeMs(self.time.0 - ms)), Vec::new());
+        Removal::encode(Reason::Ended, [record].into_iter(), &mut bytes);
+        self.apply(Op::Remove(Removal::decode(&bytes).expect("it was just encoded")));
+    }
+
     fn apply(&mut self, op: Op<'_>) {
         let (mut builder, time) = (BatchBuilder::new(self.next), self.time);
         builder.push(&Command::new(op));
+        builder.set_memory_limit(self.memory_limit);
         let batch = builder.seal(Term(1), time, 0).expect("it has an entry");
         let [one, other] = self.replicas.each_mut().map(|state| {
             let (steps, mut outcome) = (state.script_steps(), None);
@@ -259,7 +275,7 @@ impl Cluster {
         let [one, other] = self.replicas.each_ref().map(|state| {
             assert_eq!(state.hash(), state.hash_from_scratch());
             let mut keys = Vec::new();
-            for place in 0..DATABASES {
+            for place in (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
                 state.store.each(place, |item| {
                     keys.push((place, item.key().to_vec(), crc32fast::hash(item.value())));
                 });
