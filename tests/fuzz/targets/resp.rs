@@ -197,6 +197,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
     };
     let nobody = |_: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {};
     tell(&Facts {
+        script_steps_max: 5_000_000,
         client,
         other_clients: &nobody,
         cluster: ClusterFacts {
