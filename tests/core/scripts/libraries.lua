@@ -217,3 +217,8 @@ return {cmsgpack._NAME, cmsgpack._VERSION}
 bit.x = 1
 --
 cjson.x = 1
+--
+local t = {} for i = -40, 40 do t[#t + 1] = i end return cmsgpack.unpack(cmsgpack.pack(t))
+--
+local t = {'-X', 'X', '', '-X y\n', 'X \r\ny', '- y'}
+for i, text in ipairs(t) do t[i] = redis.error_reply(text).err end return t

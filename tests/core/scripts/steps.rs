@@ -1,7 +1,7 @@
 //! What scripts count as steps. Whether one ends within its limit is a part of the state, so the
 //! count of a cluster version never changes, with no compiler and in no release.
 
-use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS};
+use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS, HARDENED};
 
 use super::node::Node;
 
@@ -19,7 +19,7 @@ fn each_cluster_version_keeps_its_count_and_its_memory() {
         t['k' .. i] = {tonumber(i .. '') + '0.5', ('ab'):rep(i % 9), 2 ^ 0.5} end
         for k, v in pairs(t) do redis.call('SET', 'k', v[1]) pcall(error, k) end
         return {#cjson.encode(t), #cmsgpack.pack(t), redis.call('INCRBYFLOAT', 'k', 1)}";
-    let found = [COMMANDS, COUNTED_LOOPS].map(|version| {
+    let found = [COMMANDS, COUNTED_LOOPS, HARDENED].map(|version| {
         let mut node = Node::of_version(version, 1);
         let counted = steps(&mut node, script);
         assert_eq!(steps(&mut node, script), counted, "when it need not be compiled");
@@ -27,7 +27,11 @@ fn each_cluster_version_keeps_its_count_and_its_memory() {
     });
     assert_eq!(
         found,
-        [r"1155025 $21\r\ntable: 0x000000008630\r\n", r"1939571 $21\r\ntable: 0x000000008630\r\n"]
+        [
+            r"1155025 $21\r\ntable: 0x000000008630\r\n",
+            r"1939571 $21\r\ntable: 0x000000008630\r\n",
+            r"1911545 $21\r\ntable: 0x000000008650\r\n"
+        ]
     );
 }
 
@@ -68,6 +72,13 @@ fn what_version_3_corrects_stays_as_it_was_before() {
         let reply = node.say(&["ACL", "RUN", "reader", "EVAL", script, "0"]);
         assert_eq!(reply, format!(r"*4\r\n:1\r\n{}", denied.repeat(3)));
     }
+}
+
+#[test]
+fn library_corrections_of_version_4_leave_older_entries_alone() {
+    let mut node = Node::of_version(COUNTED_LOOPS, 1);
+    let script = "return {(pcall(cmsgpack.unpack, '\\255')), redis.error_reply('-X').err}";
+    assert_eq!(node.say(&["EVAL", script, "0"]), r"*2\r\n$-1\r\n$1\r\nX\r\n");
 }
 
 /// Cluster version 2 takes the number for a place, and counts all elements behind that.

@@ -237,7 +237,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Pushes the next value.
-    fn push(&mut self, lua: Lua, depth: u32) {
+    fn push(&mut self, mut lua: Lua, depth: u32) {
         lua.surcharge(1);
         lua.charge(2);
         let kind = self.take(lua, 1)[0];
@@ -272,6 +272,8 @@ impl<'a> Reader<'a> {
                 let count = self.length(lua, 2 << (kind - 0xde));
                 self.push_map(lua, count, depth);
             }
+            // The integers from -32 to -1 are an error before cluster version 4.
+            0xe0.. if lua.header().is_hardened => lua.push_integer(kind.cast_signed().into()),
             _ => lua.fail(b"Bad data format in input."),
         }
     }

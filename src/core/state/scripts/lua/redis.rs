@@ -145,7 +145,7 @@ fn take_command(lua: Lua) -> bool {
 
 /// Pushes the only argument, a text, as a field of a table; what else there is makes an error reply
 /// of it.
-fn reply_of_text(lua: Lua, field: &[u8]) -> c_int {
+fn reply_of_text(mut lua: Lua, field: &[u8]) -> c_int {
     if lua.top() != 1 || lua.kind(1) != Kind::String {
         lua.push_table(0, 1);
         lua.push_text(b"ERR wrong number or type of arguments");
@@ -156,6 +156,7 @@ fn reply_of_text(lua: Lua, field: &[u8]) -> c_int {
     let text = lua.text(1);
     match text.strip_prefix(b"-") {
         _ if field != b"err" => lua.push(1),
+        words if lua.header().is_hardened => push_error_text(lua, words.unwrap_or(text)),
         Some(words) => lua.push_text(words),
         None if text.contains(&b' ') => lua.push(1),
         None => {
@@ -166,6 +167,23 @@ fn reply_of_text(lua: Lua, field: &[u8]) -> c_int {
     }
     lua.set_name(-2, field);
     1
+}
+
+/// Pushes an error's code and its message without line ends around it. The code is the first of
+/// several words, or else `ERR`.
+fn push_error_text(lua: Lua, text: &[u8]) {
+    let (code, mut message) = match memchr::memchr(b' ', text) {
+        Some(at) => (&text[..at], &text[at + 1..]),
+        None => (&b"ERR"[..], text),
+    };
+    lua.charge(text.len() / BYTES_PER_STEP);
+    while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
+        message = rest;
+    }
+    lua.push_text(code);
+    lua.push_text(b" ");
+    lua.push_text(message);
+    lua.concatenate(3);
 }
 
 extern "C-unwind" fn error_reply(lua: Lua) -> c_int {
