@@ -53,7 +53,8 @@ fn a_cache_that_fills_most_of_its_container_survives_a_snapshot_and_a_restart() 
     };
     let data = tempfile::tempdir().unwrap();
     let flags = ["--memory-max", "204mb", "--evict", "lru"];
-    for (round, value_bytes) in [10_000, 10_000].into_iter().enumerate() {
+    // With its key, the second size is just over a size class of the allocator.
+    for (round, value_bytes) in [10_000, 8192].into_iter().enumerate() {
         let mut server = Server::try_start_under(&cgroup.enter(), data.path(), &flags).unwrap();
         let (mut client, value) = (Resp::connect(server.address()), "x".repeat(value_bytes));
         for batch in 0..300 {

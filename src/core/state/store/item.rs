@@ -23,6 +23,7 @@ use std::ptr::NonNull;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use super::size_class::size_class;
 use crate::loan::{Lent, Loan, Sharers};
 
 const HEADER_BYTES: usize = 12;
@@ -329,10 +330,9 @@ impl Item {
 
     #[inline]
     fn tail(&self) -> Option<&Tail> {
+        let at = || self.value_end().next_multiple_of(ALIGN);
         // SAFETY: `of_parts` has written it at the first aligned place behind so long a value.
-        has_tail(self.value_len()).then(|| unsafe {
-            self.header.add(self.bytes().next_multiple_of(ALIGN)).cast().as_ref()
-        })
+        has_tail(self.value_len()).then(|| unsafe { self.header.add(at()).cast().as_ref() })
     }
 
     /// Whether an answer or the kernel may still read the value.
@@ -381,10 +381,15 @@ impl Item {
         true
     }
 
-    /// How many bytes the item asks of the allocator, without its tail.
+    #[inline]
+    pub(super) fn value_end(&self) -> usize {
+        self.key_at() + self.key_len() + self.value_len()
+    }
+
+    /// Returns the memory that the item takes, including the allocator's rounding.
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.key_at() + self.key_len() + self.value_len()
+        size_class(layout(self.flags(), self.key_len(), self.value_len()).size())
     }
 
     /// Asks the processor to bring the header and the start of the key near.

@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(loaded.len(), keys.len());
         assert_eq!(loaded.digest(), loaded.digest_from_scratch());
         let tables: usize = loaded.shards.iter().map(Shard::bytes).sum();
-        assert_eq!(loaded.bytes(), keys.len() * (12 + 4 + 10) + tables);
+        assert_eq!(loaded.bytes(), keys.len() * (12_usize + 4 + 10).next_multiple_of(8) + tables);
     }
 
     #[test]

@@ -49,6 +49,7 @@ mod recount;
 mod rekeying;
 mod scan;
 mod shard;
+mod size_class;
 mod usage;
 mod walk;
 mod writes;
@@ -531,8 +532,10 @@ mod tests {
                     model.insert(key, (version, value));
                 }
                 prop_assert_eq!(store.len(), model.len());
-                let bytes: usize = model.iter().map(|(k, (_, v))| 12 + k.len() + v.len()).sum();
-                prop_assert_eq!(store.item_bytes, bytes);
+                let sizes = || model.iter().map(|(k, (_, v))| 12 + k.len() + v.len());
+                let rounded: usize = sizes().map(size_class::size_class).sum();
+                prop_assert_eq!(store.item_bytes, rounded);
+                let bytes: usize = sizes().sum();
                 prop_assert_eq!(store.data_bytes(), (bytes + 20 * model.len()) as u64);
                 prop_assert_eq!(store.digest(), store.digest_from_scratch());
             }

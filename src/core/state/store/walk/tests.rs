@@ -126,7 +126,8 @@ impl Walked {
             assert_eq!(self.store.get(key), Some((*version, value.as_slice())));
         }
         assert_eq!(self.store.len(), self.model.len());
-        let items: usize = self.model.iter().map(|(key, (_, v))| 12 + key.len() + v.len()).sum();
+        let item = |key: &Vec<u8>| self.store.item(0, key).map_or(0, Item::bytes);
+        let items: usize = self.model.keys().map(item).sum();
         let tables: usize = self.store.shards.iter().map(Shard::bytes).sum();
         assert_eq!(self.store.bytes(), items + tables);
         (self.found, self.is_through) = (Model::new(), false);
