@@ -76,8 +76,8 @@ impl Config {
         let needed = data.saturating_add(data / WASTE_PART).saturating_add(fixed);
         let clients = self.client_output_bytes_max.saturating_add(self.client_input_bytes_max);
         let line = format!(
-            "{start}; with --memory-max full ({} MiB) the node needs about {} MiB, and up to {} MiB \
-             more for slow clients",
+            "{start}; with --memory-max full ({} MiB) the node needs about {} MiB, and up to {} \
+             MiB more for slow clients",
             data / MIB,
             needed.div_ceil(MIB),
             clients as u64 / MIB

@@ -33,7 +33,7 @@ pub struct Certificates {
     peer_tls: TlsMode,
     seen: Vec<FileStamp>,
     validity: Option<Validity>,
-    /// When the loaded certificate expires, in seconds since 1970. The monitoring endpoint reads it.
+    /// When the loaded certificate expires, in seconds since 1970, for the monitoring endpoint.
     pub expiry_s: Arc<AtomicU64>,
     /// What was last said about the certificate's time.
     told: Option<Concern>,
