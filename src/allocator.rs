@@ -1,17 +1,17 @@
-//! The allocator of the binary: mimalloc, with another thread that touches fresh memory ahead and
-//! gives free memory back.
+//! The global allocator: mimalloc, plus a background thread that prefaults pages and returns free
+//! memory to the kernel.
 //!
-//! mimalloc takes a tenth less memory a key than the system's allocator, and its huge pages make
-//! lookups quicker. But the first touch of a huge page takes 0.2 ms, and 4 ms on a virtual machine
-//! whose host has to find the memory: a store that grows would stop its loop for each 2 MiB. The
-//! heap grows upwards, so when a page is first used the ones behind it are touched, in a thread
-//! that nobody waits for. A wrong guess costs that page, and nothing else.
+//! mimalloc uses a tenth less memory per key than the system allocator, and its huge pages speed up
+//! lookups. However, faulting in a huge page takes 0.2 ms, or 4 ms on a virtual machine whose host
+//! must allocate it, so a growing store would stall the event loop every 2 MiB. The heap grows
+//! upwards, so the first use of a page makes the background thread prefault the next ones. A wrong
+//! guess only wastes a page.
 //!
-//! To give back what a million keys have left takes 3 ms, which mimalloc would spend in whichever
-//! thread frees something a second later. The same other thread does it instead; rarely while the
-//! process is busy, because much of what is free then is about to be used, and touched, again.
+//! Purging the memory of a million deleted keys takes 3 ms, which mimalloc would spend in any
+//! thread that calls `free` a second later. The background thread purges instead. It does so rarely
+//! while the process is busy, because free memory is then likely to be reused and faulted in again.
 //!
-//! All of this trades memory for time. In a small container [`save_memory`] turns it off.
+//! All of this trades memory for latency. [`save_memory`] disables it in small containers.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
@@ -25,29 +25,29 @@ use rustix::mm::{Advice, madvise};
 use rustix::thread::sched_getcpu;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Pages are huge pages here, and are numbered by their address.
+/// Size of a huge page. In this module, pages are huge pages, numbered by address.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// How many pages are touched ahead of one in use.
+/// Number of pages prefaulted after a page in use.
 const PAGES_AHEAD: usize = 2;
 
-/// mimalloc gives runs of so many pages to blocks of similar size. When one run is full, or blocks
-/// of another size come, it goes on behind all others: so the first page there is kept touched.
+/// mimalloc assigns runs of this many pages to blocks of similar size. It starts each new run after
+/// all existing ones, so the first page there is kept prefaulted.
 const RUN_PAGES: usize = 16;
 
-/// A heap with fewer pages would feel the memory of that one.
+/// A smaller heap does not prefault the next run, because the extra page would be noticeable.
 const SMALL_HEAP_PAGES: usize = 8;
 
-/// So often the touching thread gives way on a busy core; the pages ahead do not last longer.
+/// Maximum number of yields on a busy core. The prefaulted pages would not last any longer.
 const YIELDS_MAX: usize = 6;
 
-/// How often a quiet process gives free memory back.
+/// Interval between purges in an idle process.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a busy one does.
+/// Interval between purges in a busy process.
 const PURGE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// A quiet process takes less CPU time in a `PURGE_INTERVAL`.
+/// A process counts as idle if it uses less CPU time than this per `PURGE_INTERVAL`.
 const QUIET_CPU_TIME: Duration = Duration::from_millis(50);
 
 /// `mi_option_purge_delay` of mimalloc.h, in milliseconds; the crate has no name for it.
@@ -58,11 +58,11 @@ const SAVING_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
 static IS_SAVING: AtomicBool = AtomicBool::new(false);
 
-/// A bit for each page in which a block has begun. Pages that are 1 TiB apart share one.
+/// One bit per page in which an allocation has started. Pages 1 TiB apart share a bit.
 static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
 
-/// Pages that have just come into use, or 0. No queue, because this must neither lock nor allocate:
-/// of two pages in one slot the first is lost.
+/// Newly used pages, or 0. Not a queue, because the allocator must neither lock nor allocate. On a
+/// collision the earlier page is lost.
 static FRESH: [AtomicUsize; 61] = [const { AtomicUsize::new(0) }; _];
 
 /// The highest page in use.
@@ -76,11 +76,11 @@ static TENDER: OnceLock<Thread> = OnceLock::new();
 /// For `#[global_allocator]`.
 pub struct Allocator;
 
-// SAFETY: every call goes to mimalloc, and its result comes back as it is.
+// SAFETY: every call is forwarded to mimalloc, and its result is returned unchanged.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the contract is the caller's. Every block of mimalloc is aligned to a word.
+        // SAFETY: the caller upholds the contract. All mimalloc blocks are word-aligned.
         let block = unsafe {
             match layout.align() <= size_of::<usize>() {
                 true => libmimalloc_sys::mi_malloc(layout.size()).cast(),
@@ -92,19 +92,19 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the contract is the caller's.
+        // SAFETY: the caller upholds the contract.
         noted(unsafe { MiMalloc.alloc_zeroed(layout) }, layout.size())
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        // SAFETY: the contract is the caller's.
+        // SAFETY: the caller upholds the contract.
         noted(unsafe { MiMalloc.realloc(block, layout, bytes) }, bytes)
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the contract is the caller's.
+        // SAFETY: the caller upholds the contract.
         unsafe { MiMalloc.dealloc(block, layout) }
     }
 }
@@ -128,7 +128,7 @@ fn note_fresh(page: usize, block_bytes: usize) {
     USED[page / 64 % USED.len()].fetch_or(1 << (page % 64), Relaxed);
     let last = page + block_bytes / PAGE_BYTES;
     TOP.fetch_max(last, Relaxed);
-    // A larger block may be room that is never filled.
+    // A larger block may be spare capacity that is never written.
     if let Some(tender) = TENDER.get().filter(|_| last < page + PAGES_AHEAD) {
         (page..=last).for_each(|page| FRESH[page % FRESH.len()].store(page, Relaxed));
         CORE.store(sched_getcpu(), Relaxed);
@@ -136,18 +136,19 @@ fn note_fresh(page: usize, block_bytes: usize) {
     }
 }
 
-/// Keeps the process small: no huge pages, no pages touched ahead, and freed memory goes back to
-/// the kernel almost at once. Must be called before [`start`].
+/// Minimizes memory use: disables huge pages and prefaulting, and returns freed memory to the
+/// kernel almost immediately. Must be called before [`start`].
 pub fn save_memory() {
     IS_SAVING.store(true, Relaxed);
-    // SAFETY: it stores one number, and any that another thread reads meanwhile will do.
+    // SAFETY: this stores one integer, and concurrent readers accept any value.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, SAVING_PURGE_DELAY_MS) };
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         log::warn!("cannot turn off huge pages: {error}; the node needs about 50 MiB more");
     }
 }
 
-/// Starts the thread. Without it nothing is touched ahead, and mimalloc purges each minute.
+/// Starts the background thread. Without it, nothing is prefaulted and mimalloc purges on its own
+/// schedule.
 pub fn start() {
     if IS_SAVING.load(Relaxed) {
         // mimalloc purges only when it is called, which an idle node does not do.
@@ -159,9 +160,9 @@ pub fn start() {
         return;
     }
     let delay_ms = (2 * PURGE_INTERVAL_MAX).as_millis().try_into().expect("a minute");
-    // SAFETY: it stores one number, and any that another thread reads meanwhile will do.
+    // SAFETY: this stores one integer, and concurrent readers accept any value.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) };
-    // What was freed before would still be purged after a second, by whichever thread.
+    // Memory freed earlier would otherwise be purged after a second, in an arbitrary thread.
     release_free_memory();
     touch(TOP.load(Relaxed) + 1);
     // The first call may allocate.
@@ -201,10 +202,10 @@ fn tend() {
     }
 }
 
-/// When free memory is given back.
+/// Schedules the return of free memory to the kernel.
 struct Purges {
     last: Instant,
-    /// When that was last considered, and the CPU time of the process then.
+    /// Time of the last check, and the process CPU time at that point.
     looked: (Instant, Duration),
 }
 
@@ -213,7 +214,7 @@ impl Purges {
         self.looked.0 + PURGE_INTERVAL
     }
 
-    /// Whether there is to be one now.
+    /// Whether to purge now.
     fn is_due(&mut self, now: Instant, cpu_time: impl FnOnce() -> Duration) -> bool {
         if now < self.next_look() {
             return false;
@@ -232,24 +233,24 @@ fn cpu_time() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
-/// The pages that are likely to be used after `page`, when none is above `top`. Runs begin at the
-/// page `runs`, and at multiples of their length from there.
+/// Returns the pages likely to be used after `page`, given the highest used page `top`. Runs start
+/// at page `runs` and at multiples of the run length from there.
 fn pages_behind(page: usize, top: usize, runs: Option<usize>) -> impl Iterator<Item = usize> {
     let next_run = runs.map(|runs| top + RUN_PAGES - top.wrapping_sub(runs) % RUN_PAGES);
     (page + 1..).take(PAGES_AHEAD).chain(next_run)
 }
 
-/// Answers false where nothing is mapped.
+/// Prefaults a page. Returns false if it is not mapped.
 fn touch(page: usize) -> bool {
     let start = std::ptr::without_provenance_mut(page * PAGE_BYTES);
-    // SAFETY: this advice changes no byte and no mapping. It fails where nothing writable is
-    // mapped, and before Linux 5.14. One byte brings a huge page, or next to nothing without those.
+    // SAFETY: this advice changes no data and no mapping. It fails without a writable mapping, and
+    // before Linux 5.14. One byte faults in a huge page, or a small one if those are disabled.
     unsafe { madvise(start, 1, Advice::LinuxPopulateWrite) != Err(Errno::NOMEM) }
 }
 
-/// The first page of a run that is free, which only mimalloc knows.
+/// Returns the first page of a free run, found by allocating and freeing one.
 fn free_run() -> usize {
-    // SAFETY: the block is freed as it came; null may be freed, too.
+    // SAFETY: the pointer is freed unchanged, and freeing null is allowed.
     let block = unsafe {
         let block = libmimalloc_sys::mi_malloc(RUN_PAGES * PAGE_BYTES);
         libmimalloc_sys::mi_free(block);
@@ -258,26 +259,25 @@ fn free_run() -> usize {
     block / PAGE_BYTES
 }
 
-/// The heap is near the end of an arena, the GiB of addresses that mimalloc takes at once. Asked
-/// for a whole run, mimalloc opens the next one now, in this thread. An arena begins with a
-/// page of mimalloc's own: small blocks will come behind that page, and the run that is answered
-/// behind them.
+/// Makes mimalloc open its next arena (1 GiB of address space) in this thread, by requesting a
+/// whole run near the end of the current one. An arena starts with a metadata page, followed by
+/// small blocks and then by the returned run.
 fn open_arena() -> usize {
     let run = free_run();
     touch((run + 1).saturating_sub(RUN_PAGES));
     run
 }
 
-/// The kernel likes to wake a thread on the core of its waker, which would then wait for the touch
-/// after all. A thread that gives way is soon taken by a core that is idle, if there is one.
+/// Tries to move off `core`. The kernel tends to wake a thread on its waker's core, where the page
+/// fault would delay the waker after all. A yielding thread soon migrates to an idle core, if any.
 fn leave_core(core: usize) {
     for _ in (0..YIELDS_MAX).take_while(|_| sched_getcpu() == core) {
         thread::yield_now();
     }
 }
 
-/// Gives free memory back to the kernel now. mimalloc would do so later, and meanwhile take fresh
-/// pages for another thread.
+/// Returns free memory to the kernel now. mimalloc would do so later, and meanwhile use fresh pages
+/// for other threads.
 pub fn release_free_memory() {
     // SAFETY: any thread may call it at any time, and it touches no block that is in use.
     unsafe { libmimalloc_sys::mi_collect(true) }

@@ -1,11 +1,11 @@
-//! A large value that is read again and again is *lent* to the kernel, which sends it from where it
-//! is stored. A copy into a socket takes half of the time of a GET of 100 KB.
+//! Zero-copy sends of large, frequently read values. Copying into the socket takes half the time of
+//! a 100 KB GET, so the kernel sends such a value directly from its pages in the store.
 //!
-//! The kernel holds on to lent pages until the client has read them, and never says when that is.
-//! So they are never written again: before their memory is freed it is [recalled](Loan::recall),
-//! which puts fresh pages at its addresses and leaves the old ones to the kernel.
+//! The kernel references spliced pages until the client has read them, and does not report when
+//! that happens. The pages are therefore never written again: before the memory is freed,
+//! [`Loan::recall`] maps fresh pages at its addresses and leaves the old ones to the kernel.
 //!
-//! An answer that waits borrows a value, too, but says when it is done: see [`Sharers`].
+//! A pending reply also borrows a value, but releases it explicitly: see [`Sharers`].
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
@@ -15,62 +15,64 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32};
 use rustix::mm::{Advice, madvise};
 use rustix::pipe::{IoSliceRaw, SpliceFlags, vmsplice};
 
-/// A shorter value is copied in the time of the three system calls that a loan adds.
+/// Copying a shorter value is as fast as the three extra system calls of a zero-copy send.
 const VALUE_BYTES_MIN: usize = 48 << 10;
 
-/// A value is copied so often before it is lent. A recall and fresh pages cost about as much as
-/// these copies, so a value that is replaced soon is better never lent.
+/// Number of copied sends before a value switches to zero-copy. Replacing its pages costs about as
+/// much as these copies, so a short-lived value should never be spliced.
 const COPIES_MAX: u8 = 16;
 
 const LENT: u8 = COPIES_MAX + 1;
 
-/// Pages could not be replaced, as locked ones can not. Nothing more is lent.
+/// Set when pages could not be replaced, for example because they are locked. Disables zero-copy.
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
-/// What is known of one value: how often it was copied, or that it is lent. All zero at first.
+/// Zero-copy state of one value: the number of copied sends, or that it is spliced. Initially zero.
 #[derive(Debug, Default)]
 #[repr(transparent)]
 pub struct Loan(AtomicU8);
 
-/// How many have a value beside one. Atomic, as a whole store may be dropped in another thread.
+/// Reference count of a value, minus one. Atomic because another thread may drop a whole store.
 #[derive(Debug, Default)]
 pub struct Sharers(AtomicU32);
 
 impl Sharers {
-    /// One of them has passed it on.
+    /// Adds a reference.
     ///
     /// # Panics
-    /// At two billions, which is far more than the reads that may wait.
+    /// At two billion references, far more than the number of reads that can be pending.
     pub fn join(&self) {
         assert!(self.0.fetch_add(1, Relaxed) < u32::MAX / 2, "the count is about to wrap");
     }
 
-    /// True for the last one, which sees all that the others have done, as with an `Arc`.
+    /// Drops a reference. Returns true for the last one, which synchronizes with all others, as in
+    /// `Arc`.
     #[must_use]
     pub fn leave(&self) -> bool {
         self.0.fetch_sub(1, AcqRel) == 0
     }
 
-    /// Whether anybody else has it.
+    /// Whether another reference exists.
     #[must_use]
     pub fn has_others(&self) -> bool {
         self.0.load(Acquire) > 0
     }
 }
 
-/// A value whose whole pages keep their bytes for as long as anybody holds them.
+/// A value whose whole pages stay unchanged for as long as the kernel references them.
 #[derive(Debug)]
 pub struct Lent<'a> {
-    /// What stands before them. It shares its page with other memory, as what stands behind them
-    /// does, and has to be copied.
+    /// The bytes before the first whole page. Like the bytes after the last one, they share a page
+    /// with other memory and must be copied.
     pub head: &'a [u8],
-    /// The pages.
+    /// The whole pages.
     pub pages: &'a [u8],
 }
 
 impl Loan {
-    /// `value` is about to be sent; `None`: as a copy. Its owner must not change it once it
-    /// [is out](Loan::is_out), nor free it before it is recalled.
+    /// Records a send of `value`. Returns `None` if it must be copied. Once it [is
+    /// spliced](Loan::is_out), the owner must not modify the value, and must call `recall` before
+    /// freeing it.
     pub fn lend<'a>(&self, value: &'a [u8]) -> Option<Lent<'a>> {
         let pages = whole_pages(value);
         if value.len() < VALUE_BYTES_MIN || pages.is_empty() || HAS_FAILED.load(Relaxed) {
@@ -87,14 +89,14 @@ impl Loan {
         self.0.load(Relaxed) == LENT
     }
 
-    /// Lets the memory of a value that was lent be used again; its bytes are lost. When that fails
-    /// the memory must never be used again.
+    /// Replaces the pages of a spliced value so that its memory can be reused, discarding its
+    /// contents. If this returns false, the memory must never be reused.
     #[must_use]
     pub fn recall(value: &mut [u8]) -> bool {
         let pages = whole_pages(value);
         let pages = &mut value[pages];
-        // SAFETY: these are whole pages that nothing else has a part in. They are of the heap, so
-        // they read as zeros afterwards, which any bytes may.
+        // SAFETY: these are whole pages that no other allocation shares. They are heap pages, so
+        // they read as zeros afterwards, which is valid for bytes.
         let done =
             unsafe { madvise(pages.as_mut_ptr().cast(), pages.len(), Advice::LinuxDontNeed) };
         HAS_FAILED.fetch_or(done.is_err(), Relaxed);
@@ -103,18 +105,19 @@ impl Loan {
 }
 
 impl Lent<'_> {
-    /// Puts its pages into an empty pipe, from the byte `from` on; answers how many bytes fitted.
+    /// Splices the pages into an empty pipe, starting at byte `from`. Returns the number of bytes
+    /// that fit.
     ///
     /// # Errors
     /// The kernel or a sandbox does not allow `vmsplice(2)`.
     pub fn put_into(&self, pipe: BorrowedFd<'_>, from: usize) -> rustix::io::Result<usize> {
         let pages = [IoSliceRaw::from_slice(&self.pages[from..])];
-        // SAFETY: into a pipe the pages are only read, and they are not given away.
+        // SAFETY: splicing into a pipe only reads the pages, and they are not gifted to the kernel.
         unsafe { vmsplice(pipe, &pages, SpliceFlags::NONBLOCK) }
     }
 }
 
-/// The part of `bytes` that fills its pages alone.
+/// Returns the range of `bytes` that consists of whole pages.
 fn whole_pages(bytes: &[u8]) -> Range<usize> {
     let page_bytes = rustix::param::page_size();
     let start = (bytes.as_ptr().addr().wrapping_neg() % page_bytes).min(bytes.len());

@@ -1,40 +1,41 @@
-//! The pure core: what a node is, without sockets, files, clocks, threads or chance. The server
-//! and the simulator drive the same [`Node`].
+//! The deterministic core of a node, without sockets, files, clocks, threads or global randomness.
+//! The server and the simulator drive the same [`Node`]. The code that drives it and performs its
+//! I/O is called the shell.
 //!
-//! # The rooms
-//! - `node`: the [`Node`] itself: what goes in, its turn, what comes out ([`Output`]).
-//! - [`raft`]: the log, elections, replication, members; whether all have the same state.
-//! - [`waiting`]: requests, from their admission to their answer.
-//! - [`state`]: the keys and the sessions, and how entries change them.
-//! - [`recovery`]: from what the disk holds to a node.
+//! # Modules
+//! - `node`: the [`Node`], its inputs and its [`Output`].
+//! - [`raft`]: the log, elections, replication, membership and state hash checks.
+//! - [`waiting`]: pending requests, from admission to reply.
+//! - [`state`]: the state machine, which holds the keys and client sessions.
+//! - [`recovery`]: rebuilds a node from its snapshot and log.
 //!
 //! # The path of a SET
-//! 1. [`Node::write`] (`waiting/writes.rs`) admits the command: an index in the open batch of the
-//!    [`log`](raft::log), and a place among the writes that wait.
-//! 2. [`Node::seal`] closes the batch, once a turn, into a record for the disk, and sends the same
-//!    bytes to the other members (`raft/leading.rs`).
-//! 3. There [`Node::receive`] appends it to the log (`raft/following.rs`), and acknowledges it
-//!    when it is durable.
-//! 4. [`Node::durable`] says that the record survives a power cut here.
-//! 5. [`Node::poll`] decides by the durable marks of a majority ([`raft::quorum`]), executes the
-//!    entries ([`state::apply`]), and answers. A write that was sent twice is found in the
+//! 1. [`Node::write`] (`waiting/writes.rs`) admits the command: it assigns an index in the open
+//!    batch of the [`log`](raft::log) and queues the pending write.
+//! 2. Once per turn, [`Node::seal`] closes the batch into a WAL record and sends the same bytes to
+//!    the other members (`raft/leading.rs`).
+//! 3. On each follower, [`Node::receive`] appends the batch to the log (`raft/following.rs`). The
+//!    follower acknowledges it once it is durable.
+//! 4. [`Node::durable`] reports that the local record is synced.
+//! 5. [`Node::poll`] commits the entries that are durable on a majority ([`raft::quorum`]), applies
+//!    them ([`state::apply`]) and replies. A retried write is found in the
 //!    [`sessions`](state::sessions) and answered without being applied again.
 //!
 //! # The path of a GET
-//! [`Node::read`] (`waiting/reads.rs`) answers from the store at once if this node is alone, or
-//! R = 1. The leader of others takes the answer at once too, and holds it back until a round of
-//! heartbeats has shown that it still leads. A node that does not lead asks for the index that it
-//! must have applied, and waits for that.
+//! [`Node::read`] (`waiting/reads.rs`) replies from the store immediately on a single node or with
+//! R = 1. A cluster's leader also reads immediately, but holds the reply until a heartbeat round
+//! confirms its leadership. A follower requests a read index and waits until it has applied it.
 //!
 //! # Snapshots
-//! The state of one index goes to the disk while later entries change it: [`state::snapshot`] says
-//! what was cut, and [`Store::walk`](state::store::Store::walk) hands out the keys as they were
-//! then, a slice at a time.
+//! A snapshot of the state at one index is written while later entries are applied.
+//! [`state::snapshot`] describes the snapshot point, and [`Store::walk`](state::store::Store::walk)
+//! returns the keys as of that point, one slice at a time.
 //!
 //! # The turn
-//! The shell tells what has become durable and what other members say, calls `tick` and `poll`,
-//! then `write` and `read` for everything that came in, then `poll` again in a cluster and `seal`,
-//! and does what the [`Output`] says each time. The core never says what must still wait.
+//! A turn is one iteration of the event loop. The shell reports durable records and peer messages,
+//! calls `tick` and `poll`, calls `write` and `read` for each new request, then `poll` again in a
+//! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
+//! an action that must still wait.
 
 pub mod node;
 pub mod output;

@@ -1,4 +1,4 @@
-//! What the core says, once a turn.
+//! The output of the core in each turn.
 
 use std::time::Duration;
 
@@ -12,24 +12,24 @@ use kvorum_protocol::{
     Batch, Copies, ErrorCode, LogIndex, Lsn, MemberList, NodeId, Response, Term, ValueList,
 };
 
-/// Everything the shell has to do after a turn. **Whatever stands here may be done at once, in any
-/// order**, except that records are written in the order of their `Lsn`. What must wait for the
-/// disk is not here yet. Owned by the shell, which clears it and gives it back with its capacity.
+/// The actions that the shell must perform after a turn. **All of them may be performed immediately
+/// and in any order**, except that records are written in `Lsn` order. The core holds back anything
+/// that must wait for the disk. The shell owns this buffer, and clears and reuses it.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Records for this node's own log, with consecutive positions.
     pub records: Vec<(Lsn, Record)>,
-    /// Messages for other nodes, in the order in which they should leave.
+    /// Messages for other nodes, in sending order.
     pub messages: Vec<(NodeId, Message)>,
     /// Parts of the log to read back from the disk.
     pub fetches: Vec<Fetch>,
     /// Parts of snapshots to read from the disk.
     pub snapshot_fetches: Vec<SnapshotFetch>,
-    /// Parts of a snapshot that the leader has sent, to be kept on the disk.
+    /// Snapshot chunks received from the leader, to be written to disk.
     pub snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
-    /// Answers for clients.
+    /// Replies to clients.
     pub replies: Vec<Reply>,
-    /// The bytes that the answers refer to.
+    /// The bytes that the replies refer to.
     pub values: Values,
     /// How long it took to apply some writes; see [`Node::time_writes`](super::Node::time_writes).
     pub timed: Vec<(CommandNumber, Duration)>,
@@ -44,56 +44,56 @@ pub enum Record {
     TermVote {
         /// The term.
         term: Term,
-        /// Who got the vote; `None` when nobody has.
+        /// The candidate voted for, if any.
         voted_for: Option<NodeId>,
     },
-    /// The replicated log ends here: what came behind is void, and another leader's entries come
-    /// in its place. A log is only ever cut between two batches, so the record can name the whole
-    /// end, and a reader need not remember where earlier batches ended.
+    /// Truncates the replicated log, so that another leader's entries can replace its tail. Logs
+    /// are only truncated between batches. The record stores the complete new end, so a reader need
+    /// not remember where earlier batches ended.
     Truncate {
-        /// The last batch that stands.
+        /// The end of the last batch that is kept.
         end: LogEnd,
     },
-    /// A snapshot that is durable takes the place of the whole log up to here. What stands before
-    /// this record is void, and the next batch follows `end`.
+    /// A durable snapshot replaces the whole log. Entries before this record are obsolete, and the
+    /// next batch follows `end`.
     Install {
         /// The last batch that the snapshot covers.
         end: LogEnd,
     },
 }
 
-/// A part of the log that a member lacks, and that is not in memory any more. The answer is one
-/// call of [`Node::fetched`](super::Node::fetched); until then that member gets no second fetch.
+/// A request to read entries from disk for a lagging member. The shell responds with one call of
+/// [`Node::fetched`](super::Node::fetched). Each member has at most one fetch outstanding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch {
-    /// Who lacks it.
+    /// The member that needs the entries.
     pub member: NodeId,
-    /// The first batch wanted is the one that holds this entry. It is committed.
+    /// The fetch starts with the batch that contains this entry, which is committed.
     pub from: LogIndex,
-    /// No batch that holds this entry, or a later one, is wanted.
+    /// The fetch stops before the batch that contains this entry.
     pub end: LogIndex,
-    /// How many bytes of batches at most; but at least one batch.
+    /// Size limit in bytes. At least one batch is returned regardless.
     pub bytes_max: usize,
-    /// Which terms the wanted entries have: the first entry of each term, ascending, from the one
-    /// that holds `from` on. A log file may also hold batches that were truncated and replaced;
-    /// at their index these have another term.
+    /// The first index of each term in the range, ascending, starting with the term of `from`. It
+    /// identifies truncated batches that remain in a log file: those have a different term at their
+    /// index.
     pub terms: Vec<(LogIndex, Term)>,
 }
 
-/// A part of a snapshot that a member needs, because the log has given up what it lacks. The answer
-/// is one call of [`Node::snapshot_fetched`](super::Node::snapshot_fetched); until then that member
-/// gets no second one.
+/// A request to read a snapshot chunk for a member that needs compacted entries. The shell responds
+/// with one call of [`Node::snapshot_fetched`](super::Node::snapshot_fetched). Each member has at
+/// most one such fetch outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFetch {
-    /// Who needs it.
+    /// The member that needs the chunk.
     pub member: NodeId,
-    /// Which snapshot, by the last entry that it covers: `None` for the newest one.
+    /// The last index of the requested snapshot, or `None` for the newest snapshot.
     pub index: Option<LogIndex>,
-    /// Where in the file it begins.
+    /// File offset of the chunk.
     pub offset: u64,
 }
 
-/// The answer to a [`SnapshotFetch`].
+/// The result of a [`SnapshotFetch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPart {
     /// The last entry that the snapshot covers.
@@ -102,43 +102,44 @@ pub struct SnapshotPart {
     pub index_term: Term,
     /// Length of the whole file.
     pub total_bytes: u64,
-    /// What tells the file from others of the same index and length.
+    /// Distinguishes the file from others with the same index and length.
     pub file: u64,
-    /// Where in the file `bytes` stand.
+    /// File offset of `bytes`.
     pub offset: u64,
     /// The part; never empty.
     pub bytes: Bytes,
 }
 
-/// Where an answer goes. Opaque to the core: `connection` may be gone when the answer comes.
+/// The destination of a reply. Opaque to the core; the connection may close before the reply is
+/// ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyTo {
-    /// The shell's name for the connection, never reused for another.
+    /// Connection ID, never reused.
     pub connection: u64,
-    /// The shell's name for the request within the connection.
+    /// Request ID within the connection.
     pub tag: u32,
-    /// What the shell has noted of the request, to measure how long it took.
+    /// The shell's stamp for measuring the latency of the request.
     pub stamp: u32,
 }
 
 impl ReplyTo {
-    /// Nothing is noted.
+    /// Creates a destination without a latency stamp.
     #[must_use]
     pub const fn new(connection: u64, tag: u32) -> ReplyTo {
         ReplyTo { connection, tag, stamp: 0 }
     }
 }
 
-/// An answer for a client.
+/// A reply to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// Where it goes.
+    /// The destination.
     pub to: ReplyTo,
-    /// What it says.
+    /// The contents.
     pub answer: Answer,
 }
 
-/// What an answer says; bytes are positions in [`Output::values`].
+/// The contents of a reply. Byte ranges refer to [`Output::values`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// A SET was applied.
@@ -162,25 +163,25 @@ pub enum Answer {
         /// End in `values`.
         end: usize,
     },
-    /// The same for a large one.
+    /// A large value, shared instead of copied.
     Item {
-        /// Which of the items in `values`.
+        /// Index of the item in `values`.
         number: usize,
     },
     /// The key is absent.
     NotFound,
-    /// What a command on the state has answered.
+    /// The encoded reply of a command executed on the state.
     Reply {
-        /// The entry that it was, if it was one; else the last one whose effect it has seen.
+        /// Index of the command's entry. For a read, the last index that it observed.
         version: LogIndex,
         /// Start in `values`.
         start: usize,
         /// End in `values`.
         end: usize,
     },
-    /// The same, kept by the core until its write has as many copies as it wants.
+    /// A command reply that the core holds until the write reaches its write quorum.
     KeptReply {
-        /// The entry that the write is.
+        /// Index of the write's entry.
         index: LogIndex,
     },
     /// Several values: an encoded list.
@@ -192,50 +193,50 @@ pub enum Answer {
     },
     /// A count or a length.
     Number(u64),
-    /// Who holds an entry durably.
+    /// How widely an entry is durably replicated.
     Copies(Copies),
     /// The request failed.
     Refused(Refusal),
 }
 
-/// Why the core refused or gave up a request.
+/// The reason why the core rejected or abandoned a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// No leader is known; not applied.
     NoLeader,
-    /// Another node leads; not applied here.
+    /// Another node is the leader; not applied here.
     NotLeader {
-        /// Who leads.
+        /// The leader.
         leader: NodeId,
     },
-    /// The leader lost its office before the write had its quorum; it may still be applied.
+    /// Leadership was lost before the write reached its quorum; it may still be applied.
     LeaderChanged,
-    /// The write has waited for its quorum long enough; it may still be applied.
+    /// The write timed out waiting for its quorum; it may still be applied.
     QuorumTimeout,
-    /// A read has waited for its quorum long enough.
+    /// The read timed out waiting for its quorum.
     ReadTimeout,
-    /// More voters were asked for than there are.
+    /// The requested quorum exceeds the number of voters.
     QuorumTooLarge {
         /// How many voters there are.
         voters: u8,
     },
     /// `--memory-max` is reached; not applied.
     MemoryLimit,
-    /// The log has no room; not applied.
+    /// The log's disk is full; not applied.
     DiskFull,
     /// The node has had too much in flight for too long; not applied.
     Busy,
-    /// The session of the write is over, or never was; this sending is not applied.
+    /// The write's session has expired or is unknown; this attempt is not applied.
     SessionExpired,
-    /// The window of the session has left the write behind; this sending is not applied.
+    /// The sequence number is below the session's window; this attempt is not applied.
     SequenceTooOld,
-    /// A GET_MANY whose answer is over its limit.
+    /// The reply of a GET_MANY exceeds the size limit.
     ReplyTooLarge,
     /// A member may run a release that does not know the command; not applied.
     OldMembers,
     /// One request is larger than any batch may be; not applied.
     RequestTooLarge,
-    /// A snapshot that was asked for could not be written.
+    /// A requested snapshot could not be written.
     SnapshotFailed,
 }
 
@@ -257,7 +258,7 @@ impl Refusal {
         }
     }
 
-    /// The same for a person.
+    /// Returns the human-readable error message.
     #[must_use]
     pub fn message(self) -> &'static str {
         match self {
@@ -295,7 +296,7 @@ impl Refusal {
         }
     }
 
-    /// The answer that says so; `members` knows where the leader is.
+    /// Returns the error response. `members` provides the leader's address for redirects.
     #[must_use]
     pub fn response(self, members: &MemberList) -> Response<'_> {
         if let Refusal::NotLeader { leader } = self
@@ -308,7 +309,7 @@ impl Refusal {
 }
 
 impl Output {
-    /// Forgets everything and keeps the room.
+    /// Clears all buffers and keeps their capacity.
     pub fn clear(&mut self) {
         self.records.clear();
         self.messages.clear();
@@ -320,7 +321,7 @@ impl Output {
         self.values.clear();
     }
 
-    /// The answer as every protocol encodes it; `members` are the node's.
+    /// Converts `answer` to a protocol-independent response. `members` is the node's member list.
     ///
     /// # Panics
     /// When `answer` belongs to another output.

@@ -1,4 +1,4 @@
-//! Building the state from what the log remembers.
+//! Rebuilds the state from a snapshot and the log.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,49 +19,48 @@ use crate::core::state::snapshot::SnapshotHead;
 use crate::core::state::store::HashSecret;
 use crate::crash::{self, Suspect};
 
-/// What the log has told so far. Records come in the order of their positions, and follow from
-/// each other: the log has checked that.
+/// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are
+/// consistent with each other.
 ///
-/// In a cluster only what is known to be committed is applied: another leader may still replace
-/// the rest, which stays in memory until Raft decides. A node that has always been alone is the
-/// majority: whatever stands in its log is decided, and applied as it is read.
+/// In a cluster, only entries known to be committed are applied. The rest stay in memory, because
+/// another leader may replace them. A node that has always been the only member is its own
+/// majority, so its entries are committed and applied as they are read.
 ///
-/// With a snapshot, the log may begin anywhere before the snapshot's end, or not reach it at all:
-/// then it is void, and goes on behind the snapshot (`Record::Install`). As long as the batch that
-/// the snapshot ends with has not come, nothing is applied.
+/// With a snapshot, the log may start anywhere before the snapshot's end. Nothing is applied until
+/// the snapshot's last batch has been read. A log that never reaches that batch is discarded and
+/// continues after the snapshot (`Record::Install`).
 pub struct Recovery {
     pub(super) state: State,
     pub(super) log: LogStart,
     pub(super) term: Term,
     pub(super) voted_for: Option<NodeId>,
-    /// Whose log it is.
+    /// The node that owns the log.
     own: Option<NodeId>,
-    /// The lists in the log by the index of their entries: the last one that is known to be
-    /// committed, and all behind it.
+    /// Member lists by entry index: the last one known to be committed, and all later ones.
     pub(super) lists: Vec<(LogIndex, MemberList)>,
-    /// No list so far has named anybody but this node.
+    /// Every member list so far contained only this node.
     was_always_alone: bool,
     /// Where the snapshot ends; index 0 without one.
     base: LogEnd,
-    /// The log, as far as it was read, goes through `base`.
+    /// The log read so far passes through `base`.
     reached: bool,
-    /// The highest index that a record has called committed.
+    /// The highest commit index found in a record.
     commit_hint: LogIndex,
     /// The entries that a restore treats as no-ops, each with its description once it was skipped.
     pub(super) skipped: BTreeMap<LogIndex, Option<String>>,
-    /// The bug that it shall have.
+    /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<crate::core::seeded::Bug>,
 }
 
-/// A sound record that this version can not use.
+/// An intact record that this version cannot replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayError {
-    /// A member list that is none.
+    /// A member list cannot be decoded.
     Members(DecodeError),
-    /// Entries are taken back that are decided, or in the middle of a batch.
+    /// A truncation removes committed entries or splits a batch.
     Truncation,
-    /// It goes on behind a snapshot that is not there.
+    /// The log continues after a snapshot that is missing.
     SnapshotMissing(LogIndex),
 }
 
@@ -80,13 +79,13 @@ impl fmt::Display for ReplayError {
 impl std::error::Error for ReplayError {}
 
 impl Recovery {
-    /// Nothing read yet. `secret` keys the table of the state.
+    /// Starts with an empty state. `secret` keys the store's hash function.
     #[must_use]
     pub fn new(secret: impl Into<HashSecret>) -> Recovery {
         Recovery::with_session_bounds(secret, SessionBounds::default())
     }
 
-    /// The same for a cluster that keeps fewer sessions, for tests.
+    /// Like `new`, with custom session limits. For tests.
     #[must_use]
     pub fn with_session_bounds(secret: impl Into<HashSecret>, bounds: SessionBounds) -> Recovery {
         Recovery {
@@ -106,7 +105,7 @@ impl Recovery {
         }
     }
 
-    /// The same, told whose log it is: only then it can find that nobody else has a say.
+    /// Sets the node that owns the log, which is needed to detect a single-node cluster.
     #[must_use]
     pub fn of(self, own: NodeId) -> Recovery {
         let is_own = |(_, list): &(LogIndex, MemberList)| is_alone_in(list, own);
@@ -114,7 +113,7 @@ impl Recovery {
         Recovery { own: Some(own), was_always_alone, ..self }
     }
 
-    /// The state of a snapshot, with nothing of the log read yet.
+    /// Starts from the state of a snapshot, before any log record is read.
     #[must_use]
     pub fn from_snapshot(head: SnapshotHead, state: State) -> Recovery {
         let SnapshotHead { end, members, members_index, terms, .. } = head;
@@ -147,10 +146,10 @@ impl Recovery {
         self.state.scripts.reserve()
     }
 
-    /// The records up to `lsn` are not told: this is what they add up to.
+    /// Starts the replay after `lsn`, given the term, vote and log end at that position.
     ///
     /// # Panics
-    /// When anything was told before.
+    /// When a record has already been replayed.
     pub fn start(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>, end: LogEnd) {
         assert_eq!(self.log.last_lsn, Lsn(0), "the beginning comes first");
         assert!(end.index <= self.base.index, "the log was checked");
@@ -159,21 +158,21 @@ impl Recovery {
         self.goes_on_behind(end);
     }
 
-    /// The log once ended with `former_end`, before a repair.
+    /// Records that the log ended at `former_end` before a repair.
     pub fn once_ended(&mut self, former_end: EntryId) {
         self.log.former_end = self.log.former_end.max(former_end);
     }
 
-    /// The log ends here, as far as it was read.
+    /// Sets the end of the log read so far.
     fn goes_on_behind(&mut self, end: LogEnd) {
         self.log.end = end;
         self.reached |= end == self.base;
     }
 
-    /// The record at `lsn` is a batch that [`batch::check`] has accepted.
+    /// Replays the batch at `lsn`, which [`batch::check`] has accepted.
     ///
     /// # Errors
-    /// When it holds something that this version can not use.
+    /// When it contains something that this version cannot replay.
     ///
     /// # Panics
     /// When it does not continue the log.
@@ -191,7 +190,8 @@ impl Recovery {
             return Ok(());
         }
         if !self.reached {
-            // Behind other entries than the snapshot covers: it is void, or soon taken back.
+            // The batch follows entries that conflict with the snapshot, so it is obsolete or about
+            // to be truncated.
             return Ok(());
         }
         self.learn_members(header, bytes)?;
@@ -205,8 +205,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// A member list counts from the moment it stands in the log (Raft paper, section 6). It is
-    /// always alone in its batch.
+    /// A member list takes effect as soon as it is in the log (Raft paper, section 6). It is always
+    /// the only entry of its batch.
     fn learn_members(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), ReplayError> {
         if header.count > 1 {
             return Ok(());
@@ -255,28 +255,29 @@ impl Recovery {
         self.lists.drain(..decided.saturating_sub(1));
     }
 
-    /// The record at `lsn` is a term and a vote.
+    /// Replays the term and vote record at `lsn`.
     pub fn term_vote(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>) {
         self.term = term;
         self.voted_for = voted_for;
         self.log.last_lsn = lsn;
     }
 
-    /// The record at `lsn` says that what stood behind the one before was damaged, and is cut off:
-    /// it was the end of the log, and told this term and vote.
+    /// Replays the repair record at `lsn`. It replaces a damaged log tail, and preserves that
+    /// tail's term, vote and last entry.
     pub fn repair(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>, former_end: EntryId) {
         self.once_ended(former_end);
         seeded!(self, RepairForgetsVote, return self.term_vote(lsn, self.term, self.voted_for));
         self.term_vote(lsn, term, voted_for);
     }
 
-    /// The record at `lsn` took back what came behind `end`.
+    /// Replays the record at `lsn`, which truncates the log after `end`.
     ///
     /// # Errors
-    /// When that was decided.
+    /// When it removes committed entries or splits a batch.
     pub fn truncate(&mut self, lsn: Lsn, end: LogEnd) -> Result<(), ReplayError> {
         if !self.reached || end.index < self.base.index {
-            // What the snapshot covers was not decided yet when the log had it for the first time.
+            // The entries that the snapshot covers were still uncommitted when this record was
+            // written.
             self.log.last_lsn = lsn;
             self.leave_snapshot();
             self.goes_on_behind(end);
@@ -295,10 +296,10 @@ impl Recovery {
         Ok(())
     }
 
-    /// The record at `lsn` says that a snapshot took the place of the log up to `end`.
+    /// Replays the record at `lsn`, which replaces the log up to `end` with a snapshot.
     ///
     /// # Errors
-    /// When it is another one than that which was loaded, and not an older one.
+    /// When that snapshot is neither the loaded one nor an older one.
     pub fn install(&mut self, lsn: Lsn, end: LogEnd) -> Result<(), ReplayError> {
         if end.index > self.base.index || end.index == self.base.index && end != self.base {
             return Err(ReplayError::SnapshotMissing(end.index));
@@ -312,7 +313,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// What the log has told of behind the snapshot is void.
+    /// Discards the entries read after the snapshot's end.
     fn leave_snapshot(&mut self) {
         self.reached = false;
         self.log.undecided.clear();
@@ -320,7 +321,8 @@ impl Recovery {
         self.log.terms.truncate(self.base.index);
     }
 
-    /// What the log does not reach has to be told to it: the snapshot takes its place.
+    /// Discards a log that does not reach the snapshot. Returns the snapshot's end in that case,
+    /// for which the caller must write an install record.
     pub(super) fn void_log(&mut self) -> Option<LogEnd> {
         if self.reached {
             return None;
@@ -330,7 +332,7 @@ impl Recovery {
         Some(self.base)
     }
 
-    /// Entries up to `commit` are known to be decided.
+    /// Applies the entries up to `commit`, which are known to be committed.
     pub fn committed(&mut self, commit: LogIndex) {
         self.commit_hint = self.commit_hint.max(commit);
         while let Some(first) = self.log.undecided.front() {
@@ -348,14 +350,14 @@ impl Recovery {
         self.log.end.index.max(self.base.index)
     }
 
-    /// Where the log ended before a repair, as long as it does not reach that far again.
+    /// Returns the log's end before a repair, until the log reaches it again.
     #[must_use]
     pub fn former_end(&self) -> Option<EntryId> {
         let end = if self.reached { self.log.end } else { self.base };
         Some(self.log.former_end).filter(|former| end.id() < *former)
     }
 
-    /// The last entry that this node has ever had: what others may count on.
+    /// Returns the last index that this node ever held, on which other members may rely.
     #[must_use]
     pub fn claimed_index(&self) -> LogIndex {
         let former = self.former_end().map_or(LogIndex(0), |former| former.index);
@@ -374,8 +376,8 @@ impl Recovery {
         self.state.store.keys()
     }
 
-    /// What a list in the log says of a member that the last one leaves out, as long as that is
-    /// not known to be committed.
+    /// Looks up a member in the earlier member lists, provided that the latest list is not known to
+    /// be committed.
     #[must_use]
     pub fn earlier_member(&self, id: NodeId) -> Option<&Member> {
         let (last, earlier) = self.lists.split_last()?;
@@ -383,8 +385,8 @@ impl Recovery {
         earlier.iter().rev().find_map(|(_, list)| list.get(id)).filter(|_| is_open)
     }
 
-    /// The last entry that may change users and is not known to be committed; 0 when there is none.
-    /// Until that is decided nobody knows who may come in.
+    /// Returns the last entry that may change users and is not known to be committed, or 0.
+    /// Permissions are uncertain until that entry is committed or truncated.
     #[must_use]
     pub fn open_change_of_users(&self) -> LogIndex {
         let changes_users = |bytes: &[u8], offset: &mut usize| {
@@ -408,7 +410,7 @@ impl Recovery {
     }
 }
 
-/// Whether the list names this node and nobody else.
+/// Whether the list contains only this node.
 fn is_alone_in(list: &MemberList, own: NodeId) -> bool {
     list.members().len() == 1 && list.members()[0].id == own
 }

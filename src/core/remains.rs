@@ -1,5 +1,5 @@
-//! What snapshot and log of one node add up to when nobody is left to decide the rest: the state
-//! that a new cluster begins with.
+//! Salvages the state from one node's snapshot and log, including uncommitted entries, as the
+//! initial state of a new cluster.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::recovery::Recovery;
 use super::state::State;
 use super::state::snapshot::SnapshotHead;
 
-/// All that a node had.
+/// The state salvaged from one node.
 pub struct Remains {
-    /// What a snapshot of it says of itself.
+    /// The header for a snapshot of this state.
     pub head: SnapshotHead,
     /// Its keys and sessions.
     pub state: State,
-    /// Up to here the node knew that the entries were decided. Those behind are in the state, too:
-    /// they were written, and perhaps never acknowledged.
+    /// The last index known to be committed. The state also includes later entries, which may never
+    /// have been acknowledged.
     pub decided: LogIndex,
     /// The entries that were to be skipped, with their descriptions. `None`: the entry is covered
     /// by the snapshot, or lies after the end of the log.
@@ -32,10 +32,10 @@ impl Recovery {
         self
     }
 
-    /// Applies whatever the log holds. `members` are those of the new cluster.
+    /// Applies all entries in the log. `members` is the member list of the new cluster.
     #[must_use]
     pub fn into_remains(mut self, members: MemberList) -> Remains {
-        // What does not reach the end of the snapshot adds nothing to it.
+        // A log that does not reach the snapshot's end adds nothing to it.
         self.void_log();
         let decided = self.log.committed.index;
         self.committed(self.last_index());

@@ -1,19 +1,19 @@
-//! How long things take, told from some of them. These are figures for people: nothing in the core
-//! depends on them, nor on the clock that the shell lends for them.
+//! Latency sampling. The results are only for monitoring: no behaviour of the core depends on them
+//! or on the clock that the shell provides for them.
 
 use std::time::Duration;
 
 use super::time::Instant;
 
-/// The longest distance between two things that are timed; in the mean it is half of that. To time
-/// one costs about as much as to serve one.
+/// Maximum number of operations between two samples; the mean is half of it. Timing an operation
+/// costs about as much as executing it.
 const GAP_MAX: u64 = 256;
 
-/// When nothing was timed for so long, the next thing is.
+/// After this long without a sample, the next operation is sampled.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Which of many numbered things are timed. The distances between them differ, so that things that
-/// come in a pattern all have their turn.
+/// Selects which numbered operations are timed. The gaps vary, so that periodic workloads are
+/// sampled evenly.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sampling {
     next: u64,
@@ -21,19 +21,19 @@ pub struct Sampling {
 }
 
 impl Sampling {
-    /// From this one on the next thing is timed.
+    /// Returns the number of the next operation to sample.
     #[inline]
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// From then on any is.
+    /// Returns the time from which any operation is sampled.
     #[inline]
     pub fn again_at(&self) -> Instant {
         self.again_at
     }
 
-    /// It is `now`.
+    /// Schedules an immediate sample if none was taken for `PAUSE`.
     #[inline]
     pub fn look(&mut self, now: Instant) {
         if now >= self.again_at {
@@ -41,9 +41,9 @@ impl Sampling {
         }
     }
 
-    /// The thing `number` was timed, and is done `now`.
+    /// Schedules the next sample after operation `number`, which was timed and finished at `now`.
     pub fn go_on(&mut self, number: u64, now: Instant) {
-        // Fibonacci hashing (Knuth, volume 3, 6.4): as good as chance here, and the same each time.
+        // Fibonacci hashing (Knuth, volume 3, 6.4): random enough here, and deterministic.
         let noise = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         *self = Sampling { next: number + 1 + noise % GAP_MAX, again_at: now.after(PAUSE) };
     }
@@ -53,12 +53,12 @@ impl Sampling {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stopwatch {
     sampling: Sampling,
-    /// `None`: nobody wants to know.
+    /// `None` if timing is disabled.
     clock: Option<fn() -> Instant>,
 }
 
 impl Stopwatch {
-    /// One that reads this clock.
+    /// Creates a stopwatch that reads `clock`.
     pub fn new(clock: fn() -> Instant) -> Stopwatch {
         Stopwatch { sampling: Sampling::default(), clock: Some(clock) }
     }
@@ -69,13 +69,13 @@ impl Stopwatch {
         self.sampling.look(now);
     }
 
-    /// The time, if the thing `number`, which begins now, is to be timed.
+    /// Returns the current time if operation `number` is to be timed.
     #[inline]
     pub fn begin(&self, number: u64) -> Option<Instant> {
         if number < self.sampling.next { None } else { self.clock.map(|clock| clock()) }
     }
 
-    /// It is done: how long that took.
+    /// Finishes a sample and returns its duration.
     pub fn end(&mut self, number: u64, began: Instant) -> Duration {
         let now = self.clock.expect("it has begun")();
         self.sampling.go_on(number, now);

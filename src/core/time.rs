@@ -1,4 +1,4 @@
-//! Time as the core sees it: an argument, never a call.
+//! Time types. The core receives the time as an argument and never reads a clock.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// A point that no run reaches: the deadline of what has none.
+    /// An instant that is never reached, used for "no deadline".
     pub const NEVER: Instant = Instant(u64::MAX);
 
     /// The point `duration` after this one; saturates at [`Instant::NEVER`].
@@ -29,6 +29,6 @@ impl Instant {
 pub struct Now {
     /// For timers: CLOCK_MONOTONIC, never set back.
     pub monotonic: Instant,
-    /// For log time: milliseconds since the Unix epoch, may jump either way.
+    /// For log time: milliseconds since the Unix epoch. May jump in either direction.
     pub wall_ms: u64,
 }

@@ -1,23 +1,23 @@
-//! The bytes of answers that are taken from the state now, and delivered later.
+//! Buffers for reply values that are read from the state now and delivered later.
 
 use kvorum_protocol::Response;
 
 use crate::core::output::Answer;
 use crate::core::state::store::{Item, SharedItem};
 
-/// What [`Answer`]s refer to.
+/// The values that [`Answer`]s refer to.
 #[derive(Debug, Default)]
 pub struct Values {
-    /// Copies, one behind the other.
+    /// Copied values, concatenated.
     pub bytes: Vec<u8>,
     /// Large values, which are not copied.
     items: Vec<SharedItem>,
-    /// The bytes of those.
+    /// Total size of the values in `items`.
     item_bytes: usize,
 }
 
 impl Values {
-    /// Keeps the value of an item as it is now.
+    /// Captures the current value of an item.
     #[inline]
     pub(super) fn keep(&mut self, item: &Item) -> Answer {
         if let Some(shared) = item.share() {
@@ -30,7 +30,7 @@ impl Values {
         Answer::Value { version: item.version(), start, end: self.bytes.len() }
     }
 
-    /// The item that an answer has its value in, unless that is a copy.
+    /// Returns the shared item that holds the value of `answer`, or `None` if the value was copied.
     #[inline]
     #[must_use]
     pub fn item(&self, answer: &Answer) -> Option<&Item> {
@@ -38,13 +38,13 @@ impl Values {
         Some(&self.items[number])
     }
 
-    /// How many bytes the answers have.
+    /// Returns the total size of copied and shared values.
     #[inline]
     pub(super) fn total_bytes(&self) -> usize {
         self.bytes.len() + self.item_bytes
     }
 
-    /// Takes all of `other`. Answers what makes an answer that referred to it refer to this.
+    /// Moves all values out of `other`. Returns a function that rebases its answers onto `self`.
     pub(super) fn append(&mut self, other: &mut Values) -> impl Fn(Answer) -> Answer + use<> {
         let (offset, items) = (self.bytes.len(), self.items.len());
         self.bytes.append(&mut other.bytes);
@@ -64,7 +64,7 @@ impl Values {
         }
     }
 
-    /// Forgets everything and keeps the room. A one-time giant is given back to the allocator.
+    /// Clears the buffers and keeps up to 1 MiB of capacity for copied values.
     pub(super) fn clear(&mut self) {
         const KEPT_BYTES: usize = 1 << 20;
         self.bytes.clear();
@@ -74,7 +74,7 @@ impl Values {
     }
 }
 
-/// What a GET answers.
+/// Returns the response to a GET.
 #[inline]
 pub(super) fn value_response(found: Option<&Item>) -> Response<'_> {
     match found {

@@ -1,8 +1,9 @@
-//! Entries that are decided change the state, and their clients are answered.
+//! Applies committed entries to the state and replies to their clients.
 //!
-//! That is done in slices, between which the members are served: a backlog, or a pipeline of long
-//! scripts, makes no election. Linearizable reads wait meanwhile for all that is decided. A slice
-//! may end within a command on very many keys; then all reads wait for the end of that entry.
+//! Entries are applied in bounded slices, and peers are served in between, so that a backlog or a
+//! pipeline of long scripts does not cause an election. Meanwhile, linearizable reads wait for all
+//! committed entries. A slice may end inside a command on very many keys; all reads then wait until
+//! that entry is complete.
 
 use std::ops::ControlFlow;
 
@@ -19,23 +20,23 @@ use crate::core::state::outcome::Outcome;
 use crate::core::time::Instant;
 use crate::crash::{self, Suspect};
 
-/// What an entry takes beside its scripts, in their steps.
+/// Cost of an entry in script steps, excluding its scripts.
 const ENTRY_STEPS: u64 = 25;
 
-/// What each further key of an entry takes.
+/// Cost of each additional key of an entry.
 const KEY_STEPS: u64 = 10;
 
-/// With more bytes decided and not applied, the log takes no entries.
+/// The log accepts no entries while more than this many bytes are committed but not applied.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 
-/// Why the state may be behind what is decided.
+/// The reasons why the applied index may lag the commit index.
 #[derive(Default)]
 pub(in crate::core) struct Applying {
-    /// A slice is over: nothing is applied before the next tick.
+    /// The current slice is used up. Nothing is applied until the next tick.
     pub is_paused: bool,
-    /// A snapshot is due, and can only be cut when all that is decided is applied.
+    /// A snapshot is due, and can only start once all committed entries are applied.
     pub awaits_cut: bool,
-    /// The log goes on behind a snapshot whose keys are not [loaded](Node::loaded) yet.
+    /// The log continues after a snapshot whose keys are not [loaded](Node::loaded) yet.
     pub is_loading: bool,
 }
 
@@ -46,21 +47,21 @@ impl Node {
         self.log.unapplied_bytes() > if self.applying.awaits_cut { 0 } else { UNAPPLIED_BYTES_MAX }
     }
 
-    /// Whether decided entries wait for the next slice.
+    /// Whether committed entries are waiting for the next slice.
     #[inline]
     pub(in crate::core) fn is_between_slices(&self) -> bool {
         seeded!(self, ReadsBetweenSlices, return false);
         self.is_midway() || self.applying.is_paused && self.log.unapplied_bytes() > 0
     }
 
-    /// Whether an entry is applied in part, so that the keys are those of no index.
+    /// Whether an entry is partly applied, so that the keys correspond to no log index.
     #[inline]
     #[must_use]
     pub fn is_midway(&self) -> bool {
         self.state.slice.is_midway()
     }
 
-    /// The first index whose keys a read can still see.
+    /// Returns the lowest index at which a read can still be served.
     #[inline]
     pub(in crate::core) fn first_readable(&self) -> LogIndex {
         seeded!(self, ReadsWithinEntry, return self.log.applied());
@@ -74,13 +75,13 @@ impl Node {
         keys + self.state.script_steps()
     }
 
-    /// From now on some writes are timed with this clock while they are applied, and
-    /// [`Output::timed`] has what they took.
+    /// Enables sampling of the apply time of writes with `clock`. [`Output::timed`] receives the
+    /// results.
     pub fn time_writes(&mut self, clock: fn() -> Instant) {
         self.stopwatch = Stopwatch::new(clock);
     }
 
-    /// Brings the items near that a batch is going to touch. It changes nothing.
+    /// Prefetches the items that a batch will access into the CPU cache.
     pub fn prefetch(&self, batch: &Batch) {
         let (first, mut store) = (batch.header().first_index, &self.state.store);
         let _ = for_each_entry(
@@ -93,7 +94,8 @@ impl Node {
         );
     }
 
-    /// Applies a slice of what is decided; true when `out` is full first.
+    /// Applies one slice of committed entries. Returns true if `out` must be delivered before the
+    /// slice continues.
     pub(super) fn apply_committed(&mut self, out: &mut Output) -> bool {
         if self.applying.is_paused || self.applying.is_loading {
             return false;

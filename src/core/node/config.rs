@@ -1,4 +1,4 @@
-//! What a node is told once.
+//! The configuration of a node.
 
 use std::time::Duration;
 
@@ -6,67 +6,65 @@ use kvorum_protocol::{MemberList, NodeId, Quorum};
 
 use crate::core::waiting::eviction::Evict;
 
-/// See [`NodeConfig::promotion_lag_max`]. Under load a member that keeps up lacks some thousand at
-/// any moment.
+/// See [`NodeConfig::promotion_lag_max`]. Under load, even a healthy member lags by a few thousand
+/// entries.
 const PROMOTION_LAG_MAX: u64 = 16_384;
 
 /// The default of `--history-bytes`.
 const HISTORY_BYTES_DEFAULT: usize = 32 << 20;
 
-/// Of a limited memory the history takes at most this part.
+/// The watch history uses at most the memory limit divided by this.
 const HISTORY_PART: u64 = 16;
 
-/// Often enough for a busy cluster to compare its states every second, and too rarely to be felt.
+/// Lets a busy cluster compare state hashes every second, at negligible cost.
 pub const CHECKPOINT_ENTRIES: u64 = 4096;
 
-/// A few milliseconds: little beside a heartbeat.
+/// A few milliseconds of work, which is short compared with the heartbeat interval.
 const SLICE_STEPS: u64 = 250_000;
 
-/// How one node runs.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// This node.
     pub id: NodeId,
-    /// The members of the first boot, this node among them; written as the first entry of an empty
-    /// log. Later the log says who is a member.
+    /// The initial members, including this node. They become the first entry of an empty log; after
+    /// that, the log determines membership.
     pub members: MemberList,
-    /// An empty log is left empty: its entries come from a cluster that has begun already.
+    /// Joins an existing cluster instead of bootstrapping an empty log.
     pub joins: bool,
-    /// W of a write that does not say its own.
+    /// Default write quorum (W).
     pub write_quorum: Quorum,
-    /// R of a read that does not say its own.
+    /// Default read quorum (R).
     pub read_quorum: Quorum,
-    /// How long a request may wait for W or R unless it says its own.
+    /// Default time that a request may wait for its quorum.
     pub quorum_timeout: Duration,
     /// Bytes of keys, values, table and sessions beyond which writes are refused.
     pub memory_max: Option<u64>,
-    /// Which keys make room instead.
+    /// The policy for evicting keys at the memory limit.
     pub evict: Evict,
-    /// Bytes of the last entries that are kept for those who watch keys.
+    /// Maximum size of the watch history in bytes.
     pub history_bytes: usize,
-    /// What is older than this, by log time, is not kept for them.
+    /// Maximum age of the watch history, in log time.
     pub history_ms: Option<u64>,
     /// Bytes of applied batches that stay in memory for members that lag a little.
     pub log_cache_bytes: usize,
-    /// How often a leader shows that it is alive.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// A follower that hears nothing stands for election after a random time of one to two of
-    /// these.
+    /// A follower starts an election after a random time of one to two times this without a message
+    /// from the leader.
     pub election_timeout: Duration,
-    /// Entries that were sent and not acknowledged are sent again after this time, and after a
-    /// longer one each time. A connection loses nothing unless it breaks, which is told at once:
-    /// so this may be long, and has to be for slow links.
+    /// Initial delay before unacknowledged entries are resent; it grows with each retry. Messages
+    /// are only lost when a connection breaks, which is reported immediately, so this can be long.
+    /// Slow links require that.
     pub resend_timeout: Duration,
-    /// A learner that lacks more entries than these is not promoted: commits could have to wait for
-    /// it.
+    /// A learner that lags by more entries is not promoted, because it could delay commits.
     pub promotion_lag_max: u64,
-    /// The hash of the state is noted at the indexes that are a multiple of this: the same on all
-    /// nodes of a cluster, or they can not be compared.
+    /// The state hash is recorded at indexes that are multiples of this. It must be equal on all
+    /// nodes, or their hashes cannot be compared.
     pub checkpoint_entries: u64,
-    /// Applying pauses until the next tick when it has taken this many steps, as scripts count
-    /// them.
+    /// Applying pauses until the next tick after this many script steps.
     pub slice_steps: u64,
-    /// For everything that is left to chance.
+    /// Seed of the random number generator.
     pub seed: u64,
 }
 
@@ -98,7 +96,7 @@ impl NodeConfig {
 }
 
 impl NodeConfig {
-    /// What the history may take: keys come first where memory is limited.
+    /// Returns the size limit of the watch history, reduced under a memory limit in favour of keys.
     pub(super) fn history_bytes_max(&self) -> usize {
         let part = self.memory_max.map_or(u64::MAX, |max| max / HISTORY_PART);
         usize::try_from(part).unwrap_or(usize::MAX).min(self.history_bytes)

@@ -1,4 +1,4 @@
-//! One node: Raft, the end of the log, the state and the requests that wait for them.
+//! A node: its Raft state, log tail, state machine and pending requests.
 
 mod applying;
 mod config;
@@ -42,37 +42,36 @@ pub use config::NodeConfig;
 pub use requests::{Asker, Options, ReadOutcome, TransferError, Violation, WriteOutcome};
 pub use status::{MemberProgress, NodeStatus, Writers};
 
-/// One `poll` stops when its answers hold this many bytes of values; the shell polls again.
+/// `poll` stops once its replies hold this many bytes of values. The shell then polls again.
 pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
 
-/// Messages that may wait for the record of a term, on a disk that takes long for it. Beyond it
-/// the oldest are lost, as any message may be.
+/// Maximum number of messages waiting for the term and vote to become durable. Beyond it the oldest
+/// are dropped, which Raft tolerates.
 const GATED_MAX: usize = 1024;
 
-/// The pure core of one node.
+/// The deterministic core of one node.
 ///
-/// No I/O, no clock, no thread, no global randomness: time is an argument, chance a seed. Methods
-/// fall in four families:
+/// It uses no I/O, clock, thread or global randomness: time is an argument, and random numbers come
+/// from a seed. There are four kinds of methods:
 ///
-/// - **requests**: [`write`](Node::write) and [`read`](Node::read) admit or answer;
+/// - **requests**: [`write`](Node::write) and [`read`](Node::read) admit or answer a request;
 /// - **events**: [`durable`](Node::durable), [`set_log_room`](Node::set_log_room),
-///   [`receive`](Node::receive), [`tick`](Node::tick) and their like only change state;
-/// - **speech**: [`poll`](Node::poll) decides, applies, answers and sends, [`seal`](Node::seal)
-///   makes a batch of the turn's writes;
-/// - **getters**, most of them in `status`.
+///   [`receive`](Node::receive), [`tick`](Node::tick) and similar methods only change state;
+/// - **output**: [`poll`](Node::poll) commits, applies, replies and sends, and [`seal`](Node::seal)
+///   batches the writes of the turn;
+/// - **getters**, mostly in `status`.
 ///
-/// Calling an event, speech or a getter too often is harmless.
+/// Redundant calls of event, output and getter methods are harmless.
 ///
-/// In each turn its shell brings events and requests as they come, then calls `poll` until it has
-/// no more to say, and `seal` once for all writes of the turn; what either says is delivered in
-/// order. `tick` is due at [`deadline`](Node::deadline), which any call may bring nearer.
+/// In each turn, the shell passes in events and requests as they arrive, calls `poll` until it
+/// returns false, and calls `seal` once for all writes of the turn. It delivers their output in
+/// order. `tick` is due at [`deadline`](Node::deadline), which any call may move earlier.
 ///
-/// Of the two clocks of [`Now`] the monotonic one never goes back, and decides all timeouts. The
-/// wall clock may jump; it only helps to give log time (`raft/clock.rs`), which never goes back.
+/// The monotonic clock of [`Now`] drives all timeouts. The wall clock may jump; it is only an input
+/// to log time (`raft/clock.rs`), which never decreases.
 ///
-/// One rule covers all messages: none leaves before the record of the current term and vote is
-/// durable here. What a message says of entries, it says of durable ones. So whatever this node
-/// has ever said is still true after it has crashed.
+/// Invariant: no message is sent before the current term and vote are durable, and acknowledgements
+/// count only for durable entries. Every promise made by this node therefore survives a crash.
 pub struct Node {
     pub(super) config: NodeConfig,
     pub(super) membership: Membership,
@@ -85,9 +84,9 @@ pub struct Node {
     pub(super) log: Log,
     pub(super) state: State,
     pub(super) applying: Applying,
-    /// What a leader knows and nobody else; `Some` exactly in that role.
+    /// Leader state. `Some` if and only if this node is the leader.
     pub(super) leading: Option<Box<Leading>>,
-    /// What everybody else knows of the leader.
+    /// Follower state.
     pub(super) following: Following,
     pub(super) writes: PendingWrites,
     pub(super) reads: PendingReads,
@@ -96,35 +95,35 @@ pub struct Node {
     pub(super) forwards: Forwards,
     /// Records made since the last `seal`.
     pub(super) records: Vec<(Lsn, Record)>,
-    /// Messages that wait until the record at the position is durable, in order.
+    /// Messages held, in order, until the record at the given LSN is durable.
     pub(super) gated: VecDeque<(Lsn, NodeId, Message)>,
     /// Messages and fetches made since the last `poll` or `seal`.
     pub(super) messages: Vec<(NodeId, Message)>,
     pub(super) fetches: Vec<Fetch>,
     pub(super) snapshot_fetches: Vec<SnapshotFetch>,
-    /// For whom the answer to a fetch is due, of the log or of a snapshot.
+    /// Members with an outstanding log fetch, and with an outstanding snapshot fetch.
     pub(super) fetching: Vec<NodeId>,
     pub(super) fetching_snapshot: Vec<NodeId>,
-    /// Parts of a leader's snapshot that have come since the last `poll`.
+    /// Snapshot chunks received since the last `poll`.
     pub(super) snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
-    /// Answers made outside `poll`.
+    /// Replies produced outside `poll`.
     pub(super) replies: Vec<Reply>,
-    /// Whom a node names as the leader that was removed and hears nothing any more.
+    /// The leader to redirect clients to once this node is removed and receives no more messages.
     pub(super) successor: Option<NodeId>,
-    /// The cluster goes on without this node.
+    /// This node has been removed from the cluster.
     pub(super) is_retired: bool,
-    /// When to stand for election; `None` before the first tick.
+    /// When to start an election; `None` before the first tick.
     pub(super) election_deadline: Option<Instant>,
-    /// The record of the current term and vote was on its way to the disk at the last tick.
+    /// The current term and vote were not yet durable at the last tick.
     pub(super) votes_soon: bool,
-    /// What the log is certain to take.
+    /// The guaranteed free capacity of the log.
     pub(super) room: Room,
     pub(super) checkpoints: Checkpoints,
-    /// What the shell has not heard yet.
+    /// A state hash mismatch not yet reported to the shell.
     pub(super) disagreement: Option<Disagreement>,
-    /// The last entry of this leader that removes keys which are due.
+    /// This leader's last entry that removes expired keys.
     pub(super) removal: LogIndex,
-    /// The log has no room to remove keys that are due.
+    /// Removal of expired keys is deferred because the log is full.
     pub(super) removes_later: bool,
     /// No waiting request times out before this: see [`Node::note_long_command`].
     pub(super) timeouts_resume_at: Instant,
@@ -133,31 +132,32 @@ pub struct Node {
     /// For [`time_writes`](Node::time_writes).
     pub(super) stopwatch: Stopwatch,
     pub(super) lease_clock: LeaseClock,
-    /// The last entry of this leader that removes keys to make room.
+    /// This leader's last eviction entry.
     pub(super) eviction: LogIndex,
     pub(super) evictor: Evictor,
-    /// The cluster version of an entry that this leader has made in its term; 0 before.
+    /// The cluster version that this leader has proposed in its term, or 0.
     pub(super) raised: u16,
-    /// What commands have answered whose W is not a majority, by their entry, with the entry that
-    /// took effect.
+    /// Held command replies of writes whose W is not a majority, by entry index, each with the
+    /// index at which the write took effect.
     pub(super) kept_replies: BTreeMap<LogIndex, (LogIndex, Vec<u8>)>,
-    /// It was told that states differ and nobody knows who is right. Once is enough.
+    /// A hash mismatch without a majority has been reported. It is reported only once.
     pub(super) split_told: bool,
     pub(super) reads_found: u64,
     pub(super) reads_missed: u64,
-    /// The bug that it shall have.
+    /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub(super) bug: Option<crate::core::seeded::Bug>,
-    /// Reads of a leadership that is over; only that bug keeps any.
+    /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
     pub(super) kept_rounds: crate::core::waiting::read_rounds::Rounds,
 }
 
 impl Node {
-    /// A node in the state that its log tells, a follower until its first [`tick`](Node::tick).
+    /// Creates a node from its recovered state. It is a follower until its first
+    /// [`tick`](Node::tick).
     ///
     /// # Panics
-    /// When it shall begin a log of a cluster that it is no member of.
+    /// When it must bootstrap a cluster of which it is not a member.
     #[must_use]
     pub fn new(config: NodeConfig, mut recovery: Recovery, log_room_bytes: u64) -> Node {
         let snapshot = recovery.void_log();
@@ -229,7 +229,7 @@ impl Node {
         }
         node.state.history.set_bytes_max(node.config.history_bytes_max());
         node.state.history.set_ms_max(node.config.history_ms);
-        // An empty log that was not always empty is filled by others.
+        // A log that a repair has emptied is refilled by the leader, not bootstrapped.
         if node.log.claim().index == LogIndex(0) && !node.config.joins {
             node.bootstrap();
         }
@@ -238,8 +238,7 @@ impl Node {
         node
     }
 
-    /// The first entry of every log is the first member list, of term 0: the same bytes on every
-    /// node.
+    /// Appends the initial member list in term 0. This first entry is identical on every node.
     pub(super) fn bootstrap(&mut self) {
         let (id, list) = (self.config.id, self.config.members.clone());
         assert!(list.get(id).is_some(), "node {id} is not a member");
@@ -251,24 +250,25 @@ impl Node {
 
     // Events
 
-    /// Every record up to `upto` survives a power cut.
+    /// Reports that all records up to `upto` are durable.
     pub fn durable(&mut self, upto: Lsn) {
         self.log.mark_durable(upto);
     }
 
-    /// Behind the record at `written`, the log takes this many bytes with certainty, the next
-    /// segment included if that is ready.
+    /// Reports the guaranteed log capacity after the record at `written`, including the next
+    /// segment if it is ready.
     pub fn set_log_room(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
         let unseen_bytes = self.log.staged_bytes_behind(written, RECORD_OVERHEAD_BYTES);
         self.room.set(bytes, unseen_bytes, next);
     }
 
-    /// The length of a batch that has found no room in the log, which is to make some if it can.
+    /// Takes the size of a batch that did not fit into the log, so that the shell can try to free
+    /// space.
     pub fn take_wanted_room(&mut self) -> Option<usize> {
         self.room.take_wanted()
     }
 
-    /// Timers. A no-op before [`deadline`](Node::deadline).
+    /// Runs the timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
         self.now = now.monotonic;
         self.look_at_clock(now);
@@ -291,7 +291,7 @@ impl Node {
         }
     }
 
-    /// Whoever has waited for longer than its timeout is told so.
+    /// Fails the requests that have exceeded their timeout.
     fn refuse_late_requests(&mut self) {
         let timeout = Refusal::QuorumTimeout;
         seeded!(self, TimeoutMeansRefused, timeout = Refusal::Busy);
@@ -304,7 +304,7 @@ impl Node {
         }
     }
 
-    // Speech
+    // Output
 
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
     /// [`poll`](Node::poll) must follow before any request.
@@ -313,8 +313,8 @@ impl Node {
         self.advance_commit();
     }
 
-    /// Decides, applies, answers and sends. True when there is more to say than one output should
-    /// hold: deliver this one and poll again.
+    /// Commits, applies, replies and sends. Returns true if more output is pending; the caller must
+    /// then deliver `out` and poll again.
     pub fn poll(&mut self, out: &mut Output) -> bool {
         self.answer_waits(None);
         out.replies.append(&mut self.replies);
@@ -341,9 +341,8 @@ impl Node {
         more
     }
 
-    /// Makes one batch of the writes admitted since the last call, sends it to the others, asks
-    /// them what the reads of the turn need to know, and hands out the records for this node's own
-    /// log.
+    /// Batches the writes admitted since the last call, replicates the batch, starts the quorum
+    /// checks for this turn's reads, and outputs the records for the local log.
     pub fn seal(&mut self, now: &Now, out: &mut Output) {
         self.seal_open(self.raft.term(), now);
         if self.raft.is_leader() {
@@ -382,7 +381,7 @@ impl Node {
             self.messages.push((to, message));
             return;
         }
-        // The last acknowledgement says all that the ones before it say.
+        // Acknowledgements are cumulative, so only the latest one is kept.
         if matches!(message, Message::Ack { .. }) {
             self.gated.retain(|(_, _, waits)| !matches!(waits, Message::Ack { .. }));
         }
@@ -403,7 +402,7 @@ impl Node {
         out.snapshot_parts.append(&mut self.snapshot_parts);
     }
 
-    // What its shell asks between them
+    // Queries from the shell
 
     /// When the shell should call [`tick`](Node::tick) next, if nothing else happens.
     #[must_use]
@@ -429,29 +428,29 @@ impl Node {
         }
     }
 
-    /// Whether [`seal`](Node::seal) would hand out any records.
+    /// Whether [`seal`](Node::seal) would output any records.
     #[must_use]
     pub fn has_records(&self) -> bool {
         !self.records.is_empty() || self.log.open_bytes() > 0
     }
 
-    /// Those that are made and wait for it. An observer wants to see them: what the node says may
-    /// already go by them.
+    /// Returns the records waiting for `seal`. Observers need them because the node's output may
+    /// already depend on them.
     #[must_use]
     pub fn records(&self) -> &[(Lsn, Record)] {
         &self.records
     }
 
-    /// Sets the limit of the memory, as in [`NodeConfig::memory_max`].
+    /// Sets the memory limit; see [`NodeConfig::memory_max`].
     pub fn set_memory_max(&mut self, bytes: Option<u64>) {
         self.config.memory_max = bytes;
         self.state.history.set_bytes_max(self.config.history_bytes_max());
     }
 
-    /// Whether the cluster has as many voters as `quorum` asks for.
+    /// Checks that the cluster has enough voters for `quorum`.
     ///
     /// # Errors
-    /// [`Refusal::QuorumTooLarge`] when it has not.
+    /// [`Refusal::QuorumTooLarge`] if it does not.
     #[inline]
     pub fn check_quorum(&self, quorum: Option<Quorum>) -> Result<(), Refusal> {
         quorum.map_or(Ok(()), |quorum| self.quorum_size(quorum).map(|_| ()))

@@ -1,4 +1,4 @@
-//! The terms of requests, and what becomes of them at once.
+//! Request options and the immediate outcomes of requests.
 
 use std::time::Duration;
 
@@ -7,73 +7,72 @@ use kvorum_protocol::{LogIndex, NodeId, Quorum, Response};
 use crate::core::output::{Refusal, ReplyTo};
 use crate::core::state::store::{Item, KeyHash};
 
-/// What a request may say of itself; `None` takes the node's default.
+/// Per-request options. `None` selects the node's default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// W or R.
     pub quorum: Option<Quorum>,
-    /// How long it may wait.
+    /// Maximum time to wait for the quorum.
     pub timeout: Option<Duration>,
 }
 
-/// Who asks for a read, and on what terms.
+/// The origin and options of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
-    /// Where an answer that comes later goes.
+    /// The destination of a deferred reply.
     pub to: ReplyTo,
-    /// The state must have applied this: the last write of the same connection.
+    /// The connection's last write, which must be applied before the read.
     pub after: LogIndex,
     /// The hash of the key, if it was computed for the prefetch.
     pub hash: Option<KeyHash>,
-    /// R, and how long it may wait.
+    /// The read quorum and timeout.
     pub options: Options,
 }
 
-/// What becomes of a write at once.
+/// The immediate outcome of a write.
 #[derive(Clone, Copy, Debug)]
 pub enum WriteOutcome {
-    /// It is in the log at this index, which later reads of its connection wait for. The answer
-    /// comes through [`Output::replies`](crate::core::Output::replies) when W voters hold it
-    /// durably.
+    /// Appended at this index, which later reads on the connection wait for. The reply arrives in
+    /// [`Output::replies`](crate::core::Output::replies) once the entry is durable on W voters.
     Waiting(LogIndex),
-    /// The leader was asked to put it there. The answer comes in the same way.
+    /// Forwarded to the leader. The reply arrives in the same way.
     Forwarded,
-    /// Too much is on its way to the disk: ask again when the log reports.
+    /// Backpressure: too much is waiting for the disk. Retry when the log reports progress.
     Later,
-    /// It is not in the log and never will be.
+    /// Rejected. The write is not in the log and never will be.
     Refused(Refusal),
 }
 
-/// What becomes of a read at once.
+/// The immediate outcome of a read.
 #[derive(Debug)]
 pub enum ReadOutcome<'a> {
-    /// This is the answer; with the item whose value it has, if it is that of a GET.
+    /// The response and, for a GET, the item that holds its value.
     Ready(Response<'a>, Option<&'a Item>),
-    /// The answer comes through [`Output::replies`](crate::core::Output::replies).
+    /// The reply arrives in [`Output::replies`](crate::core::Output::replies).
     Waiting {
-        /// How many bytes of values it would hold now; writes that are under way may change that.
+        /// Current size of the reply's values. Writes in flight may change it.
         value_bytes: usize,
     },
-    /// Too many reads wait: ask again when the log reports.
+    /// Backpressure: too many reads are pending. Retry when the log reports progress.
     Later,
 }
 
-/// Why leadership can not be handed over.
+/// The reason why leadership cannot be transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// This node does not lead; the leader, if it is known.
+    /// This node is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
     /// There is no other voter.
     Alone,
-    /// This voter has not been heard for an election timeout.
+    /// The target has not responded within an election timeout.
     Silent(NodeId),
-    /// No other voter has.
+    /// No other voter has responded within an election timeout.
     AllSilent,
-    /// Not a voter.
+    /// The target is not a voter.
     NotVoter(NodeId),
 }
 
-/// A message that no correct node of this cluster sends; its connection is to be closed.
+/// A peer protocol violation. The shell must close the sender's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation(pub &'static str);
 

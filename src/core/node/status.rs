@@ -1,4 +1,4 @@
-//! What a node tells of itself, beside messages and records.
+//! Getters for the status of a node.
 
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
@@ -9,16 +9,16 @@ use crate::core::state::sessions::Sessions;
 use crate::core::state::store::Store;
 use crate::core::time::Instant;
 
-/// How far a leader knows another member to be.
+/// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// Who.
+    /// The member.
     pub id: NodeId,
-    /// Up to here its log is this node's.
+    /// The last index at which its log matches the leader's.
     pub matched: LogIndex,
-    /// Up to here that is durable.
+    /// The last matching index that is durable on the member.
     pub durable: LogIndex,
-    /// When it was heard last.
+    /// When its last message arrived.
     pub heard_at: Option<Instant>,
 }
 
@@ -31,13 +31,13 @@ pub struct NodeStatus {
     pub term: Term,
     /// Leader, as far as known.
     pub leader: Option<NodeId>,
-    /// Index of the last decided entry.
+    /// Index of the last committed entry.
     pub committed: LogIndex,
-    /// Index of the last entry in the state.
+    /// Index of the last applied entry.
     pub applied: LogIndex,
     /// Index of the last entry in the log.
     pub last: LogIndex,
-    /// Index of the last entry that survives a power cut here.
+    /// Index of the last locally durable entry.
     pub durable: LogIndex,
     /// How many keys there are.
     pub keys: usize,
@@ -45,20 +45,20 @@ pub struct NodeStatus {
     pub sessions: usize,
     /// Bytes of keys, values, table and sessions.
     pub memory_bytes: usize,
-    /// How many keys were removed since the start because they had ended.
+    /// Number of keys expired since startup.
     pub ended: u64,
-    /// How many made room for others.
+    /// Number of keys evicted since startup.
     pub evicted: u64,
-    /// GETs that found their key, and that did not.
+    /// Number of GETs that found their key.
     pub reads_found: u64,
-    /// See `reads_found`.
+    /// Number of GETs that did not find their key.
     pub reads_missed: u64,
 }
 
-/// The writes that are on their way through a leader.
+/// The writes in flight on a leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Writers {
-    /// How many wait for their answer.
+    /// Number of writes awaiting a reply.
     pub waiting: usize,
     /// Entries in the open batch.
     pub open: usize,
@@ -67,7 +67,7 @@ pub struct Writers {
 }
 
 impl Node {
-    /// Who leads, as far as this node knows.
+    /// Returns the leader, if known.
     #[inline]
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
@@ -93,42 +93,42 @@ impl Node {
         &self.state.sessions
     }
 
-    /// What the applied entries have made.
+    /// Returns the state machine.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Whether the node leads, and its state is that of the log it found.
+    /// Whether this node is the leader and has applied the first entry of its term.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let RaftRole::Leader { first_index } = self.raft.role() else { return false };
         first_index <= self.applied()
     }
 
-    /// The last entry that was here before a repair, as long as it is not durable here again; 0
-    /// otherwise. Others may count on everything up to it.
+    /// Returns the last index held before a repair, or 0 once it is durable again. Other members
+    /// may rely on all entries up to it.
     #[must_use]
     pub fn lost_until(&self) -> LogIndex {
         let claim = self.log.durable_claim();
         if claim.index == self.log.durable() { LogIndex(0) } else { claim.index }
     }
 
-    /// Whether it leads, ready or not.
+    /// Whether this node is the leader, ready or not.
     #[inline]
     #[must_use]
     pub fn leads(&self) -> bool {
         self.raft.is_leader()
     }
 
-    /// Index of the last entry in the state.
+    /// Returns the index of the last applied entry.
     #[inline]
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         self.log.applied()
     }
 
-    /// The writes that are on their way.
+    /// Returns the counts of writes in flight.
     #[inline]
     #[must_use]
     pub fn writers(&self) -> Writers {
@@ -136,7 +136,7 @@ impl Node {
         Writers { waiting: self.writes.count(), open, open_bytes }
     }
 
-    /// How far the others are; nobody unless this node leads.
+    /// Returns the replication progress of the other members. Empty unless this node is the leader.
     pub fn progress(&self) -> impl Iterator<Item = MemberProgress> {
         self.leading.iter().flat_map(|leading| leading.members.iter()).map(|member| {
             MemberProgress {
@@ -154,7 +154,7 @@ impl Node {
         self.raft.voters()
     }
 
-    /// What the node was told.
+    /// Returns the configuration.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
         &self.config

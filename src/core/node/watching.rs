@@ -1,4 +1,5 @@
-//! What those hear who watch keys. Any member can tell it: it follows from what is applied.
+//! Access to the watch history. Any member can serve watches, because events derive from applied
+//! entries.
 
 use kvorum_protocol::{LogIndex, Notices};
 
@@ -8,27 +9,27 @@ use crate::core::state::history::{Position, Step, Told};
 use crate::core::state::settings;
 
 impl Node {
-    /// Where to read what comes behind the entry at `told`; `None` when that is not all kept any
-    /// more.
+    /// Returns the history position after entry `told`, or `None` if later entries have been
+    /// dropped.
     #[must_use]
     pub fn position(&self, told: LogIndex) -> Option<Position> {
         seeded!(self, WatchSkipsWhatIsGone, return self.position_from(told));
         self.state.history.position(told, self.applied())
     }
 
-    /// Where to read what comes behind the last applied entry.
+    /// Returns the history position after the last applied entry.
     #[must_use]
     pub fn here(&self) -> Position {
         self.position(self.applied()).expect("there is nothing to be lost")
     }
 
-    /// Passes over applied entries that only set keys of database 0 which are not watched.
+    /// Skips applied entries that only set unwatched keys in database 0.
     #[inline]
     pub fn skip_sets(&self, position: &mut Position, is_watched: impl Fn(&[u8]) -> bool) {
         self.state.history.skip_sets(position, self.applied(), is_watched);
     }
 
-    /// Calls `each` for everything that the next applied entry did, in order.
+    /// Calls `each` for every event of the next applied entry, in order.
     pub fn read_whole_history<'a>(
         &'a self,
         position: &mut Position,
@@ -37,13 +38,13 @@ impl Node {
         self.state.read_whole_history(position, self.applied(), each)
     }
 
-    /// Keeps the history behind a position until it is said again, however long it becomes: for one
-    /// who reads on whenever something is applied, and must not miss anything.
+    /// Pins the history after `position` until the next call, regardless of size limits. For a
+    /// consumer that reads after every apply and must not miss events.
     pub fn hold_history(&mut self, position: Option<&Position>) {
         self.state.history.hold(position);
     }
 
-    /// Which things that happen to keys are published here.
+    /// Returns the keyspace notifications enabled on this node.
     #[must_use]
     pub fn notices(&self) -> Notices {
         self.state.history.notices()
@@ -55,8 +56,8 @@ impl Node {
         self.state.history.set_notices(notices);
     }
 
-    /// Whether no key has ended that the log has not removed: whoever was told everything up to
-    /// [`applied`](Node::applied) knows the keys that exist, and no others.
+    /// Whether the log has removed all expired keys. If so, a watcher that has received all events
+    /// up to [`applied`](Node::applied) knows exactly which keys exist.
     #[must_use]
     pub fn has_told_ends(&self) -> bool {
         let time = self.state.store.time();

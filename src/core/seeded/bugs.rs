@@ -1,18 +1,18 @@
-//! The names of the bugs.
+//! The list of injectable bugs.
 
 use kvorum_protocol::NodeId;
 
-/// The node that has a bug which the others do not have.
+/// The node that receives the bugs that affect a single node.
 pub const ODD_NODE: NodeId = NodeId(2);
 
-/// One known way to get it wrong. The letters are those of the reliability checklist's groups.
+/// A known implementation mistake that the simulator must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Bug {
-    /// A vote leaves before it is durable.
+    /// A vote is sent before it is durable.
     VoteBeforeDurable,
     /// A candidate counts its own vote before it is durable.
     OwnVoteBeforeDurable,
-    /// A term is adopted without a record of it.
+    /// A term is adopted without being persisted.
     TermNotPersisted,
     /// A second candidate of a term gets a vote too.
     VotesTwice,
@@ -28,7 +28,7 @@ pub enum Bug {
     CommitsWithoutQuorum,
     /// Learners count for commit.
     LearnersCount,
-    /// A short or late Append cuts off what stands behind it.
+    /// A short or delayed Append truncates the entries after it.
     TruncatesBehindAppend,
     /// Acknowledgements of an earlier term count.
     CountsStaleAcks,
@@ -38,45 +38,45 @@ pub enum Bug {
     KeepaliveCommitsEarly,
     /// After a truncation the durable mark still covers the entries that were cut.
     DurableMarkSurvivesTruncation,
-    /// A follower does not look whether the entry before an Append is its own.
+    /// A follower skips the log consistency check of an Append.
     SkipsLogCheck,
     /// A new leader answers reads before an entry of its term is committed.
     ReadsBeforeNoop,
-    /// A leader answers reads while decided entries wait for their slice.
+    /// A leader serves reads while committed entries wait for their slice.
     ReadsBetweenSlices,
     /// A read sees an entry that is applied in part.
     ReadsWithinEntry,
-    /// A leader answers reads without asking whether it still is one.
+    /// A leader serves reads without confirming its leadership.
     ReadsWithoutRound,
     /// Reads of an earlier leadership are confirmed by rounds of a later one.
     ReadsSurviveLeadership,
-    /// A follower answers a read without waiting for the index that the leader has named.
+    /// A follower serves a read without waiting for the read index.
     FollowerReadsAtOnce,
-    /// A read with R = k hears one voter less.
+    /// A read with R = k waits for only k - 1 voters.
     ReadsOneVoterLess,
-    /// Waiting writes are not told that leadership is lost, and fire for another leader's entries.
+    /// Pending writes survive a loss of leadership and complete for another leader's entries.
     WaitersSurviveLeadership,
     /// A timeout is reported as a refusal.
     TimeoutMeansRefused,
-    /// After a restart the whole log is applied, decided or not.
+    /// After a restart the whole log is applied, committed or not.
     RecoveryAppliesAll,
     /// W = N answers when a majority has the write.
     AnswersAtMajority,
-    /// A write that is refused because another node leads is in the log nevertheless.
+    /// A write rejected by a non-leader is appended to the log anyway.
     RefusedButLogged,
-    /// A follower takes what it may have no room for, and its votes have to wait behind that.
+    /// A follower accepts entries beyond its log capacity, which blocks its vote records.
     TakesBeyondRoom,
     /// A write that was applied is applied again when it is sent again.
     RetryRunsAgain,
-    /// Only the leader remembers what its clients were told.
+    /// Only the leader records the outcomes of session writes.
     SessionsOnlyAtLeader,
-    /// After a restart nobody has a session.
+    /// All sessions are lost at a restart.
     SessionsLostAtRestart,
-    /// A write of a session that is over is applied as if it had none.
+    /// A write of an expired session is applied as if it had no session.
     ExpiredSessionWrites,
-    /// A write that its session's window has left behind is applied as if it were new.
+    /// A write below its session's window is applied as if it were new.
     TooOldRunsAgain,
-    /// A write that is sent again is told the version of its second entry.
+    /// A retried write returns the version of its second entry.
     RetryTellsItself,
     /// A write of a session with W below a majority is answered before it is committed.
     SessionAnswersBeforeCommit,
@@ -84,70 +84,70 @@ pub enum Bug {
     DeleteSkipped,
     /// One node stores values with the version of another entry.
     VersionOff,
-    /// The members are changed before the last change of them is committed.
+    /// A membership change starts before the previous one is committed.
     TwoChangesInFlight,
     /// A leader changes the members before it has committed an entry of its own term.
     ChangeBeforeOwnTerm,
-    /// A member list counts only when it is committed.
+    /// A member list takes effect only when it is committed.
     ListInForceAtCommit,
-    /// A list stays in force though its entry was taken back.
+    /// A member list stays in effect after its entry is truncated.
     TruncatedListStays,
-    /// A learner is promoted that lacks most of the log.
+    /// A learner is promoted although it is missing most of the log.
     PromotesBlank,
-    /// A leader that is no voter any more counts itself.
+    /// A leader that is no longer a voter counts itself towards the quorum.
     RemovedLeaderCounts,
-    /// A snapshot lacks what was changed before the walk came to it.
+    /// A snapshot omits keys that were modified before the walk reached them.
     SnapshotMissesPreImage,
     /// A snapshot has no sessions.
     SnapshotLosesSessions,
-    /// A snapshot has sessions as they are when the walk comes to them, not as they were.
+    /// A snapshot contains sessions as of the walk, not as of the snapshot index.
     SnapshotOfUsedSessions,
-    /// A snapshot says that it goes to the end of the log, which is not applied yet.
+    /// A snapshot claims the last log index, which is not applied yet.
     SnapshotOfLaterIndex,
-    /// The log is given up to what is committed, not to what snapshots cover.
+    /// The log is compacted up to the commit index instead of the snapshot index.
     CompactsBeyondSnapshot,
-    /// When a snapshot takes the place of a log, the vote that stands in that is void too.
+    /// Installing a snapshot discards the vote along with the log.
     VoteLostAtInstall,
-    /// The state of a snapshot that comes late takes the place of a newer one.
+    /// A delayed snapshot replaces a newer state.
     LateSnapshotReplacesState,
-    /// Who installs a snapshot goes on with the members that it knew.
+    /// A node keeps its old member list after installing a snapshot.
     InstallKeepsMembers,
-    /// A node whose log was cut votes as one whose log never went further.
+    /// A repaired node votes as if it had never held the lost entries.
     RepairForgetsFormerEnd,
-    /// A node whose log was cut forgets the vote that stood in what was damaged.
+    /// A repaired node forgets the vote in the damaged part of its log.
     RepairForgetsVote,
-    /// A node whose log was cut stands for election before it has got back what it lacks.
+    /// A repaired node starts an election before it has recovered the lost entries.
     RepairedNodeStands,
     /// Log time follows the leader's clock alone.
     LeadersClockDecides,
     /// Log time follows whichever clock is ahead of the others.
     FastestClockDecides,
-    /// Each node judges deadlines by its own clock.
+    /// Each node expires keys by its own clock.
     OwnClockEndsKeys,
-    /// A read finds a key ended by the leader's time, and no entry says so to others.
+    /// A read expires a key by the leader's clock, without a log entry.
     EndsWithoutEntry,
-    /// A read shows a key whose deadline is over, until an entry happens to come.
+    /// A read returns an expired key until the next entry is applied.
     ShowsDueKeys,
-    /// Keys that were due are removed though they were written since.
+    /// An expiry entry removes keys that were rewritten in the meantime.
     RemovesByNameAlone,
     /// A command that was applied is run again when it is sent again.
     CommandRunsAgain,
     /// A transaction takes effect though a check fails.
     ChecksIgnored,
-    /// Leases end while there is no leader who could renew them.
+    /// Leases expire while there is no leader to renew them.
     OutageEndsLeases,
-    /// A lease that was due ends though it was renewed since.
+    /// An expiry entry revokes a lease that was renewed in the meantime.
     RenewedLeaseEnds,
-    /// Who watches is not told that a snapshot has taken the place of entries.
+    /// Watchers are not notified of the gap that a snapshot installation leaves.
     HistorySurvivesInstall,
-    /// Who watches from an entry that is not kept any more is told what comes later.
+    /// A watch from a dropped entry silently resumes at a later one.
     WatchSkipsWhatIsGone,
-    /// Who watches is told a write once more when it was sent again.
+    /// Watchers receive a second event for a retried write.
     RetryIsWatched,
 }
 
 impl Bug {
-    /// Every one.
+    /// All bugs.
     pub const ALL: [Bug; 68] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
@@ -219,7 +219,7 @@ impl Bug {
         Bug::RetryIsWatched,
     ];
 
-    /// Whether it is a bug of one node, [`ODD_NODE`], and not of all.
+    /// Whether the bug affects only [`ODD_NODE`].
     #[must_use]
     pub fn is_of_one_node(self) -> bool {
         matches!(self, Bug::DeleteSkipped | Bug::VersionOff)

@@ -1,4 +1,4 @@
-//! What bugs do to a node that takes more than a line.
+//! Effects of injected bugs that need more than one line.
 
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Lsn, NodeId};
@@ -22,23 +22,23 @@ impl Node {
         }
     }
 
-    /// The state is a new one.
+    /// Injects the bug into a newly created state.
     pub(in crate::core) fn seed_state(&mut self) {
         let has_it = |bug: &Bug| !bug.is_of_one_node() || self.config.id == ODD_NODE;
         self.state.bug = self.bug.filter(has_it);
     }
 
-    /// Damages the state: a key is gone that no entry has deleted.
+    /// Corrupts the state by deleting a key without a log entry.
     pub fn lose_key(&mut self, key: &[u8]) {
         self.state.store.delete(key);
     }
 
-    /// Keys end by the clock of this node.
+    /// Expires keys by this node's clock.
     pub(in crate::core) fn end_keys_by(&mut self, wall_ms: u64) {
         self.state.store.advance(self.log.applied(), LogTimeMs(wall_ms));
     }
 
-    /// What a message waits for, if a vote waits for nothing.
+    /// Returns the LSN that a message waits for if votes do not wait for durability.
     pub(in crate::core) fn early_gate(&self, message: &Message) -> Lsn {
         match message {
             Message::VoteReply { .. } => Lsn(0),
@@ -46,12 +46,12 @@ impl Node {
         }
     }
 
-    /// Whether it stands for election.
+    /// Whether this node is a candidate.
     pub(in crate::core) fn is_candidate(&self) -> bool {
         self.raft.role() == RaftRole::Candidate
     }
 
-    /// A follower does not remember what it has applied for a session.
+    /// Makes a follower forget the outcome of a session write.
     pub(in crate::core) fn forget_outcome(&mut self, command: &Command<'_>) {
         if let Some(name) = command.session
             && !self.raft.is_leader()
@@ -60,7 +60,7 @@ impl Node {
         }
     }
 
-    /// Cuts off what stands behind an Append, though it may be the leader's.
+    /// Truncates the entries after an Append, even if they match the leader's log.
     pub(in crate::core) fn cut_behind(&mut self, matched: LogIndex, batches: &[Batch]) {
         let last = batches.last().map_or(matched, |batch| batch.header().last_index());
         let first = last.max(self.log.committed()).next();
@@ -72,33 +72,33 @@ impl Node {
         }
     }
 
-    /// Takes an acknowledgement, whatever its term is.
+    /// Counts an acknowledgement regardless of its term.
     pub(in crate::core) fn count_ack(&mut self, from: NodeId, message: &Message) {
         if let Message::Ack { round, matched, durable, .. } = *message {
             let _ = self.on_ack(from, round, matched, durable);
         }
     }
 
-    /// Leadership ends, and its reads wait for the next one.
+    /// Keeps the pending reads when leadership is lost.
     pub(in crate::core) fn keep_rounds(&mut self) {
         if let Some(leading) = &mut self.leading {
             self.kept_rounds = std::mem::take(&mut leading.rounds);
         }
     }
 
-    /// The next one takes them over.
+    /// Passes the kept reads to the next leadership.
     pub(in crate::core) fn with_kept_rounds(&mut self, mut leading: Leading) -> Leading {
         leading.rounds = std::mem::take(&mut self.kept_rounds);
         leading
     }
 
-    /// The history goes on as if nothing was missing in it.
+    /// Keeps the old history despite the gap.
     pub(in crate::core) fn with_history_of(&mut self, mut former: State) -> State {
         self.state.history = std::mem::take(&mut former.history);
         former
     }
 
-    /// Where to read what is still kept of what comes behind an entry.
+    /// Returns the first position at or after `told` that the history still has.
     pub(in crate::core) fn position_from(&self, told: LogIndex) -> Option<Position> {
         let mut behind = (told.0..=self.applied().max(told).0).map(LogIndex);
         behind.find_map(|told| self.state.history.position(told, self.applied()))

@@ -1,9 +1,8 @@
-//! Bugs that other systems had, to be switched on one at a time: the simulator has to find each
-//! of them, or it would not find ours.
+//! Bug injection. Bugs known from other systems are enabled one at a time, and the simulator must
+//! find each of them. This shows that it could find real ones.
 //!
-//! In the code a rule stands as it should be, and beside it, in a line that begins with `seeded!`,
-//! how a bug spoils it. Who wants to know the rules reads past these lines: without the feature
-//! `seeded-bugs`, which only tests enable, none of them is compiled in.
+//! A line starting with `seeded!` breaks the correct code next to it. Readers can skip these lines:
+//! they are only compiled with the `seeded-bugs` feature, which only tests enable.
 
 #[cfg(feature = "seeded-bugs")]
 mod bugs;
@@ -13,13 +12,13 @@ mod effects;
 #[cfg(feature = "seeded-bugs")]
 pub use bugs::{Bug, ODD_NODE};
 
-/// Spoils a rule, if the owner has that bug and the condition behind it holds:
+/// Injects a bug if it is enabled on the owner and the optional condition holds:
 ///
-/// - `seeded!(self, Name, value = wrong)` gives a variable another value;
-/// - `seeded!(self, Name && condition, deed)` does something, which may be to return.
+/// - `seeded!(self, Name, value = wrong)` overrides a variable;
+/// - `seeded!(self, Name && condition, deed)` runs an expression, which may return.
 ///
-/// `seeded!(return wrong)` returns what it finds, if that is not `None`, and `seeded!(deed)` does
-/// something whichever bug there is.
+/// `seeded!(return wrong)` returns the value of `wrong` unless it is `None`. `seeded!(deed)` runs
+/// regardless of which bug is enabled.
 macro_rules! seeded {
     ($owner:expr, $bug:ident $(&& $condition:expr)?, $value:ident = $wrong:expr) => {
         #[cfg(feature = "seeded-bugs")]
