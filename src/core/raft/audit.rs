@@ -1,14 +1,13 @@
-//! Do all nodes have the same state? The leader asks from time to time for the hash of the state
-//! at one index, and counts.
+//! Detects diverged replicas. The leader periodically requests each member's state hash at one
+//! index and compares the replies.
 //!
-//! Nodes can only be compared at the same index, and none can go back to an earlier one. So each
-//! remembers its hash at *checkpoints*, the indexes that are a multiple of one number, as it passes
-//! them by applying entries one after the other. A checkpoint that was not passed in this way, be
-//! it that a snapshot reached beyond it, is not remembered and never counts. Only what is
-//! decided is applied, so no election and no truncation changes what was remembered.
+//! Hashes are only comparable at the same index, and a node cannot rewind its state. Each node
+//! therefore records its hash at *checkpoints*, the multiples of a fixed interval, while applying
+//! entries. A checkpoint skipped by a snapshot is not recorded and never counts. Only committed
+//! entries are applied, so elections and truncations cannot invalidate a recorded hash.
 //!
-//! Whoever differs from what a majority of the voters has must stop. Where no hash has a majority
-//! nobody can know who is right, and all there is to do is to say so.
+//! A node whose hash differs from that of a majority of the voters must stop. If no hash has a
+//! majority, the correct state is unknown and the mismatch is only reported.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,27 +19,27 @@ use crate::core::node::{Node, Violation};
 use crate::core::raft::quorum::majority;
 use crate::core::time::Instant;
 
-/// How many checkpoints are remembered: as many as a node may be ahead of the question.
+/// Number of checkpoints kept, which limits how far a node may be ahead of a hash request.
 const CHECKPOINTS_KEPT: usize = 16;
 
-/// The leader asks at most so often.
+/// Minimum interval between hash requests.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many questions a leader remembers: for members that are as many intervals behind.
+/// Number of hash checks that a leader keeps open, for members that lag by as many intervals.
 const QUESTIONS_KEPT: usize = 16;
 
 /// The state hash at the last checkpoints.
 #[derive(Debug)]
 pub struct Checkpoints {
-    /// Checkpoints are the multiples of it.
+    /// Number of entries between checkpoints.
     interval: u64,
-    /// The next one, from where this node was last known to be.
+    /// The next checkpoint index.
     next: LogIndex,
     kept: VecDeque<(LogIndex, u64)>,
 }
 
 impl Checkpoints {
-    /// Of a node that has applied the entries up to `applied`.
+    /// Creates the record for a node that has applied the entries up to `applied`.
     ///
     /// # Panics
     /// When `interval` is 0.
@@ -51,7 +50,7 @@ impl Checkpoints {
         checkpoints
     }
 
-    /// The entry at `index` was applied. `hash` is only called for when that is a checkpoint.
+    /// Notes that the entry at `index` was applied. Calls `hash` only at a checkpoint.
     #[inline]
     pub fn pass(&mut self, index: LogIndex, hash: impl FnOnce() -> u64) {
         if index >= self.next {
@@ -74,38 +73,38 @@ impl Checkpoints {
         self.next = LogIndex((index.0 / self.interval + 1) * self.interval);
     }
 
-    /// The last one.
+    /// Returns the latest checkpoint and its hash.
     pub fn last(&self) -> Option<(LogIndex, u64)> {
         self.kept.back().copied()
     }
 
-    /// The hash at `index`, if this node has passed it and still knows.
+    /// Returns the hash at `index`, if it was recorded and is still kept.
     pub fn at(&self, index: LogIndex) -> Option<u64> {
         self.kept.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
     }
 }
 
-/// What the answers to one question come to.
+/// The result of a hash check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// This is what a majority of the voters has. Others may still answer.
+    /// The hash of a majority of the voters. Other members may still reply.
     Majority(u64),
-    /// Too few have answered.
+    /// Too few voters have replied.
     Open,
-    /// Whatever the others will answer, no hash has a majority.
+    /// No hash can reach a majority, whatever the remaining voters reply.
     Split,
 }
 
-/// What a leader wants to know of all.
+/// One hash check: a checkpoint and the hashes reported for it.
 #[derive(Debug)]
 pub struct Question {
-    /// The checkpoint that it is about.
+    /// The checkpoint index.
     pub index: LogIndex,
     /// The leader's own hash there.
     pub own: u64,
-    /// Who has said what, the leader itself among them; each once.
+    /// The hash of each member that has replied, including the leader.
     pub answers: Vec<(NodeId, u64)>,
-    /// All were told that they differ.
+    /// The members have been notified of a split.
     is_split_told: bool,
 }
 
@@ -117,7 +116,7 @@ impl Question {
         }
     }
 
-    /// What the voters have said so far.
+    /// Evaluates the voters' replies so far.
     pub fn verdict(&self, voters: &[NodeId]) -> Verdict {
         let said: Vec<u64> = self.answers_of(voters).collect();
         let count_of = |hash: u64| said.iter().filter(|other| **other == hash).count();
@@ -131,7 +130,7 @@ impl Question {
         }
     }
 
-    /// Whether two voters have said different things.
+    /// Whether two voters have reported different hashes.
     pub fn is_disputed(&self, voters: &[NodeId]) -> bool {
         let mut answers = self.answers_of(voters);
         let first = answers.next();
@@ -143,36 +142,35 @@ impl Question {
         self.answers.iter().filter(counts).map(|(_, hash)| *hash)
     }
 
-    /// Who has said something else than the majority, voters and learners alike; each is named
-    /// once.
+    /// Removes and returns the voters and learners whose hash differs from the majority's.
     pub fn take_outvoted(&mut self, majority: u64) -> Vec<NodeId> {
         let outvoted = self.answers.extract_if(.., |(_, hash)| *hash != majority);
         outvoted.map(|(id, _)| id).collect()
     }
 }
 
-/// A leader's questions.
+/// A leader's hash checks.
 #[derive(Debug, Default)]
 pub struct Audit {
-    /// The last ones, in the order of their indexes.
+    /// The most recent checks, in index order.
     questions: VecDeque<Question>,
-    /// Not before.
+    /// The earliest time for the next check.
     ask_at: Instant,
 }
 
 impl Audit {
-    /// Whether it is time to ask about this checkpoint.
+    /// Whether a check of this checkpoint is due.
     pub fn is_due(&self, index: LogIndex, now: Instant) -> bool {
         let is_new = self.last().is_none_or(|last| last.index < index);
         is_new && now >= self.ask_at
     }
 
-    /// The question that was asked last.
+    /// Returns the most recent check.
     pub fn last(&self) -> Option<&Question> {
         self.questions.back()
     }
 
-    /// Asks about a checkpoint, where the leader itself, `own`, has `hash`.
+    /// Starts a check of a checkpoint at which the leader, `own`, has `hash`.
     pub fn ask(&mut self, index: LogIndex, own: NodeId, hash: u64, now: Instant) {
         if self.questions.len() == QUESTIONS_KEPT {
             self.questions.pop_front();
@@ -183,14 +181,14 @@ impl Audit {
         self.ask_at = now.after(ASK_INTERVAL);
     }
 
-    /// The question about `index`, if it is still remembered and this is the first time that all
-    /// are to hear that they differ.
+    /// Marks the check at `index` as an announced split. Returns it only the first time, and only
+    /// if it is still kept.
     pub fn tell_split(&mut self, index: LogIndex) -> Option<&Question> {
         let question = self.questions.iter_mut().find(|question| question.index == index)?;
         (!std::mem::replace(&mut question.is_split_told, true)).then_some(question)
     }
 
-    /// A member answers; the question, if it is still remembered.
+    /// Records a member's reply. Returns the check if it is still kept.
     pub fn answer(&mut self, from: NodeId, index: LogIndex, hash: u64) -> Option<&mut Question> {
         let question = self.questions.iter_mut().find(|question| question.index == index)?;
         question.note(from, hash);
@@ -201,22 +199,22 @@ impl Audit {
 /// Two nodes have applied the same entries and have different states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disagreement {
-    /// A majority of the voters agrees, and not with this node: it must stop, at once.
+    /// This node's hash differs from that of a majority of the voters. It must stop immediately.
     Outvoted {
         /// The index.
         index: LogIndex,
         /// This node's hash of its state there.
         own: u64,
-        /// That of the majority.
+        /// The majority's hash.
         majority: u64,
     },
-    /// No hash has a majority: nobody can know who is right.
+    /// No hash has a majority, so the correct state is unknown.
     Split {
         /// The index.
         index: LogIndex,
         /// This node's hash of its state there.
         own: u64,
-        /// What another node has.
+        /// Another node's hash.
         other: u64,
     },
 }
@@ -240,15 +238,15 @@ impl std::fmt::Display for Disagreement {
 }
 
 impl Node {
-    /// That nodes have different states, as far as the shell does not know yet. An
-    /// [outvoted](Disagreement::Outvoted) node must neither answer nor send anything any more.
+    /// Takes the unreported state mismatch, if any. An [outvoted](Disagreement::Outvoted) node must
+    /// not send any further reply or message.
     pub fn take_disagreement(&mut self) -> Option<Disagreement> {
         self.disagreement.take()
     }
 
     // The leader
 
-    /// Asks all for the hash at the last checkpoint, from time to time.
+    /// Periodically requests all members' hashes at the last checkpoint.
     pub(in crate::core) fn ask_for_hashes(&mut self) {
         let Some((index, own_hash)) = self.checkpoints.last() else { return };
         let (now, own) = (self.now, self.config.id);
@@ -296,7 +294,7 @@ impl Node {
         self.send(id, message);
     }
 
-    /// Nobody can know who is right. Everybody shall say so.
+    /// Notifies all members that no hash has a majority, so that each reports it.
     fn announce_split(&mut self, index: LogIndex) {
         let leading = self.leading.as_mut().expect("a leader announces");
         let Some(question) = leading.audit.tell_split(index) else { return };
@@ -320,15 +318,15 @@ impl Node {
         others.into_iter().for_each(|id| self.send(id, message.clone()));
     }
 
-    // The others
+    // Followers and learners
 
-    /// A member that is behind answers the first question, however many follow: or it would
-    /// not answer any until it has caught up.
+    /// A lagging member keeps the first request and ignores later ones. Otherwise it would never
+    /// reply until it had caught up.
     pub(in crate::core) fn on_state_hash_request(&mut self, index: LogIndex) {
         self.following.asked_hash_at.get_or_insert(index);
     }
 
-    /// Answers the leader's question, if the state is there.
+    /// Replies to the leader's hash request once the checkpoint has been applied.
     pub(in crate::core) fn tell_hash(&mut self) {
         let applied = self.log.applied();
         let Some(index) = self.following.asked_hash_at.take_if(|index| *index <= applied) else {
@@ -348,7 +346,7 @@ impl Node {
         hash: u64,
         is_majority: bool,
     ) -> Result<(), Violation> {
-        // Without knowing its own it has nothing to say.
+        // Without its own hash, this node has nothing to report.
         let Some(own) = self.own_hash_at(index) else { return Ok(()) };
         match is_majority {
             true if own == hash => {
@@ -360,7 +358,7 @@ impl Node {
         Ok(())
     }
 
-    /// What this node has said, or would say, of its state at `index`.
+    /// Returns the hash that this node has reported, or would report, for `index`.
     fn own_hash_at(&self, index: LogIndex) -> Option<u64> {
         let told = self.following.told_hash.filter(|(at, _)| *at == index);
         told.map(|(_, hash)| hash).or_else(|| self.checkpoints.at(index))

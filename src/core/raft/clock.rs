@@ -1,21 +1,20 @@
-//! What time it is, for the log.
+//! Log time: the replicated clock.
 //!
-//! Every batch carries a log time, and whatever ends by time ends by that one, on all nodes alike.
-//! The leader gives it, and its clock may be wrong. So log time is the later of two:
+//! Every batch carries a log time, and all expiry on all nodes is based on it. The leader assigns
+//! it, but the leader's clock may be wrong. Log time is therefore the later of:
 //!
-//! - what the clocks of a majority of all voters have reached. Nodes tell each other their clocks
-//!   beside heartbeats, their answers and votes ([`Message::Clock`]). What a voter has said last is
-//!   carried forward by the monotonic clock of whoever has heard it, also when the voter is gone.
-//!   So of three or more voters one clock moves nothing, be it the leader's;
-//! - its own course: the last log time that the leader gave, and nine tenths of the monotonic time
-//!   since. So log time never goes back. While it is ahead of the clocks, because they were set
-//!   back, they catch up.
+//! - The time that the clocks of a majority of all voters have reached. Nodes send their wall
+//!   clocks with heartbeats, acknowledgements and votes ([`Message::Clock`]). The receiver
+//!   extrapolates each voter's last reading with its monotonic clock, even after the voter fails.
+//!   With three or more voters, no single clock can move log time, not even the leader's.
+//! - The last log time that the leader assigned, plus nine tenths of the monotonic time since. Log
+//!   time thus never decreases, and clocks that were set back gradually catch up with it.
 //!
-//! Of two clocks that differ nobody knows which one is right: with one or two voters it is the
-//! leader's, and the shell hears when that jumps.
+//! One or two voters cannot outvote a wrong clock. They use the leader's, and report its jumps to
+//! the shell.
 //!
-//! A voter of an older release does not tell its clock. As long as a majority may be of that kind,
-//! log time follows the leader's clock, and stands still while that is behind.
+//! Voters of older releases do not send their clocks. As long as they may be a majority, log time
+//! follows the leader's clock, and stands still while that clock is behind it.
 
 use std::fmt;
 use std::time::Duration;
@@ -29,16 +28,16 @@ use crate::core::raft::quorum::{majority, reached_by};
 use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
 
-/// Members that know this cluster version tell their clocks.
+/// The cluster version from which members exchange clocks.
 const SINCE_CLUSTER_VERSION: u16 = 2;
 
-/// So many voters have no majority without the leader's clock and another one that is right.
+/// With at most this many voters, a wrong clock cannot be outvoted, so the leader's is used.
 const OWN_CLOCK_VOTERS_MAX: usize = 2;
 
-/// A clock that is corrected by less than this is none that jumps.
+/// A smaller clock correction is not reported as a jump.
 const JUMP_MIN_MS: u64 = 60_000;
 
-/// What a clock has shown, and when that was heard.
+/// A wall clock reading, and the monotonic time at which it was received.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     ms: u64,
@@ -46,12 +45,12 @@ struct Reading {
 }
 
 impl Reading {
-    /// What it shows by now if it goes right.
+    /// Extrapolates the reading to `now`.
     fn carried_to(self, now: Instant) -> u64 {
         self.ms.saturating_add(whole_ms(now.since(self.at)))
     }
 
-    /// The same at nine tenths of the speed.
+    /// Extrapolates the reading to `now` at nine tenths of the speed.
     fn slowly_to(self, now: Instant) -> u64 {
         let elapsed = whole_ms(now.since(self.at));
         self.ms.saturating_add(elapsed - elapsed.div_ceil(10))
@@ -62,12 +61,12 @@ fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The clock of this machine was set, and it is the one that counts.
+/// A jump of the local wall clock while log time depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockJump {
-    /// By so many milliseconds.
+    /// Forward, in milliseconds.
     Forward(u64),
-    /// By so many milliseconds.
+    /// Backward, in milliseconds.
     Back(u64),
 }
 
@@ -108,20 +107,21 @@ impl fmt::Display for ClockJump {
 #[derive(Debug, Default)]
 pub struct Clocks {
     own: Option<Reading>,
-    /// Of the other voters.
+    /// The last readings of the other voters.
     others: Vec<(NodeId, Reading)>,
     /// The log time that this leader gave when it last followed the clocks.
     given: Option<Reading>,
-    /// What a read was told that is answered by the next batch: that one is not earlier.
+    /// The latest time observed by a read that waits for the next batch. That batch must not be
+    /// earlier.
     promised: LogTimeMs,
-    /// When the others were last told.
+    /// When this node last sent its clock.
     told_at: Option<Instant>,
     jump: Option<ClockJump>,
 }
 
 impl Clocks {
-    /// Looks at the clock of this machine. Answers by how much it is off from where it should be;
-    /// at first that is where the log has ended, at least.
+    /// Reads the local clock and returns the jump since the last reading, if any. The first reading
+    /// is expected to be no earlier than `last`, the time of the log's end.
     fn look(&mut self, now: &Now, last: LogTimeMs) -> Option<ClockJump> {
         let expected =
             self.own.map_or(last.0.max(now.wall_ms), |own| own.carried_to(now.monotonic));
@@ -129,7 +129,7 @@ impl Clocks {
         ClockJump::between(expected, now.wall_ms)
     }
 
-    /// Another node says what its clock shows.
+    /// Records another node's clock reading.
     fn hear(&mut self, from: NodeId, wall_ms: u64, now: Instant) {
         let reading = Reading { ms: wall_ms, at: now };
         match self.others.iter_mut().find(|(id, _)| *id == from) {
@@ -138,8 +138,8 @@ impl Clocks {
         }
     }
 
-    /// The log time of a batch behind one that has `last`, by the clocks that `count` of `voters`
-    /// have, of whom this node is `own`.
+    /// Returns the log time for the batch after one with time `last`, using the time that `count`
+    /// of `voters` have reached. `own` is this node.
     fn log_time(
         &self,
         own: NodeId,
@@ -152,7 +152,7 @@ impl Clocks {
         last.max(LogTimeMs(reached.max(course)))
     }
 
-    /// What the clocks of so many voters have reached; `None` when fewer have said anything.
+    /// Returns the time that `count` voters' clocks have reached, or `None` with too few readings.
     fn reached(&self, own: NodeId, (count, voters): (usize, &[NodeId]), now: &Now) -> Option<u64> {
         if voters.len() <= OWN_CLOCK_VOTERS_MAX {
             return Some(now.wall_ms);
@@ -167,29 +167,29 @@ impl Clocks {
         reached_by(count, voters.iter().filter_map(time_of))
     }
 
-    /// A new leader follows the log that it has, and not what it gave long ago.
+    /// Resets the extrapolation, so that a new leader starts from its log and not from an earlier
+    /// leadership.
     pub fn begin_course(&mut self) {
         (self.given, self.promised) = (None, LogTimeMs(0));
     }
 
-    /// The next batch will have at least this log time, whatever others say of their clocks until
-    /// then.
+    /// Guarantees that the next batch has at least this log time, whatever clock readings arrive.
     pub(in crate::core) fn promise(&mut self, time: LogTimeMs) {
         self.promised = self.promised.max(time);
     }
 
-    /// A batch has got this log time.
+    /// Records the log time assigned to a batch.
     fn give(&mut self, time: LogTimeMs, now: Instant) {
-        // Counted from one point as long as it is on its own course: no part of a millisecond is
-        // lost, however many batches there are.
+        // Keep the reference point while extrapolating, so that fractions of a millisecond are not
+        // lost with each batch.
         if self.given.is_none_or(|given| given.slowly_to(now) < time.0) {
             self.given = Some(Reading { ms: time.0, at: now });
         }
     }
 
-    /// Whether it is time to tell the others what this clock shows; if so they are told now.
+    /// Whether it is time to send this node's clock. If so, records it as sent.
     fn begin_telling(&mut self, now: Instant, heartbeat: Duration) -> bool {
-        // Heartbeats come sooner than expected, too.
+        // Heartbeats can also be sent early.
         let is_due = self.told_at.is_none_or(|at| now.since(at) >= heartbeat / 2);
         if is_due {
             self.told_at = Some(now);
@@ -212,7 +212,7 @@ impl Node {
         self.clocks.log_time(self.config.id, (count, voters), last, now)
     }
 
-    /// The next batch gets the log time that this answers.
+    /// Returns the log time for the batch being sealed, and records it as assigned.
     pub(in crate::core) fn take_log_time(&mut self, now: &Now) -> LogTimeMs {
         let promised = std::mem::take(&mut self.clocks.promised);
         let time = self.log_time_now(now).max(promised);
@@ -220,13 +220,13 @@ impl Node {
         time
     }
 
-    /// Reads from now on are told this time.
+    /// Updates the time that reads observe.
     pub(in crate::core) fn look_at_log_time(&mut self, now: &Now) {
         self.state.read_time = self.log_time_now(now);
     }
 
-    /// Whether the voters tell each other their clocks. After a restart the state may still lack
-    /// the entry that has raised the cluster version: then it counts what their programs know.
+    /// Whether the voters exchange clocks. After a restart, the entry that raised the cluster
+    /// version may not be applied yet; the versions that the voters support then decide.
     fn has_shared_time(&self) -> bool {
         seeded!(self, LeadersClockDecides, return false);
         let voters = self.raft.voters();
@@ -240,7 +240,7 @@ impl Node {
         self.versions.of(member).is_some_and(|known| known >= SINCE_CLUSTER_VERSION)
     }
 
-    /// Looks whether the clock of this machine has jumped.
+    /// Checks whether the local wall clock has jumped.
     pub(in crate::core) fn look_at_clock(&mut self, now: &Now) {
         let jump = self.clocks.look(now, self.log.end().time);
         if self.raft.is_voter() && self.raft.voters().len() <= OWN_CLOCK_VOTERS_MAX {
@@ -248,27 +248,27 @@ impl Node {
         }
     }
 
-    /// By how many milliseconds the clocks of other voters are ahead of this machine's, as far as
-    /// they have told them. What the message took on its way makes them seem late.
+    /// Returns how many milliseconds each other voter's clock is ahead of the local one. Network
+    /// latency makes those clocks appear slow.
     pub fn clock_offsets(&self, now: &Now) -> impl Iterator<Item = (NodeId, i64)> {
         self.clocks.others.iter().map(|(id, reading)| {
             (*id, reading.carried_to(now.monotonic).wrapping_sub(now.wall_ms).cast_signed())
         })
     }
 
-    /// That the clock of this machine has jumped, if log time follows it. Told once.
+    /// Takes the last jump of the local clock, if log time follows that clock.
     pub fn take_clock_jump(&mut self) -> Option<ClockJump> {
         self.clocks.jump.take()
     }
 
-    /// Tells these what time it is here, unless they were told just now.
+    /// Sends this node's clock to `to`, unless it was sent recently.
     pub(in crate::core) fn tell_clock(&mut self, to: &[NodeId]) {
         if self.clocks.begin_telling(self.now, self.config.heartbeat) {
             to.iter().for_each(|member| self.tell_clock_now(*member));
         }
     }
 
-    /// Tells another node what time it is here, if its program knows what that is for.
+    /// Sends this node's clock to a member whose version supports it.
     pub(in crate::core) fn tell_clock_now(&mut self, to: NodeId) {
         let Some(own) = self.clocks.own.filter(|_| self.wants_clocks(to)) else { return };
         let (term, wall_ms) = (self.raft.term(), own.carried_to(self.now));

@@ -1,4 +1,4 @@
-//! Standing for election, voting, and losing office.
+//! Elections: campaigning, voting and stepping down.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::core::raft::log::EntryId;
 use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
 
-/// When a leader's process is known to be gone its followers stand after a random time up to
-/// this: long enough for one to be first, short enough that nobody notices.
+/// Maximum random delay before an election when the leader's process is known to be dead. Long
+/// enough to avoid split votes, and short enough for clients not to notice.
 const LOST_LEADER_WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// An election that is not won now, and may be soon, is tried again after a random time up to this.
+/// Maximum random delay before retrying an election that may soon succeed.
 const RETRY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// The connection to `member` broke, and its process is not there to take another: connecting
-    /// was refused. Not to be called for what may be the network.
+    /// Reports that the process of `member` is dead: its connection broke and reconnecting was
+    /// refused. Must not be called for possible network failures.
     pub fn member_lost(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         self.raft.lose(member);
@@ -38,7 +38,7 @@ impl Node {
         self.election_deadline = Some(self.now.after(wait));
     }
 
-    /// Bytes of a message came from `member`, though not all of it yet.
+    /// Reports that part of a message has arrived from `member`.
     pub fn heard(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         if self.raft.leader() == Some(member) && !self.raft.is_leader() {
@@ -51,7 +51,7 @@ impl Node {
         self.postpone_election();
     }
 
-    /// A random time in [T, 2T) from now, so that one follower most often is first.
+    /// Resets the election timer to a random value in `[T, 2T)`, which makes split votes rare.
     fn postpone_election(&mut self) {
         let timeout = self.config.election_timeout;
         let wait = self.rng.random_range(timeout..timeout * 2);
@@ -69,8 +69,8 @@ impl Node {
             return;
         }
         if self.raft.vote_lsn() > self.log.durable_lsn() {
-            // On a slow disk an election takes long. Who began another one meanwhile would never
-            // end any; the time counts from when the others hear of this one.
+            // Restart the timer only once the vote is durable and the requests are sent. Otherwise
+            // a node with a slow disk would keep starting elections and never finish one.
             self.votes_soon = true;
             return;
         }
@@ -82,7 +82,7 @@ impl Node {
             Some(deadline) if self.now < deadline => {}
             _ if self.may_stand() => self.ask_for_pre_votes(),
             _ => {
-                // Who does not stand should not send clients to a dead leader, either.
+                // A node that cannot campaign must still stop redirecting clients to a dead leader.
                 self.raft.become_follower(None);
                 self.asks.repeat();
                 self.postpone_election();
@@ -94,8 +94,8 @@ impl Node {
         self.raft.voters() == [self.config.id]
     }
 
-    /// A node whose log was repaired does not lead before it has got back what was cut off: it may
-    /// be committed. Nor does one that has no state to answer from.
+    /// Whether this node may campaign. A repaired node must first recover the entries that it lost,
+    /// which may be committed. A node that is loading a snapshot has no state to serve.
     fn may_stand(&self) -> bool {
         seeded!(self, RepairedNodeStands, return self.raft.may_stand() && !self.is_loading());
         self.raft.may_stand() && !self.log.lacks_former_end() && !self.is_loading()
@@ -104,8 +104,8 @@ impl Node {
     fn ask_for_pre_votes(&mut self) {
         self.postpone_election();
         if self.following.lost_at.is_some_and(|at| self.is_within_election_timeout(at)) {
-            // The others may not have noticed yet that they are free to say yes, and no other may
-            // have a log that lets it win.
+            // The other voters may not have noticed the leader's death yet, and this node may be
+            // the only one whose log can win.
             self.retry_soon();
         }
         self.raft.become_pre_candidate();
@@ -127,7 +127,7 @@ impl Node {
         self.send_to_voters(&Message::VoteRequest { term, last, last_term, is_transfer });
     }
 
-    /// The term has changed: write it down, and forget what was only true in the old one.
+    /// Persists the new term and resets the per-term state.
     fn begin_term(&mut self) {
         self.write_vote();
         self.gated.clear();
@@ -149,7 +149,8 @@ impl Node {
         }
     }
 
-    /// Goes one step on when a majority has said yes.
+    /// Advances from pre-candidate to candidate, or from candidate to leader, once a majority
+    /// agrees.
     pub(in crate::core) fn win_election(&mut self) {
         if self.raft.role() == RaftRole::PreCandidate && self.raft.is_granted() {
             self.stand(false);
@@ -167,7 +168,8 @@ impl Node {
         self.clocks.begin_course();
         let first_index = self.push_first_entry();
         self.raft.become_leader(first_index);
-        // A read that waits for an answer from another leader could see what this one's writes do.
+        // A read still waiting for the previous leader's read index could observe this leader's
+        // writes.
         let replies = &mut self.replies;
         self.asks.void(|to| refuse(replies, to, Refusal::NoLeader));
         let others = self.membership.list().members().iter().filter(|m| m.id != self.config.id);
@@ -186,7 +188,7 @@ impl Node {
         self.begin_term();
     }
 
-    /// Stops leading, if it does, in the same term.
+    /// Steps down in the current term, if this node is the leader.
     pub(in crate::core) fn leave_office(&mut self) {
         seeded!(self, ReadsSurviveLeadership, self.keep_rounds());
         let Some(leading) = self.leading.take() else { return };
@@ -197,22 +199,22 @@ impl Node {
         let replies = &mut self.replies;
         leading.rounds.void(|to, refusal| refuse(replies, to, refusal));
         self.reads.void_conditional(|to| refuse(replies, to, Refusal::NoLeader));
-        // Nobody has seen these: they are not even on their way to this node's own disk.
+        // The open batch has been neither replicated nor written to the local log.
         self.log.discard_open();
         self.following.matched = self.log.committed();
         self.raft.become_follower(None);
         self.postpone_election();
     }
 
-    /// Other entries may come in the place of those that wait.
+    /// Fails the pending writes, because another leader may replace their entries.
     fn refuse_writes(&mut self) {
         seeded!(self, WaitersSurviveLeadership, return);
         let replies = &mut self.replies;
         self.writes.drain().for_each(|to| refuse(replies, to, Refusal::LeaderChanged));
     }
 
-    /// Whether a leader was heard so recently that nobody may be elected in its place (Raft
-    /// thesis, section 4.2.3).
+    /// Whether the leader was in contact too recently to allow an election (Raft thesis, section
+    /// 4.2.3).
     pub(in crate::core) fn has_live_leader(&self) -> bool {
         if self.raft.is_leader() {
             return true;
@@ -226,8 +228,8 @@ impl Node {
         self.now.since(of) < self.config.election_timeout
     }
 
-    /// Whether a candidate's log has all that this one may have seen committed (Raft paper,
-    /// section 5.4.1).
+    /// Whether a candidate's log is at least as up to date as this node's (Raft paper, section
+    /// 5.4.1).
     fn is_up_to_date(&self, last: LogIndex, last_term: Term) -> bool {
         seeded!(self, LongerLogWins, return last >= self.log.end().index);
         let own = self.log.claim();
@@ -256,7 +258,7 @@ impl Node {
         }
     }
 
-    /// The term of the request is the current one.
+    /// Handles a vote request of the current term.
     pub(in crate::core) fn on_vote_request(
         &mut self,
         from: NodeId,
@@ -276,14 +278,14 @@ impl Node {
         }
         if granted {
             self.postpone_election();
-            // A new leader must know what time it is before it makes its first batch.
+            // A new leader needs the voters' clocks before it seals its first batch.
             self.tell_clock_now(from);
         }
         let term = self.raft.term();
         self.send(from, Message::VoteReply { term, granted });
     }
 
-    /// The term of the reply is the current one.
+    /// Handles a vote reply of the current term.
     pub(in crate::core) fn on_vote_reply(&mut self, from: NodeId, granted: bool) {
         if self.raft.role() != RaftRole::Candidate {
             return;
@@ -294,23 +296,22 @@ impl Node {
         }
         self.raft.refuse(from);
         if self.raft.is_refused() {
-            // The votes are split, most often among those whom a crashed leader has left, or
-            // another's log is longer. There is nothing to wait for; the next attempt begins with
-            // a pre-vote, which disturbs nobody.
+            // The vote is split, typically after a leader crash, or another log is longer. Waiting
+            // does not help, and the retry starts with a pre-vote, which is not disruptive.
             self.retry_soon();
         }
     }
 
-    /// The leader asks this node to take over: no pre-vote, and the others' loyalty does not
-    /// matter.
+    /// Starts an election for a leadership transfer. It skips the pre-vote, and voters take part
+    /// even though they have a live leader.
     pub(in crate::core) fn on_timeout_now(&mut self, from: NodeId) {
         if self.raft.leader() == Some(from) && self.raft.is_voter() && self.may_stand() {
             self.stand(true);
         }
     }
 
-    /// A leader of the current term shows itself. A term has one leader (Raft paper, figure 3), and
-    /// it never changes.
+    /// Accepts `leader` as the leader of the current term. A term has at most one leader (Raft
+    /// paper, figure 3).
     pub(in crate::core) fn follow(&mut self, leader: NodeId) -> Result<(), Violation> {
         match self.raft.leader() {
             Some(known) if known == leader => {}

@@ -1,5 +1,4 @@
-//! The follower's and learner's side of replication (Raft paper, section 5.3), and what such a node
-//! knows of its leader in the current term.
+//! Log replication on followers and learners (Raft paper, section 5.3), and their per-term state.
 
 use std::collections::VecDeque;
 
@@ -11,11 +10,11 @@ use crate::core::raft::membership::list_in;
 use crate::core::seeded::seeded;
 use crate::core::time::Instant;
 
-/// More than a leader has on its way at once.
+/// Larger than the leader's window of bytes in flight.
 const PARKED_BYTES_MAX: usize = 32 << 20;
 
-/// Batches that the leader has sent and the log has no room for yet: consecutive ones, the first of
-/// which follows the end of the log. Nobody was told that they are here.
+/// Received batches that wait for log capacity. They are consecutive, start at the end of the log,
+/// and have not been acknowledged.
 #[derive(Debug, Default)]
 pub struct Parked {
     batches: VecDeque<Batch>,
@@ -28,13 +27,13 @@ impl Parked {
         self.batches.front()
     }
 
-    /// Whether there are any and the last one ends with this entry.
+    /// Whether the last parked batch ends with this entry.
     pub fn ends_with(&self, index: LogIndex, term: Term) -> bool {
         let last = self.batches.back().map(Batch::header);
         last.is_some_and(|last| (last.last_index(), last.term) == (index, term))
     }
 
-    /// Keeps a batch, if it is the next one. What is too much is dropped, as any message may be.
+    /// Parks a batch if it is the next one. Drops it if the buffer is full, which Raft tolerates.
     pub fn push(&mut self, batch: Batch) {
         let last = self.batches.back().map(|last| last.header().last_index());
         let is_next = last.is_none_or(|last| batch.header().first_index == last.next());
@@ -44,7 +43,7 @@ impl Parked {
         }
     }
 
-    /// Gives out the first batch.
+    /// Removes and returns the first batch.
     pub fn pop(&mut self) -> Option<Batch> {
         let batch = self.batches.pop_front()?;
         self.bytes -= batch.bytes().len();
@@ -52,27 +51,27 @@ impl Parked {
     }
 }
 
-/// A follower's or learner's side of replication. New in every term.
+/// The replication state of a follower or learner. Reset in every term.
 #[derive(Debug, Default)]
 pub struct Following {
-    /// Up to here this log is known to be the leader's: the end of a batch. Acknowledgements never
-    /// go beyond.
+    /// The last index known to match the leader's log, always the end of a batch. Acknowledgements
+    /// never exceed it.
     pub matched: LogIndex,
     /// The highest round that the leader has asked for.
     pub round: u64,
-    /// When the leader was heard last.
+    /// When the leader's last message arrived.
     pub heard_at: Option<Instant>,
     /// When the leader's process was found to be gone.
     pub lost_at: Option<Instant>,
-    /// The leader waits for an answer.
+    /// The leader is waiting for an acknowledgement.
     pub owes_ack: bool,
-    /// What waits for room in the log.
+    /// Batches waiting for log capacity.
     pub parked: Parked,
-    /// The checkpoint whose hash the leader wants to know, as long as it is not reached.
+    /// The checkpoint whose hash the leader has requested, until it is applied.
     pub asked_hash_at: Option<LogIndex>,
-    /// The checkpoint and the hash that the leader was told last.
+    /// The last checkpoint and hash sent to the leader.
     pub told_hash: Option<(LogIndex, u64)>,
-    /// What was durable in the last acknowledgement.
+    /// The durable index in the last acknowledgement.
     pub acked_durable: LogIndex,
 }
 
@@ -86,7 +85,7 @@ impl Node {
         if batches.iter().any(|batch| batch.header().term > term) {
             return Err(Violation("it brings entries of a later term"));
         }
-        // Entries that are new here are acknowledged when they are durable; all else at once.
+        // New entries are acknowledged once they are durable, everything else immediately.
         let end_before = self.log.end().index;
         let Some(matched) = self.matched_by(prev, prev_term) else {
             if self.following.parked.ends_with(prev, prev_term) {
@@ -109,8 +108,8 @@ impl Node {
         Ok(())
     }
 
-    /// Up to where this log is the leader's, if it has the leader's entry at `prev`: the end of
-    /// the batch that holds it, since a batch is made and stored as a whole.
+    /// Runs the log consistency check for `prev`. Returns the last index known to match the
+    /// leader's log: the end of the batch that contains `prev`, because batches are atomic.
     fn matched_by(&self, prev: LogIndex, prev_term: Term) -> Option<LogIndex> {
         // What is committed is in the log of every later leader (leader completeness).
         if prev <= self.log.committed() {
@@ -125,7 +124,7 @@ impl Node {
         Some(batch.header().last_index())
     }
 
-    /// Takes a batch into the log, unless it is there, as soon as there is room.
+    /// Appends a batch unless it is already in the log. Parks it if the log has no capacity.
     fn take_batch(&mut self, batch: Batch) -> Result<(), Violation> {
         let header = *batch.header();
         if header.last_index() <= self.log.committed() {
@@ -145,8 +144,8 @@ impl Node {
         self.append(batch)
     }
 
-    /// Nothing is given to the log that could have to wait there, be it that the next segment is
-    /// still being made: if it can not be, a vote would have to wait behind it.
+    /// Whether the log can take a batch without blocking. A segment still being created does not
+    /// count: if its creation failed, vote records would be stuck after the batch.
     fn has_room_for(&mut self, batch_bytes: usize) -> bool {
         seeded!(self, TakesBeyondRoom && !self.room.is_last(), return true);
         self.room.ask(batch_bytes) && !self.is_backlogged()
@@ -165,21 +164,21 @@ impl Node {
         Ok(())
     }
 
-    /// Takes what has waited for room into the log, as far as there is room now.
+    /// Appends parked batches while the log has capacity.
     pub(in crate::core) fn take_parked(&mut self) {
         while let Some(bytes) = self.following.parked.first().map(|batch| batch.bytes().len())
             && self.has_room_for(bytes)
         {
             let batch = self.following.parked.pop().expect("there is a first one");
             if self.append(batch).is_err() {
-                // It does not fit. The leader sends it again, and then is told so.
+                // The batch is invalid. The leader resends it, and the violation is reported then.
                 self.following.parked = Parked::default();
             }
         }
     }
 
-    /// The leader has another batch at `first`: this one's, and all behind it, were never
-    /// committed.
+    /// Truncates the log from `first`, where it conflicts with the leader's. These entries were
+    /// never committed.
     fn replace_from(&mut self, first: LogIndex, term: Term) -> Result<(), Violation> {
         let own = self.log.batch_with(first).expect("it was found").header();
         if first <= self.log.committed() {
@@ -200,7 +199,7 @@ impl Node {
         self.commit_up_to(commit);
     }
 
-    /// The leader has committed this: so has this node, as far as its log is the leader's.
+    /// Advances the commit index to the leader's, as far as the logs are known to match.
     pub(in crate::core) fn commit_up_to(&mut self, commit: LogIndex) {
         let matched = self.following.matched;
         seeded!(self, CommitsUnmatched, matched = self.log.end().index);
@@ -212,7 +211,7 @@ impl Node {
         }
     }
 
-    /// Tells the leader how far this log is, if it has asked or more is durable.
+    /// Sends an acknowledgement if the leader expects one or more entries are durable.
     pub(in crate::core) fn acknowledge(&mut self) {
         let Some(leader) = self.raft.leader() else { return };
         let matched = self.following.matched;

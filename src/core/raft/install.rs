@@ -1,12 +1,11 @@
-//! Snapshots: cutting one, giving up the log that it covers, and handing it to members that lack
-//! what was given up (Raft paper, section 7).
+//! Snapshots: taking one, compacting the log that it covers, and sending it to members that need
+//! compacted entries (Raft paper, section 7).
 //!
-//! The core says when a snapshot can be cut and walks the table for it; the shell writes the file.
-//! It travels to a member in parts, each read from the leader's disk and written to the member's.
-//! When the member's shell has the whole file and has checked every byte, [`Node::install`] gives
-//! up the old state, and only then is the new one built: the two never take memory together. Until
-//! it is [loaded](Node::loaded) the member votes and takes entries, but neither applies, answers
-//! reads nor stands for election.
+//! The core chooses the snapshot point and walks the table; the shell writes the file. The file is
+//! sent in chunks, from the leader's disk to the member's. Once the member's shell has received and
+//! verified it, [`Node::install`] releases the old state. The new state is built afterwards, so the
+//! two are never in memory together. Until it is [loaded](Node::loaded), the member votes and
+//! appends entries, but does not apply them, serve reads or campaign.
 
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{LogIndex, NodeId, Term};
@@ -24,18 +23,18 @@ use crate::core::state::snapshot::SnapshotHead;
 use crate::core::state::store::WalkSlice;
 use crate::core::time::Now;
 
-/// A member that was heard within this many election timeouts is within reach: the log is kept for
-/// it.
+/// A member that has responded within this many election timeouts counts as reachable, and the log
+/// is retained for it.
 const REACH_ELECTION_TIMEOUTS: u32 = 20;
 
 impl Node {
-    // Cutting
+    // Taking a snapshot
 
-    /// Begins a snapshot of the state as it is now. `None` at a moment when the state is not that
-    /// of the end of a batch: try again after the next [`poll`](Node::poll).
+    /// Starts a snapshot of the current state. Returns `None` if the state is not ready, for
+    /// example in the middle of a batch; retry after the next [`poll`](Node::poll).
     ///
     /// # Panics
-    /// While another one is going on.
+    /// When another snapshot is in progress.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotHead> {
         if self.is_loading() {
             return None;
@@ -61,8 +60,8 @@ impl Node {
         })
     }
 
-    /// Appends the next sessions of the snapshot, about `bytes_max` of them, from at most
-    /// `places_max` places of their table. To be called until there are no more.
+    /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `places_max`
+    /// table slots. Must be called until all sessions are written.
     pub fn walk_snapshot_sessions(
         &mut self,
         places_max: usize,
@@ -74,8 +73,8 @@ impl Node {
         self.state.sessions.walk(places_max, bytes_max, out)
     }
 
-    /// Appends the next items of the snapshot, about `bytes_max` of them, from at most
-    /// `buckets_max` places of the table.
+    /// Appends about `bytes_max` bytes of the snapshot's items, visiting at most `buckets_max`
+    /// buckets.
     pub fn walk_snapshot(
         &mut self,
         buckets_max: usize,
@@ -85,28 +84,29 @@ impl Node {
         self.state.store.walk(buckets_max, bytes_max, out)
     }
 
-    /// Bytes of items that were changed before the walk has come to them, and are kept for it.
+    /// Returns the size of the pre-images: old versions of items that changed before the walk
+    /// reached them.
     #[must_use]
     pub fn stray_bytes(&self) -> usize {
         self.state.store.stray_bytes()
     }
 
-    /// Takes some of these items: how many, and their encoding; `None` when there are none left.
+    /// Takes some pre-images and returns their count and encoding, or `None` if none are left.
     pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
         seeded!(self, SnapshotMissesPreImage, return None);
         self.state.store.take_strays()
     }
 
-    /// The snapshot is complete, or given up. Answers what was kept for it, which may take long to
-    /// drop.
+    /// Ends a completed or aborted snapshot. Returns its buffers, which may be slow to drop.
     pub fn end_snapshot(&mut self) -> impl Send + use<> {
         (self.state.sessions.end_walk(), self.state.store.end_walk())
     }
 
-    // Giving up the log
+    // Log compaction
 
-    /// Snapshots cover everything up to `snapshot`, durably. Answers up to where the log may be
-    /// given up: less, as long as members within reach need it, unless there is no room for that.
+    /// Reports that durable snapshots cover the log up to `snapshot`, and returns the index up to
+    /// which the log may be dropped. With `spares_members`, entries that reachable members need are
+    /// retained.
     pub fn compact(&mut self, snapshot: LogIndex, spares_members: bool) -> LogIndex {
         let reach = self.config.election_timeout * REACH_ELECTION_TIMEOUTS;
         seeded!(self, CompactsBeyondSnapshot, snapshot = self.log.committed());
@@ -131,7 +131,7 @@ impl Node {
 
     // The leader's side of an install
 
-    /// Has the next part of a snapshot read for a member, if one is due.
+    /// Requests the next snapshot chunk for a member, if one is due.
     pub(in crate::core) fn fetch_snapshot_for(&mut self, at: usize) {
         let member = &mut self.leading.as_mut().expect("a leader sends").members[at];
         let id = member.id;
@@ -144,7 +144,7 @@ impl Node {
         }
     }
 
-    /// What a [`SnapshotFetch`] has brought; `None` when it can not be read.
+    /// Delivers the result of a [`SnapshotFetch`]; `None` if the read failed.
     pub fn snapshot_fetched(&mut self, now: &Now, member: NodeId, part: Option<SnapshotPart>) {
         self.now = now.monotonic;
         self.fetching_snapshot.retain(|waits| *waits != member);
@@ -187,7 +187,8 @@ impl Node {
     ) -> Result<(), Violation> {
         let SnapshotChunk { index, index_term, .. } = chunk;
         if self.has(index, index_term) {
-            // It came late, or for another's sake. The acknowledgement says what is here.
+            // The log already contains the snapshot's last entry. The acknowledgement tells the
+            // leader so.
             self.following.owes_ack = true;
             return Ok(());
         }
@@ -198,8 +199,7 @@ impl Node {
         Ok(())
     }
 
-    /// The `file` of a leader's snapshot up to `index`, of which a part has come, is on the disk up
-    /// to `offset`.
+    /// Reports that the received snapshot (`index`, `file`) is on disk up to `offset`.
     pub fn snapshot_kept(&mut self, index: LogIndex, file: u64, offset: u64) {
         let Some(leader) = self.raft.leader().filter(|leader| *leader != self.config.id) else {
             return;
@@ -208,13 +208,15 @@ impl Node {
         self.send(leader, Message::SnapshotAck { term, index, file, offset });
     }
 
-    /// Whether a committed entry is in this log, so that all before it are the leader's too.
+    /// Whether the log contains this committed entry, which implies that all earlier ones match
+    /// too.
     fn has(&mut self, index: LogIndex, term: Term) -> bool {
         if self.log.terms().term_at(index) != Some(term) {
             return false;
         }
         if index > self.log.committed() {
-            // A snapshot holds what is committed, and so the log up to there is every leader's.
+            // A snapshot contains only committed entries, so every leader's log matches up to
+            // there.
             let batch = self.log.batch_with(index).expect("what is not committed is in memory");
             let end = batch.header().last_index();
             self.following.matched = self.following.matched.max(end);
@@ -222,21 +224,20 @@ impl Node {
         true
     }
 
-    /// Puts a snapshot, whose file is durable here, in the place of state and log. Answers the old
-    /// state, which is to be dropped before the snapshot is loaded; `None` when it has come too
-    /// late.
+    /// Replaces the state and the log with a snapshot whose file is durable. Returns the old state,
+    /// which must be dropped before loading the snapshot, or `None` if the snapshot is obsolete.
     pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
         self.now = now.monotonic;
         let SnapshotHead { end, terms, members, members_index, .. } = head;
         self.following.owes_ack = true;
-        // No leader that was heard has cut one in a term to come.
+        // A snapshot from a known leader cannot end in a future term.
         let is_foreign = end.term > self.raft.term() || self.raft.is_leader();
         if is_foreign || end.index <= self.log.committed() || self.has(end.index, end.term) {
             seeded!(self, LateSnapshotReplacesState && !is_foreign, return Some(self.unload()));
             return None;
         }
         if matches!(self.raft.role(), RaftRole::PreCandidate | RaftRole::Candidate) {
-            // Whoever stands for election does so with the log that it had.
+            // A candidacy is only valid for the log with which it started.
             self.raft.become_follower(None);
         }
         self.install_log(end, terms);
@@ -244,7 +245,7 @@ impl Node {
         Some(self.unload())
     }
 
-    /// Takes the state out, and leaves an empty one.
+    /// Takes the state and leaves an empty one.
     fn unload(&mut self) -> State {
         let State { store, charter, .. } = &self.state;
         let mut rest = State::with_charter(*charter, store.secret(), SessionBounds::default());
@@ -256,15 +257,15 @@ impl Node {
         former
     }
 
-    /// This is the state of the snapshot that was installed last.
+    /// Sets the state loaded from the most recently installed snapshot.
     ///
     /// # Panics
-    /// When the node waits for none.
+    /// When no snapshot is being loaded.
     pub fn loaded(&mut self, mut state: State) {
         assert!(std::mem::take(&mut self.applying.is_loading), "a snapshot was installed");
         state.scripts.inherit(&mut self.state.scripts);
         state.history = std::mem::take(&mut self.state.history);
-        // All nodes of a cluster order their keys alike, so that a SCAN can go on at any of them.
+        // All nodes must order their keys identically, so that a SCAN can resume on any of them.
         state.store.rekey(self.state.store.secret());
         self.state = state;
         self.set_notices(self.notices());
@@ -278,10 +279,10 @@ impl Node {
         self.applying.is_loading
     }
 
-    /// The snapshot that this node has started from knows more than its log.
+    /// Continues the log after the startup snapshot, which the log does not reach.
     pub(in crate::core) fn go_on_behind_snapshot(&mut self, end: LogEnd) {
         if self.raft.term() < end.term {
-            // Entered before the crash, in a record that was not durable yet: no vote was given.
+            // The term was entered before the crash but not yet durable, so no vote was sent in it.
             let vote_lsn = self.log.take_lsn();
             self.raft.enter_term(end.term, vote_lsn);
             self.write_vote();

@@ -17,36 +17,37 @@ use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
 use crate::core::waiting::read_rounds::Rounds;
 
-/// Followers hear of a commit at the latest so long after it, even when nothing follows.
+/// Maximum delay before followers are notified of a commit when no further Append follows.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 
-/// Bytes that one fetch brings: a few Appends.
+/// Size limit of one fetch: a few Appends.
 const FETCH_BYTES: usize = 4 << 20;
 
-/// What only a leader knows.
+/// The state that exists only on a leader.
 #[derive(Debug)]
 pub struct Leading {
     /// All other members.
     pub members: Vec<Progress>,
     /// Reads that wait to be confirmed.
     pub rounds: Rounds,
-    /// Whether all have the same state.
+    /// The state hash checks.
     pub audit: Audit,
-    /// Leadership is being handed over.
+    /// The leadership transfer in progress, if any.
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
-    /// When a heartbeat goes early, to tell of a commit; never while all have been told.
+    /// When to send an early heartbeat to announce a commit. Never, if all members are up to date.
     notice_at: Instant,
-    /// When to count who was heard (check-quorum; Raft thesis, section 6.2).
+    /// When to run the next check-quorum (Raft thesis, section 6.2).
     count_at: Instant,
     /// The commit index in the last message to all.
     pub told_commit: LogIndex,
-    /// The last durable record, and since when it is the last.
+    /// The last durable record, and when it became the last.
     pub durable_since: (Lsn, Instant),
 }
 
 impl Leading {
-    /// A new leader of these others, whose log ends before `next`.
+    /// Creates the state of a new leader whose log ends before `next`. `others` are the other
+    /// members.
     pub fn new<'a>(
         others: impl Iterator<Item = &'a Member>,
         next: LogIndex,
@@ -67,7 +68,7 @@ impl Leading {
         }
     }
 
-    /// Others are members from now on. Who stays keeps its progress.
+    /// Updates the set of other members. Remaining members keep their progress.
     pub fn follow_members<'a>(
         &mut self,
         others: impl Iterator<Item = &'a Member>,
@@ -87,7 +88,7 @@ impl Leading {
             self.members.push(progress);
         }
         if was_alone {
-            // Nobody was told or counted so far.
+            // A single node runs neither the heartbeat nor the check-quorum timer, so start them.
             (self.heartbeat_at, self.count_at) = (now, now.after(election_timeout));
         }
     }
@@ -105,7 +106,7 @@ impl Leading {
         self.heartbeat_at.min(self.notice_at)
     }
 
-    /// One of the others.
+    /// Returns the progress of another member.
     pub fn member_mut(&mut self, id: NodeId) -> Option<&mut Progress> {
         self.members.iter_mut().find(|member| member.id == id)
     }
@@ -141,14 +142,14 @@ impl Node {
         heard + self.own_votes() >= majority(self.raft.voters().len())
     }
 
-    /// What this node counts for: a leader that was removed brings that to an end without counting
+    /// Returns this node's weight in quorums. A removed leader commits its removal without counting
     /// itself (Raft thesis, section 4.2.2).
     pub(in crate::core) fn own_votes(&self) -> usize {
         seeded!(self, RemovedLeaderCounts, return 1);
         usize::from(self.raft.is_voter())
     }
 
-    /// Tells all that this node leads, what is committed, and the current round.
+    /// Sends a heartbeat with the commit index and the current read round to all members.
     pub(in crate::core) fn send_heartbeats(&mut self) {
         let (term, commit) = (self.raft.term(), self.log.committed());
         let leading = self.leading.as_mut().expect("a leader leads");
@@ -162,8 +163,7 @@ impl Node {
         self.tell_clock(&members);
     }
 
-    /// A connection to `member` stands, for the first time or again: what was on its way before
-    /// may be lost.
+    /// Reports a new connection to `member`. Messages sent earlier may have been lost.
     pub fn member_joined(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         self.raft.find(member);
@@ -179,8 +179,8 @@ impl Node {
         self.send(member, Message::Heartbeat { term, commit, round });
     }
 
-    /// The connection to `member` broke. Whether it was the network or the process is not known:
-    /// until it is back, no change of the members may count on it.
+    /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do
+    /// not count on the member until it reconnects.
     pub fn member_parted(&mut self, member: NodeId) {
         if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.member_mut(member))
         {
@@ -207,8 +207,8 @@ impl Node {
         Ok(())
     }
 
-    /// The member has lost entries that it has acknowledged, and says so: they do not count any
-    /// more. What was committed with its help stays so, because its votes still count them.
+    /// Handles a member's report that it lost acknowledged entries, which no longer count. Entries
+    /// already committed remain safe, because the member still votes as if it had them.
     pub(in crate::core) fn on_repaired(&mut self, from: NodeId) {
         if let Some(member) = self.leading.as_mut().and_then(|leading| leading.member_mut(from)) {
             member.forget_durable();
@@ -232,8 +232,8 @@ impl Node {
         }
     }
 
-    /// What a [`Fetch`] has brought: consecutive batches from the one that holds `from` on, or
-    /// none when they could not be read.
+    /// Delivers the result of a [`Fetch`]: consecutive batches starting with the one that contains
+    /// `from`, or none if the read failed.
     pub fn fetched(&mut self, now: &Now, member: NodeId, from: LogIndex, batches: Vec<Batch>) {
         self.now = now.monotonic;
         self.fetching.retain(|waits| *waits != member);
@@ -281,7 +281,7 @@ impl Node {
         self.send(to, Message::Append(Append { term, prev, prev_term, commit, batches }));
     }
 
-    /// Sends every member what it may be sent.
+    /// Sends each member the entries that its window allows.
     pub(in crate::core) fn replicate(&mut self) {
         let Some(leading) = &self.leading else { return };
         for at in 0..leading.members.len() {
@@ -334,8 +334,8 @@ impl Node {
         self.fetch_snapshot_for(at);
     }
 
-    /// Makes sure that everybody hears of the commit index before long. While writes follow each
-    /// other, their Appends tell it.
+    /// Schedules an early heartbeat to announce the commit index. Under continuous writes, the
+    /// Appends carry it instead.
     fn notice_commit(&mut self) {
         let (now, committed) = (self.now, self.log.committed());
         let Some(leading) = &mut self.leading else { return };
@@ -346,8 +346,8 @@ impl Node {
         };
     }
 
-    /// The last entry that at least `voters` members hold durably. The others' marks are what they
-    /// have said, this node's own is what its disk has said.
+    /// Returns the last index that is durable on at least `voters` voters, according to their
+    /// acknowledgements and the local disk.
     pub(in crate::core) fn held_by(&self, voters: usize) -> LogIndex {
         let Some(leading) = &self.leading else { return LogIndex(0) };
         let own = self.log.durable();
@@ -359,8 +359,8 @@ impl Node {
         reached_by(voters, others.chain(own)).unwrap_or_default()
     }
 
-    /// A leader commits what a majority holds durably, by counting only in its own term (Raft
-    /// paper, section 5.4.2).
+    /// Commits the entries that are durable on a majority. Replicas are counted only for entries of
+    /// the leader's own term (Raft paper, section 5.4.2).
     pub(in crate::core) fn advance_commit(&mut self) {
         if !self.raft.is_leader() {
             return;

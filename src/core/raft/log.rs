@@ -1,15 +1,15 @@
-//! The in-memory end of the replicated log: what is open, what is on its way to the disk, what is
-//! durable, committed and applied.
+//! The in-memory tail of the replicated log. Tracks which entries are open, being written, durable,
+//! committed and applied.
 //!
 //! ```text
 //! index 1         floor      applied     committed          end        open
 //!    |--------------|-----------|------------|---------------|-----------|
-//!     may be gone,   in the      will be in   another leader  this turn's
-//!     a snapshot     state       the state    may replace it  writes, not
-//!     has it                                                  sealed yet
+//!     may be         applied     waiting to   another leader  this turn's
+//!     compacted                  be applied   may replace it  writes, not
+//!                                                             sealed yet
 //! ```
 //!
-//! `durable` is anywhere up to `end`: before `committed` when the others' disks are faster.
+//! `durable` can be anywhere up to `end`. It lags `committed` when other members' disks are faster.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use crate::core::output::Record;
 use crate::core::raft::terms::Terms;
 use crate::core::seeded::seeded;
 
-/// Where the next batch attaches.
+/// The end of a log, which the next batch must continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogEnd {
     /// Index of the last sealed entry; 0 when there is none.
@@ -34,7 +34,7 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
-    /// The end that a batch with this header makes.
+    /// Returns the end of a log whose last batch has this header.
     pub fn of(header: &BatchHeader) -> LogEnd {
         LogEnd {
             index: header.last_index(),
@@ -50,8 +50,8 @@ impl LogEnd {
         EntryId { term: self.term, index: self.index }
     }
 
-    /// A log that ends here at or behind the end that it had before a repair has got back what it
-    /// had lost, and that is over for good: what another leader takes back later was not committed.
+    /// Clears `former_end` once a repaired log has reached it again. This is permanent: entries
+    /// that another leader truncates later were not committed.
     #[inline]
     pub fn reach(&self, former_end: &mut EntryId) {
         if self.id() >= *former_end {
@@ -60,8 +60,8 @@ impl LogEnd {
     }
 }
 
-/// The last entry of a log, as elections compare logs (Raft paper, section 5.4.1): by the term
-/// first.
+/// The last entry of a log, ordered as in elections: by term, then index (Raft paper, section
+/// 5.4.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
     /// Its term.
@@ -78,26 +78,26 @@ struct Staged {
     bytes: usize,
 }
 
-/// What the disk remembers when a node starts.
+/// The log as recovered at startup.
 #[derive(Debug, Default)]
 pub struct LogStart {
     /// The last batch of the log.
     pub end: LogEnd,
     /// Position of the last record.
     pub last_lsn: Lsn,
-    /// The last batch that is known to be committed, and is in the state.
+    /// The last batch that is known to be committed. It has been applied.
     pub committed: LogEnd,
-    /// The batches behind it, which another leader may replace.
+    /// The later batches, which another leader may replace.
     pub undecided: VecDeque<Batch>,
     /// The terms of all entries.
     pub terms: Terms,
-    /// The disk has no entry up to here: a snapshot has taken their place.
+    /// Entries up to here have been compacted into a snapshot.
     pub floor: LogIndex,
-    /// Where the log ended before a repair has cut off what was damaged; index 0 without one.
+    /// The log's end before a repair truncated it; index 0 without a repair.
     pub former_end: EntryId,
 }
 
-/// The end of the replicated log, and how far what is known of it.
+/// The tail of the replicated log, with its durable, commit and applied indexes.
 ///
 /// Invariants: `applied <= committed <= end`, `durable <= end`; `committed` and `durable` are ends
 /// of batches, and no batch at or before `committed` is ever replaced.
@@ -106,10 +106,10 @@ pub struct Log {
     /// Entries of this turn, not sealed yet.
     open: BatchBuilder,
     end: LogEnd,
-    /// Position of the next record of any kind. Never goes back, not even by a truncation.
+    /// LSN of the next record of any kind. Never decreases, even on truncation.
     next_lsn: Lsn,
-    /// Sealed batches that are not durable yet, in order. What was truncated is not among them, so
-    /// that the sync of a batch never vouches for the one that took its place.
+    /// Sealed batches that are not durable yet, in order. Truncated batches are removed, so that
+    /// their sync never marks a replacement as durable.
     staged: VecDeque<Staged>,
     /// Sum of `bytes` of `staged`.
     staged_bytes: usize,
@@ -118,15 +118,15 @@ pub struct Log {
     /// The last committed batch.
     committed: LogEnd,
     applied: LogIndex,
-    /// The last batches of the log, without a gap: all that are not applied, and before them as
-    /// many as `kept_bytes_max` allows, for members that are a little behind.
+    /// The last batches of the log, without gaps: all unapplied ones, preceded by up to
+    /// `kept_bytes_max` bytes of applied ones for slightly lagging members.
     tail: VecDeque<Batch>,
     /// How many batches of `tail` are applied as a whole.
     tail_applied: usize,
     /// Their bytes.
     kept_bytes: usize,
     kept_bytes_max: usize,
-    /// Bytes of the batches behind `committed`.
+    /// Bytes of the batches after `committed`.
     undecided_bytes: usize,
     /// Bytes of the committed batches that are not applied as a whole.
     unapplied_bytes: usize,
@@ -135,20 +135,19 @@ pub struct Log {
     terms: Terms,
     /// Entries up to here may be gone from the disk; `floor <= committed`.
     floor: LogIndex,
-    /// Where the log ended before a repair has cut off what was damaged, until it is durable up to
-    /// there again: this node has voted, and acknowledged entries, as one whose log goes up to
-    /// there. Index 0 without a repair.
+    /// The log's end before a repair truncated it, until the log is durable up to there again. This
+    /// node has voted and acknowledged entries on the basis of that end. Index 0 without a repair.
     former_end: EntryId,
-    /// The record that brought the log there again, until that is durable.
+    /// The record with which the log reached `former_end` again, until it is durable.
     regained_by: Option<Lsn>,
-    /// The bug that it shall have.
+    /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<crate::core::seeded::Bug>,
 }
 
 impl Log {
-    /// A log as it was read back from the disk, all of it durable. Of what is applied,
-    /// `kept_bytes_max` bytes stay in memory.
+    /// Creates the log from its recovered, durable contents. Up to `kept_bytes_max` bytes of
+    /// applied batches stay in memory.
     pub fn new(start: LogStart, kept_bytes_max: usize) -> Log {
         let LogStart { end, last_lsn, committed, undecided, terms, floor, former_end } = start;
         Log {
@@ -185,7 +184,7 @@ impl Log {
         self.open.push(command)
     }
 
-    /// Forgets the open batch: nobody has seen it.
+    /// Discards the open batch, which has been neither written nor sent.
     pub fn discard_open(&mut self) {
         self.open = BatchBuilder::new(self.end.index.next());
     }
@@ -202,10 +201,10 @@ impl Log {
         Some(self.stage(batch))
     }
 
-    /// Takes over a batch that another node made.
+    /// Appends a batch received from the leader.
     ///
     /// # Errors
-    /// What does not fit to the end of this log, in words; nothing has changed then.
+    /// The reason why the batch does not continue this log, which is left unchanged.
     pub fn append(&mut self, batch: Batch) -> Result<(Lsn, Record), &'static str> {
         let header = batch.header();
         if header.first_index != self.end.index.next() {
@@ -237,7 +236,7 @@ impl Log {
         (lsn, Record::Batch(batch))
     }
 
-    /// Takes back the batch that starts at `first`, and all behind it.
+    /// Removes the batch that starts at `first` and all later ones.
     ///
     /// # Panics
     /// When it is committed, or no batch starts there.
@@ -261,11 +260,11 @@ impl Log {
         (self.take_lsn(), Record::Truncate { end: self.end })
     }
 
-    /// A snapshot that is durable takes the place of all entries. It ends with a batch that is
-    /// committed, and that is not here.
+    /// Replaces all entries with a durable snapshot, whose last batch is committed and not in this
+    /// log.
     ///
     /// # Panics
-    /// When that would lose something.
+    /// When that would discard committed or matching entries.
     pub fn install(&mut self, end: LogEnd, terms: Terms) -> (Lsn, Record) {
         assert!(end.index > self.committed.index, "what is committed is never taken back");
         assert_ne!(self.terms.term_at(end.index), Some(end.term), "it is in the log");
@@ -281,12 +280,12 @@ impl Log {
         (self.take_lsn(), Record::Install { end })
     }
 
-    /// Entries up to `index` may go from the disk now.
+    /// Allows entries up to `index` to be dropped from the disk.
     pub fn raise_floor(&mut self, index: LogIndex) {
         self.floor = self.floor.max(index.min(self.committed.index));
     }
 
-    /// The position for a record that is no batch.
+    /// Allocates an LSN for a record that is not a batch.
     pub fn take_lsn(&mut self) -> Lsn {
         let lsn = self.next_lsn;
         self.next_lsn = lsn.next();
@@ -295,12 +294,12 @@ impl Log {
 
     // Progress
 
-    /// How much of what is applied stays in memory from now on.
+    /// Sets how many bytes of applied batches stay in memory.
     pub fn set_kept_bytes_max(&mut self, bytes: usize) {
         self.kept_bytes_max = bytes;
     }
 
-    /// Every record up to `upto` survives a power cut.
+    /// Marks all records up to `upto` as durable.
     pub fn mark_durable(&mut self, upto: Lsn) {
         assert!(upto < self.next_lsn, "durable {upto}, but only {} was given out", self.next_lsn);
         assert!(upto >= self.durable_lsn, "durable positions never go back");
@@ -309,14 +308,15 @@ impl Log {
             self.durable = staged.last_index;
             self.staged_bytes -= staged.bytes;
         }
-        // Not before: until then others count on what only the former end says.
+        // Until this record is durable, other members rely on entries that only `former_end`
+        // represents.
         if self.regained_by.take_if(|lsn| *lsn <= upto).is_some() {
             self.former_end = EntryId::default();
         }
     }
 
-    /// Entries up to `index` are decided. Leaders commit whole batches: should a message that made
-    /// it past all checksums name the middle of one, then only those before it are.
+    /// Commits the entries up to `index`. Leaders commit whole batches; if a message that passed
+    /// all checksums points into a batch anyway, only the earlier batches are committed.
     pub fn commit(&mut self, index: LogIndex) {
         assert!(index > self.committed.index, "the commit index never goes back");
         assert!(index <= self.end.index, "only sealed entries are ever committed");
@@ -331,7 +331,7 @@ impl Log {
         }
     }
 
-    /// The batch that holds the next committed entry to apply, and where in it that entry is.
+    /// Returns the batch that contains the next entry to apply, and the entry's offset in it.
     pub fn next_to_apply(&self) -> Option<(Batch, usize)> {
         if self.applied == self.committed.index {
             return None;
@@ -340,7 +340,7 @@ impl Log {
         Some((batch.clone(), self.apply_offset))
     }
 
-    /// The entry before `offset` of the batch that is being applied was applied.
+    /// Marks entry `index`, which ends at `offset` in its batch, as applied.
     #[inline]
     pub fn mark_applied(&mut self, index: LogIndex, offset: usize) {
         assert!(index <= self.committed.index && index == self.applied.next());
@@ -356,7 +356,8 @@ impl Log {
         }
     }
 
-    /// What is not durable here can not be read back from the disk, so it stays.
+    /// Drops applied batches beyond the cache limit. Batches that are not durable stay, because
+    /// they cannot be read back from the disk.
     fn drop_surplus(&mut self) {
         while self.kept_bytes > self.kept_bytes_max && self.tail_applied > 0 {
             let durable = self.durable;
@@ -370,9 +371,9 @@ impl Log {
         }
     }
 
-    // What is where
+    // Lookups
 
-    /// Where in `tail` the batch with this entry is, if it is there.
+    /// Returns the position in `tail` of the batch that contains `index`.
     fn position(&self, index: LogIndex) -> Option<usize> {
         let behind = self.tail.partition_point(|batch| batch.header().first_index <= index);
         let at = behind.checked_sub(1)?;
@@ -390,7 +391,7 @@ impl Log {
         self.tail.range(start..)
     }
 
-    /// The first entry in memory; the one behind the end when there is none.
+    /// Returns the first index in memory, or the index after the end if there is none.
     pub fn first_in_memory(&self) -> LogIndex {
         let first = self.tail.front().map(|batch| batch.header().first_index);
         first.unwrap_or(self.end.index.next())
@@ -401,33 +402,33 @@ impl Log {
         self.floor
     }
 
-    /// Whether the log lacks what a repair has cut off: it is not yet what it once was.
+    /// Whether the log is still missing entries that a repair truncated.
     ///
-    /// Once it ends at or behind the former end, in the order of elections, it holds everything
-    /// committed that it has ever held: a committed entry is in the log of every leader of its
-    /// term or a later one (leader completeness), and this log is that of the leader that made its
+    /// Once the log ends at or after its former end, in election order, it contains every committed
+    /// entry that it ever held: a committed entry is in the log of every leader of its term or a
+    /// later one (leader completeness), and this log matches that of the leader that created its
     /// last entry (log matching).
     #[must_use]
     pub fn lacks_former_end(&self) -> bool {
         self.end.id() < self.former_end
     }
 
-    /// How this node compares its log with that of others in elections: as it ends, or as it once
-    /// ended. What it has acknowledged may be committed, so it must not help anybody to office who
-    /// does not have it, though it does not have it itself.
+    /// Returns the last entry for comparisons in elections: the later of the current and the
+    /// pre-repair end. Lost entries may be committed, so this node must not vote for a candidate
+    /// without them.
     #[must_use]
     pub fn claim(&self) -> EntryId {
         self.end.id().max(self.former_end)
     }
 
-    /// The last entry that this node has ever had durable, as far as others may count on it.
+    /// Returns the last entry that was ever durable here and on which other members may rely.
     #[must_use]
     pub fn durable_claim(&self) -> EntryId {
         let term = self.terms.term_at(self.durable).expect("what is durable is in the log");
         EntryId { term, index: self.durable }.max(self.former_end)
     }
 
-    /// The last decided batch.
+    /// Returns the end of the last committed batch.
     pub fn committed_end(&self) -> &LogEnd {
         &self.committed
     }
@@ -437,7 +438,7 @@ impl Log {
         &self.terms
     }
 
-    /// Where the next batch attaches.
+    /// Returns the end of the last sealed batch.
     pub fn end(&self) -> &LogEnd {
         &self.end
     }
@@ -465,13 +466,13 @@ impl Log {
         self.staged_bytes
     }
 
-    /// Bytes sealed but not decided.
+    /// Bytes sealed but not committed.
     #[inline]
     pub fn undecided_bytes(&self) -> usize {
         self.undecided_bytes
     }
 
-    /// Bytes decided but not applied.
+    /// Bytes committed but not applied.
     #[inline]
     pub fn unapplied_bytes(&self) -> usize {
         self.unapplied_bytes
@@ -482,8 +483,7 @@ impl Log {
         self.open.len() + self.kept_bytes + self.unapplied_bytes + self.undecided_bytes
     }
 
-    /// Bytes of the sealed batches behind `lsn`, each with `overhead`, as far as they are not
-    /// durable.
+    /// Returns the size of the non-durable batches after `lsn`, adding `overhead` for each.
     pub fn staged_bytes_behind(&self, lsn: Lsn, overhead: u64) -> u64 {
         let behind = self.staged.iter().rev().take_while(|staged| staged.lsn > lsn);
         behind.map(|staged| staged.bytes as u64 + overhead).sum()
@@ -499,13 +499,13 @@ impl Log {
         self.durable
     }
 
-    /// Index of the last decided entry: the end of a batch.
+    /// Index of the last committed entry: the end of a batch.
     #[inline]
     pub fn committed(&self) -> LogIndex {
         self.committed.index
     }
 
-    /// Index of the last entry in the state.
+    /// Index of the last applied entry.
     #[inline]
     pub fn applied(&self) -> LogIndex {
         self.applied

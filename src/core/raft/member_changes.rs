@@ -1,4 +1,4 @@
-//! Changing the members: one voter at a time, and one change at a time (Raft thesis, chapter 4).
+//! Membership changes: one voter at a time, and one change at a time (Raft thesis, chapter 4).
 
 use std::fmt;
 use std::time::Duration;
@@ -16,39 +16,39 @@ use crate::core::seeded::seeded;
 use crate::core::time::Now;
 use crate::core::waiting::read_rounds::Needed;
 
-/// Why the members are not changed. Nothing is in the log then, and never will be.
+/// The reason why a membership change was rejected. The change is not in the log and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeRefusal {
-    /// For a reason that all writes share.
+    /// A reason that applies to any write.
     Refused(Refusal),
-    /// The leader does not know yet what earlier leaders have committed.
+    /// The leader has not yet committed an entry of its own term.
     TooEarly,
     /// The last change is not committed yet.
     InFlight {
         /// The index of its list.
         index: LogIndex,
     },
-    /// The list is another one than the change was made for.
+    /// The member list has changed since the request was prepared.
     Base {
         /// The index of the list in force.
         index: LogIndex,
     },
-    /// It makes no sense.
+    /// The change is invalid for the current list.
     Invalid(ChangeError),
-    /// A learner is to be promoted that has not been heard of for an election timeout.
+    /// The learner to be promoted has not responded within an election timeout.
     Silent(NodeId),
-    /// A learner is to be promoted that lacks much of the log.
+    /// The learner to be promoted lags too far.
     Behind {
-        /// Which.
+        /// The learner.
         member: NodeId,
         /// The last entry that it holds.
         has: LogIndex,
         /// The last entry of the log.
         last: LogIndex,
     },
-    /// Too few of the voters would be there to commit the change, and to go on after it.
+    /// Too few voters would be reachable to commit the change and continue afterwards.
     NoMajority {
-        /// Who has not been heard of for an election timeout.
+        /// The voters that have not responded within an election timeout.
         silent: Vec<NodeId>,
     },
     /// The leader's `--write-quorum` or `--read-quorum` asks for more voters than would be left.
@@ -77,7 +77,7 @@ impl ChangeRefusal {
     }
 }
 
-/// For a person.
+/// The human-readable error message.
 impl fmt::Display for ChangeRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -126,13 +126,12 @@ impl fmt::Display for ChangeRefusal {
 impl std::error::Error for ChangeRefusal {}
 
 impl Node {
-    /// Changes the members, as one entry alone in its batch. It is in force at once; the answer
-    /// comes through [`Output::replies`](crate::core::Output::replies) when it is committed, and
-    /// names the index of the new list. `base` is the index of the list that the change was made
-    /// for, if that matters.
+    /// Appends a membership change in a batch of its own. It takes effect immediately. The reply,
+    /// with the index of the new list, arrives in [`Output::replies`](crate::core::Output::replies)
+    /// once it is committed. If `base` is given, it must be the index of the current list.
     ///
     /// # Errors
-    /// Why not; nothing has changed then.
+    /// The reason for the rejection; nothing is changed.
     pub fn change_members(
         &mut self,
         now: &Now,
@@ -156,8 +155,8 @@ impl Node {
         Ok(index)
     }
 
-    /// A node that is alone says from now on where others find it, so that they can join. False
-    /// when it is not alone, or has not begun to lead.
+    /// Updates the advertised addresses of a single node, so that others can join it. Returns false
+    /// if there are other members or the node is not yet a ready leader.
     pub fn move_lone(&mut self, now: &Now, client: &str, peer: &str) -> bool {
         let RaftRole::Leader { first_index } = self.raft.role() else { return false };
         let is_ready = self.log.committed() >= first_index && self.membership.is_settled();
@@ -171,8 +170,8 @@ impl Node {
         true
     }
 
-    /// A leader writes into the log where the members are by now: `list` has the same members in
-    /// the same roles. False when that has to wait.
+    /// Appends a list with updated addresses; `list` must have the same members and roles. Returns
+    /// false if the caller must retry later.
     pub fn move_members(&mut self, now: &Now, list: &MemberList) -> bool {
         let RaftRole::Leader { first_index } = self.raft.role() else { return false };
         let is_ready = self.log.committed() >= first_index && self.membership.is_settled();
@@ -187,7 +186,7 @@ impl Node {
         true
     }
 
-    /// The list that `change` makes, if it may be made now.
+    /// Returns the list that results from `change`, if the change is allowed now.
     fn changed_list(
         &self,
         change: &Change,
@@ -196,14 +195,14 @@ impl Node {
         let RaftRole::Leader { first_index } = self.raft.role() else {
             return Err(ChangeRefusal::Refused(self.not_leader()));
         };
-        // Writes are answered by the list that has decided them.
+        // Writes must be answered under the member list that committed them.
         if self.is_transferring() || self.log.unapplied_bytes() > 0 {
             return Err(ChangeRefusal::Refused(Refusal::Busy));
         }
         seeded!(self, ChangeBeforeOwnTerm, first_index = LogIndex(0));
-        // An earlier leader may have changed the list where this one does not see it. Committing
-        // an entry of its own term rules out that such a change is ever committed (the bug of 2015:
-        // https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E).
+        // An earlier leader may have appended a change that this leader does not have. Committing
+        // an entry of the current term ensures that such a change can never commit (the bug of
+        // 2015: https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E).
         if self.log.committed() < first_index {
             return Err(ChangeRefusal::TooEarly);
         }
@@ -232,7 +231,7 @@ impl Node {
         member.heard_at.is_some_and(is_heard) && !member.is_parted && !self.raft.is_lost(member.id)
     }
 
-    /// A blank voter would hold up all commits that need it.
+    /// Checks that a learner has caught up. A lagging voter would stall every commit that needs it.
     fn check_caught_up(&self, id: NodeId) -> Result<(), ChangeRefusal> {
         seeded!(self, PromotesBlank, return Ok(()));
         let others = self.leading.iter().flat_map(|leading| &leading.members);
@@ -243,7 +242,7 @@ impl Node {
             return Err(ChangeRefusal::Silent(id));
         }
         let last = self.log.end().index;
-        // What it lacks must be near, and little.
+        // The missing entries must be few and still in memory.
         let is_near = member.matched.next() >= self.log.first_in_memory();
         if !is_near || last.0 - member.matched.0 > self.config.promotion_lag_max {
             return Err(ChangeRefusal::Behind { member: id, has: member.matched, last });
@@ -251,7 +250,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether the voters of `list` would be able to go on.
+    /// Checks that the voters of `list` could make progress.
     fn check_voters(&self, list: &MemberList) -> Result<(), ChangeRefusal> {
         let voters = list.voters().count();
         let quorums = [self.config.write_quorum, self.config.read_quorum];
@@ -271,8 +270,8 @@ impl Node {
         Ok(())
     }
 
-    /// Puts a list into the log, in a batch of its own: whoever reads the log later looks for it
-    /// only there.
+    /// Appends a member list in a batch of its own. Log readers look for lists only in such
+    /// batches.
     pub(in crate::core) fn append_members(
         &mut self,
         now: &Now,
@@ -288,7 +287,7 @@ impl Node {
         index
     }
 
-    /// Counts by the list in force from now on.
+    /// Updates quorums and replication for the current member list.
     pub(in crate::core) fn follow_members(&mut self) {
         let list = self.membership.list();
         let voters: Vec<NodeId> = list.voters().map(|member| member.id).collect();
@@ -305,43 +304,43 @@ impl Node {
         }
     }
 
-    /// The log was cut: so may have been a list.
+    /// Reverts the member list if a truncation removed its entry.
     pub(in crate::core) fn take_back_members(&mut self) {
         if self.membership.truncate(self.log.end().index) {
             self.follow_members();
         }
     }
 
-    /// More is committed: so may be the list.
+    /// Updates the membership after the commit index has advanced.
     pub(in crate::core) fn settle_members(&mut self) {
         if self.membership.commit(self.log.committed()) {
             self.follow_members();
         }
     }
 
-    /// Everything up to `index` came from elsewhere, and this list was in force there.
+    /// Adopts the member list of a snapshot. `index` is the index of the list's entry.
     pub fn adopt_members(&mut self, index: LogIndex, list: MemberList) {
         seeded!(self, InstallKeepsMembers, return);
         self.membership.replace(index, list);
         self.follow_members();
     }
 
-    /// A leader that is no voter any more goes when that is decided, and all else that it has
-    /// admitted (Raft thesis, section 4.2.2): to the best voter, so that nobody has to wait for an
-    /// election.
+    /// Makes a leader that is no longer a voter step down once that change and all admitted writes
+    /// are committed (Raft thesis, section 4.2.2). It transfers leadership to the most up-to-date
+    /// voter to avoid an election timeout.
     pub(in crate::core) fn leave_as_nonvoter(&mut self) {
         let is_over = self.raft.is_leader()
             && !self.raft.is_voter()
             && self.membership.is_settled()
             && !self.is_transferring();
         if is_over && self.transfer_to_best().is_err() {
-            // None was heard of lately. Whoever comes back first stands for election.
+            // No voter has responded recently. The first one to return starts an election.
             self.leave_office();
         }
     }
 
-    /// The cluster has removed this node and talks to it no more: it asks nobody, stands for
-    /// nothing, and sends its clients to whoever led when it last heard of that.
+    /// Retires a node that the cluster has removed and no longer contacts. The node stops sending
+    /// requests and campaigning, and redirects clients to the last known leader.
     pub fn retire(&mut self, now: &Now) {
         self.now = now.monotonic;
         self.leave_office();
@@ -360,7 +359,7 @@ impl Node {
         self.membership.list()
     }
 
-    /// The index of the entry that names them; 0 before there is one.
+    /// Returns the index of the current list's entry, or 0 before there is one.
     #[must_use]
     pub fn members_index(&self) -> LogIndex {
         self.membership.index()
@@ -372,14 +371,14 @@ impl Node {
         self.membership.committed()
     }
 
-    /// Changes whenever the members, or what is committed of them, do.
+    /// Returns a counter that changes whenever the current or the committed member list changes.
     #[inline]
     #[must_use]
     pub fn members_version(&self) -> u64 {
         self.membership.version()
     }
 
-    /// Whether this node was removed from the cluster, and that is decided.
+    /// Whether the removal of this node is committed.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.membership.committed().1.is_retired(self.config.id)

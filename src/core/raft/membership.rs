@@ -1,28 +1,28 @@
-//! Which member list is in force: the last one in the log, committed or not (Raft thesis, section
-//! 4.1). A node that waited for the commit would count by a list that others have left behind.
-//! When an entry is taken back, so is its list.
+//! Tracks the member list in effect: the last one in the log, committed or not (Raft thesis,
+//! section 4.1). A node that waited for the commit would count quorums by an outdated list.
+//! Truncating an entry reverts its list.
 
 use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId, Op};
 
 use crate::core::seeded::seeded;
 
-/// The lists that may still come into force again, and the one that is.
+/// The current member list, and the earlier ones that a truncation could restore.
 #[derive(Clone, Debug)]
 pub struct Membership {
     own: NodeId,
-    /// By the index of their entries, ascending. The first is the last committed one, or that of
-    /// the first boot, which stands in no log yet (index 0); those behind it may be taken back.
+    /// Sorted by entry index. The first is the last committed list, or the bootstrap list (index
+    /// 0). Later ones may be truncated.
     lists: Vec<(LogIndex, MemberList)>,
     is_alone: bool,
     /// Counts the changes.
     version: u64,
-    /// The bug that it shall have.
+    /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<crate::core::seeded::Bug>,
 }
 
 impl Membership {
-    /// Node `own` knows these lists of its log; at least one.
+    /// Creates the membership of node `own` from the lists in its log. `lists` must not be empty.
     pub fn new(own: NodeId, lists: Vec<(LogIndex, MemberList)>) -> Membership {
         let mut membership = Membership {
             own,
@@ -57,14 +57,13 @@ impl Membership {
         self.lists.last().expect("there is always one")
     }
 
-    /// The last list that is committed, and the index of its entry; 0 when that of the first boot
-    /// stands in no log yet.
+    /// Returns the last committed list and its entry's index, which is 0 for the bootstrap list.
     pub fn committed(&self) -> (LogIndex, &MemberList) {
         let (index, list) = &self.lists[0];
         (*index, list)
     }
 
-    /// Whether this node is a voter by the list in force, or by one that may come into force again.
+    /// Whether this node is a voter in the current list, or in one that a truncation could restore.
     pub fn may_be_voter(&self) -> bool {
         let is_voter = |list: &MemberList| list.voters().any(|voter| voter.id == self.own);
         self.lists.iter().any(|(_, list)| is_voter(list))
@@ -81,20 +80,20 @@ impl Membership {
         self.is_alone
     }
 
-    /// Changes whenever any of this does.
+    /// Returns a counter that changes with every update.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The entry at `index` is in the log: its list is in force.
+    /// Records the list appended at `index`, which takes effect immediately.
     pub fn append(&mut self, index: LogIndex, list: MemberList) {
         assert!(index > self.lists[self.lists.len() - 1].0, "lists come in the order of the log");
         self.lists.push((index, list));
         self.note_change();
     }
 
-    /// The log ends at `end` now. Answers whether a list was taken back.
+    /// Drops the lists after `end`. Returns whether there were any.
     pub fn truncate(&mut self, end: LogIndex) -> bool {
         seeded!(self, TruncatedListStays, return false);
         let kept = self.lists.partition_point(|(index, _)| *index <= end).max(1);
@@ -106,7 +105,7 @@ impl Membership {
         is_shorter
     }
 
-    /// Entries up to `committed` are decided. Answers whether a list is among them.
+    /// Marks the lists up to `committed` as committed. Returns whether any was newly committed.
     pub fn commit(&mut self, committed: LogIndex) -> bool {
         let decided = self.lists.partition_point(|(index, _)| *index <= committed);
         let is_news = decided > 1;
@@ -117,17 +116,17 @@ impl Membership {
         is_news
     }
 
-    /// Everything up to `index` came from elsewhere, with the list that was in force there.
+    /// Replaces all lists with that of a snapshot.
     pub fn replace(&mut self, index: LogIndex, list: MemberList) {
         self.lists = vec![(index, list)];
         self.note_change();
     }
 }
 
-/// The list that a batch brings: it is always alone in its batch.
+/// Returns the member list in `batch`, if any. A list is always the only entry of its batch.
 ///
 /// # Errors
-/// It is none, in words.
+/// The list cannot be decoded.
 pub fn list_in(batch: &Batch) -> Result<Option<MemberList>, &'static str> {
     if batch.header().count != 1 {
         return Ok(None);

@@ -1,17 +1,18 @@
-//! Raft: one file for each of its jobs. Most of them are methods of [`Node`](crate::core::Node),
-//! beside the state that they alone keep.
+//! Raft. Most submodules add methods to [`Node`](crate::core::Node) and define the state that those
+//! methods use.
 //!
-//! - [`log`]: the end of the log that is in memory, with [`terms`] and the `room` on the disk.
-//! - `election`: standing, voting and giving up office; `transfer` hands it over.
-//! - `leading`: replication and commit, with the `progress` of each member; `following`: the other
-//!   side. `receive` looks at each message first, `install` sends snapshots and takes them.
-//! - `membership`: the list in force; `member_changes`: how it changes.
-//! - `versions`: what the members' programs know of each other; `clock`: what time it is.
+//! - [`log`]: the in-memory log tail, with its [`terms`] and its disk capacity (`room`).
+//! - `election`: campaigning, voting and stepping down; `transfer`: leadership transfer.
+//! - `leading`: replication and commit, with the `progress` of each member; `following`: the
+//!   follower's side.
+//! - `receive`: message dispatch; `install`: sending and installing snapshots.
+//! - `membership`: the current member list; `member_changes`: membership changes.
+//! - `versions`: the cluster versions that members support; `clock`: log time.
 //! - `keepalive`: staying in the cluster during a long command.
-//! - [`audit`]: whether all nodes have the same state.
+//! - [`audit`]: state hash checks between replicas.
 //!
-//! Here stands who leads: terms, votes and roles (Raft paper, section 5.2), with pre-vote (thesis,
-//! 9.6), the part of a node's state that elections change.
+//! This file holds the election state: term, vote and role (Raft paper, section 5.2), with pre-vote
+//! (thesis, section 9.6).
 
 pub mod audit;
 pub(in crate::core) mod clock;
@@ -34,18 +35,18 @@ pub(in crate::core) mod versions;
 use kvorum_protocol::facts::NodeRole;
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
 
-/// What a node is in its current term.
+/// The role of a node in its current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RaftRole {
     /// Takes entries from a leader and never votes.
     Learner,
     /// Takes entries from a leader.
     Follower,
-    /// Asks whether it would be elected, still in the old term.
+    /// Runs a pre-vote, without incrementing the term.
     PreCandidate,
     /// Stands for election.
     Candidate,
-    /// Makes the entries of its term.
+    /// Creates and replicates the entries of its term.
     Leader {
         /// The first entry of its term, a no-op. Nothing is answered from the state before it is
         /// committed (Raft paper, section 8).
@@ -70,31 +71,30 @@ pub struct Raft {
     id: NodeId,
     /// Sorted.
     voters: Vec<NodeId>,
-    /// It is a voter by a list that may come into force again. It may be the only one to have the
-    /// entry of the list that leaves it out, and then has to lead until that is committed, without
+    /// This node is a voter in a list that a truncation could restore. It may be the only node with
+    /// the entry that removes it, and must then lead until that entry is committed, without
     /// counting itself (thesis, section 4.2.2 and figure 4.6).
     was_voter: bool,
-    /// Never goes back.
+    /// Never decreases.
     term: Term,
     /// At most one vote a term.
     voted_for: Option<NodeId>,
-    /// The position of the record of `term` and `voted_for`. Nothing that this node says of the
-    /// term leaves before it is durable: a vote that a crash can forget is a vote that can be
-    /// given twice.
+    /// LSN of the record of `term` and `voted_for`. No message of this term is sent before it is
+    /// durable, because a vote lost in a crash could be cast twice.
     vote_lsn: Lsn,
     role: RaftRole,
-    /// Who leads the current term, once that is known.
+    /// The leader of the current term, if known.
     leader: Option<NodeId>,
-    /// Who has said yes to this (pre-)candidate, itself included; each once.
+    /// The voters that granted the (pre-)vote, including this node. No duplicates.
     granted: Vec<NodeId>,
-    /// Who has said no to this candidate; each once.
+    /// The voters that rejected the vote. No duplicates.
     refused: Vec<NodeId>,
-    /// Whose process is known to be gone: no answer will come; each once.
+    /// The members whose process is known to be dead. No duplicates.
     lost: Vec<NodeId>,
 }
 
 impl Raft {
-    /// A follower or learner with the term and vote that its log remembers, all of it durable.
+    /// Creates a follower or learner with the durable term and vote from its log.
     pub fn new(id: NodeId, voters: Vec<NodeId>, term: Term, voted_for: Option<NodeId>) -> Raft {
         let mut raft = Raft {
             id,
@@ -117,7 +117,7 @@ impl Raft {
         if self.may_stand() { RaftRole::Follower } else { RaftRole::Learner }
     }
 
-    /// Asks first whether an election would succeed.
+    /// Starts a pre-vote.
     pub fn become_pre_candidate(&mut self) {
         assert!(self.may_stand() && !self.is_leader());
         self.role = RaftRole::PreCandidate;
@@ -141,21 +141,21 @@ impl Raft {
         self.grant(self.id);
     }
 
-    /// A voter says yes; a repetition changes nothing.
+    /// Records a granted vote. Idempotent.
     pub fn grant(&mut self, voter: NodeId) {
         if self.voters.contains(&voter) && !self.granted.contains(&voter) {
             self.granted.push(voter);
         }
     }
 
-    /// A voter says no; a repetition changes nothing.
+    /// Records a rejected vote. Idempotent.
     pub fn refuse(&mut self, voter: NodeId) {
         if self.voters.contains(&voter) && !self.refused.contains(&voter) {
             self.refused.push(voter);
         }
     }
 
-    /// A voter's process is gone: it will say neither yes nor no.
+    /// Records that a voter's process is dead, so it will not vote.
     pub fn lose(&mut self, voter: NodeId) {
         if !self.lost.contains(&voter) {
             self.lost.push(voter);
@@ -168,12 +168,12 @@ impl Raft {
         self.lost.contains(&member)
     }
 
-    /// It is there after all, or again.
+    /// Records that a voter is reachable again.
     pub fn find(&mut self, voter: NodeId) {
         self.lost.retain(|lost| *lost != voter);
     }
 
-    /// Whether no majority is left without those that have said no, or can say nothing.
+    /// Whether rejections and dead voters make a majority impossible.
     pub fn is_refused(&self) -> bool {
         let is_left = |voter: &&NodeId| {
             self.granted.contains(voter)
@@ -183,19 +183,19 @@ impl Raft {
         left < crate::core::raft::quorum::majority(self.voters.len())
     }
 
-    /// Whether a majority has said yes.
+    /// Whether a majority has granted its vote.
     pub fn is_granted(&self) -> bool {
         self.granted.len() >= crate::core::raft::quorum::majority(self.voters.len())
     }
 
-    /// Takes office; `first_index` is the no-op that the caller appends.
+    /// Becomes the leader. `first_index` is the no-op that the caller appends.
     pub fn become_leader(&mut self, first_index: LogIndex) {
         assert!(self.role == RaftRole::Candidate && self.is_granted());
         self.role = RaftRole::Leader { first_index };
         self.leader = Some(self.id);
     }
 
-    /// Gives up whatever it strove for, in the same term.
+    /// Becomes a follower or learner in the current term.
     pub fn become_follower(&mut self, leader: Option<NodeId>) {
         assert!(leader != Some(self.id));
         self.role = self.idle_role();
@@ -218,11 +218,11 @@ impl Raft {
         self.vote_lsn = vote_lsn;
     }
 
-    /// Other voters are in force. A leader stays one; whether it may, the caller decides. Who asks
-    /// whether it would be elected has asked others, and gives up.
+    /// Sets the voters. A leader keeps its role; the caller decides whether it must step down. A
+    /// pre-candidate abandons its pre-vote, which addressed the old voters.
     ///
     /// # Panics
-    /// When it stands for election: no log changes meanwhile.
+    /// On a candidate, whose log must not change.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, was_voter: bool) {
         assert!(self.role != RaftRole::Candidate, "a log at rest");
         (self.voters, self.was_voter) = (voters, was_voter);
@@ -237,13 +237,13 @@ impl Raft {
         self.term
     }
 
-    /// Who got this node's vote in the current term.
+    /// The candidate that this node voted for in the current term.
     #[must_use]
     pub fn voted_for(&self) -> Option<NodeId> {
         self.voted_for
     }
 
-    /// The position of the record that holds both.
+    /// The LSN of the record of the current term and vote.
     #[must_use]
     pub fn vote_lsn(&self) -> Lsn {
         self.vote_lsn
@@ -255,7 +255,7 @@ impl Raft {
         self.role
     }
 
-    /// Whether it leads.
+    /// Whether this node is the leader.
     #[inline]
     #[must_use]
     pub fn is_leader(&self) -> bool {

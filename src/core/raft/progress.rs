@@ -1,16 +1,15 @@
-//! How far a leader has brought one other member.
+//! The leader's replication state for one member.
 //!
-//! - **Probe**: asks whether the member has the entry before `next`, and again after a timeout.
-//!   If it has: Stream. If not: Probe, further back.
-//! - **Stream**: sends what is in memory from `next` on, as far as the window goes. When `next` is
-//!   on the disk alone: Fetch. When it is gone from there, too: Install.
-//! - **Fetch**: reads those entries. They have come: Stream. They cannot be read: Wait.
-//! - **Wait**: sends nothing. After a timeout, a longer one each time: Probe.
-//! - **Install**: sends a snapshot, part by part. The member has all of it: Stream. It cannot be
-//!   read any more: Wait.
+//! - **Probe**: checks whether the member has the entry before `next`, retrying after a timeout.
+//!   Switches to Stream on success, and probes further back on rejection.
+//! - **Stream**: sends entries from `next` out of memory, up to the window. Switches to Fetch if
+//!   `next` is only on disk, and to Install if it has been compacted.
+//! - **Fetch**: reads the entries from disk. Switches to Stream on success, and to Wait on failure.
+//! - **Wait**: sends nothing. Switches to Probe after an exponential backoff.
+//! - **Install**: sends a snapshot in chunks. Switches to Stream once the member has it, and to
+//!   Wait if it can no longer be read.
 //!
-//! From every state a new connection, an entry that the member lacks, and sent bytes of which none
-//! arrive lead back to Probe.
+//! A reconnection, a rejected Append or a resend timeout leads back to Probe.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,31 +19,31 @@ use kvorum_protocol::{LogIndex, NodeId};
 use crate::core::output::SnapshotPart;
 use crate::core::time::Instant;
 
-/// Bytes of entries that may be on their way to one member, not durable there yet.
+/// Maximum bytes of entries sent to one member and not yet durable there.
 const WINDOW_BYTES: usize = 16 << 20;
 
-/// Bytes of a snapshot that may be on their way to one member. Less than of entries: they share a
-/// connection with nothing that is urgent, but the member's disk with its log.
+/// Maximum bytes of a snapshot in flight to one member. Smaller than the window for entries,
+/// because the snapshot competes with the member's log for its disk.
 const SNAPSHOT_WINDOW_BYTES: u64 = 2 << 20;
 
-/// What was sent is given up for lost when nothing of it has arrived for a timeout at first, for
-/// two of them the next time, and so on up to this many. Connections do not lose anything without
-/// breaking, and a break is told at once, so this is for what nobody foresees.
+/// Maximum backoff multiplier. Sent data counts as lost after one timeout without progress, then
+/// after two, and so on. This is only a safety net: connections lose data only by breaking, which
+/// is reported immediately.
 const PATIENCE_MAX: u32 = 8;
 
-/// What may be sent next.
+/// The replication state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// One question at a time where the two logs part. `asked` is the entry in question, once it
-    /// was sent.
+    /// Searches for the point where the logs diverge, one probe at a time. `asked` is the probed
+    /// index, once sent.
     Probe { asked: Option<LogIndex> },
-    /// Everything behind `next`, as far as the window goes.
+    /// Sends entries from `next`, up to the window.
     Stream,
     /// The entries at `next` are being read back from the disk.
     Fetch,
-    /// Nothing for a while: the entries cannot be read.
+    /// Backs off because the entries cannot be read.
     Wait,
-    /// The entries at `next` are gone: a snapshot takes their place.
+    /// The entries at `next` are compacted, so a snapshot is sent instead.
     Install(Sending),
 }
 
@@ -56,55 +55,55 @@ struct Sending {
     /// The last entry that it covers, once that is known.
     index: Option<LogIndex>,
     total_bytes: u64,
-    /// What tells the file from others of the same index and length.
+    /// Distinguishes the file from others with the same index and length.
     file: u64,
-    /// So much of it was sent.
+    /// Bytes sent.
     sent: u64,
-    /// So much of it has arrived.
+    /// Bytes acknowledged.
     acked: u64,
     /// The part at `sent` is being read.
     reads: bool,
 }
 
-/// How far one other member is, as its leader knows it.
+/// The leader's view of one member's replication progress.
 ///
-/// Invariants: `durable <= matched < next`; `durable` of a voter never goes back in a term, unless
-/// the member says that its log was repaired; `matched` does when the member has crashed.
+/// Invariants: `durable <= matched < next`. A voter's `durable` never decreases within a term,
+/// unless the member reports a log repair. `matched` can decrease after the member crashes.
 #[derive(Debug)]
 pub struct Progress {
-    /// Who.
+    /// The member.
     pub id: NodeId,
-    /// Whether it counts.
+    /// Whether the member counts towards quorums.
     pub is_voter: bool,
-    /// Up to here its log is the leader's.
+    /// The last index at which its log matches the leader's.
     pub matched: LogIndex,
-    /// Up to here that is durable.
+    /// The last matching index that is durable on the member.
     pub durable: LogIndex,
     /// The highest round that it has confirmed.
     pub round: u64,
-    /// When it was heard last in this term.
+    /// When its last message of this term arrived.
     pub heard_at: Option<Instant>,
-    /// The connection to it broke, and no other stands yet.
+    /// Its connection broke and has not been re-established.
     pub is_parted: bool,
-    /// The commit index that went with the last entries to it.
+    /// The commit index in the last Append sent to it.
     pub told_commit: LogIndex,
     /// The next entry to send.
     next: LogIndex,
     mode: Mode,
     /// The last snapshot of which a part was sent.
     begun: Option<LogIndex>,
-    /// The last entries and the bytes of what was sent and is not durable there, in order.
+    /// The last index and size of each Append not yet durable on the member, in order.
     in_flight: VecDeque<(LogIndex, usize)>,
     in_flight_bytes: usize,
     /// When something was sent or acknowledged last.
     moved_at: Instant,
-    /// How many timeouts to wait for a move. When more than one, things are not going well, and
-    /// one Append at a time is enough.
+    /// Backoff multiplier for timeouts. Above 1, only one Append is in flight at a time.
     patience: u32,
 }
 
 impl Progress {
-    /// At the start of a term: its log may be as long as the leader's, which ends before `next`.
+    /// Creates the initial progress, assuming that the member has the leader's log up to before
+    /// `next`.
     pub fn new(id: NodeId, is_voter: bool, next: LogIndex, now: Instant) -> Progress {
         Progress {
             id,
@@ -125,15 +124,15 @@ impl Progress {
         }
     }
 
-    /// What was on its way may be lost, and what was not durable too: ask where the member is.
+    /// Switches to probing, because messages in flight and non-durable entries may have been lost.
     pub fn probe(&mut self, now: Instant) {
         self.mode = Mode::Probe { asked: None };
         if self.matched > LogIndex(0) {
             self.next = self.matched.next();
         }
         if !self.is_voter {
-            // It has promised nothing, and may come back with nothing: what is known of it must not
-            // make a voter of it.
+            // A learner has made no promises and may return with an empty log, so stale progress
+            // must not qualify it for promotion.
             self.durable = LogIndex(0);
         }
         self.matched = self.durable;
@@ -146,7 +145,7 @@ impl Progress {
         self.in_flight_bytes = 0;
     }
 
-    /// The entry to ask for, if it is time to ask.
+    /// Returns the index to probe, if a probe is due.
     pub fn probe_due(&mut self) -> Option<LogIndex> {
         let Mode::Probe { asked: asked @ None } = &mut self.mode else { return None };
         let prev = LogIndex(self.next.0 - 1);
@@ -161,7 +160,7 @@ impl Progress {
         may_send.then_some(self.next)
     }
 
-    /// The entries up to `last` are on their way.
+    /// Records that the entries up to `last` were sent.
     pub fn sent(&mut self, last: LogIndex, bytes: usize, now: Instant) {
         assert!(last >= self.next);
         if self.in_flight.is_empty() {
@@ -177,7 +176,7 @@ impl Progress {
         self.mode = Mode::Fetch;
     }
 
-    /// They have come, from `from` on. False when nobody waits for them any more.
+    /// Records a completed fetch starting at `from`. Returns false if it is no longer needed.
     pub fn fetched(&mut self, from: LogIndex) -> bool {
         if self.mode != Mode::Fetch || from != self.next {
             return false;
@@ -186,21 +185,20 @@ impl Progress {
         true
     }
 
-    /// They cannot be read: try again after a while, each time a longer one.
+    /// Backs off after a failed read, for longer each time.
     pub fn stall(&mut self, now: Instant) {
         self.probe(now);
         self.mode = Mode::Wait;
         self.patience = (self.patience * 2).min(PATIENCE_MAX);
     }
 
-    /// The entries at `next` are gone. A snapshot of which the member may have a part already is
-    /// gone on with, while it can be read.
+    /// Switches to sending a snapshot. Resumes a partly sent one as long as it is readable.
     pub fn install(&mut self) {
         let index = self.begun.filter(|index| *index >= self.next);
         self.mode = Mode::Install(Sending { index, ..Sending::default() });
     }
 
-    /// The snapshot that it gets cannot be read any more.
+    /// Backs off because the snapshot being sent can no longer be read.
     pub fn install_fails(&mut self, now: Instant) {
         self.begun = None;
         self.stall(now);
@@ -211,7 +209,7 @@ impl Progress {
         matches!(self.mode, Mode::Install(_))
     }
 
-    /// Which part of which snapshot is to be read next, if one is.
+    /// Returns the snapshot index and offset to read next, if a chunk is due.
     pub fn snapshot_part_due(&mut self) -> Option<(Option<LogIndex>, u64)> {
         let Mode::Install(sending) = &mut self.mode else { return None };
         let is_over = sending.sent > 0 && sending.sent == sending.total_bytes;
@@ -222,13 +220,13 @@ impl Progress {
         Some((sending.index, sending.sent))
     }
 
-    /// The part at `offset` is on its way. False when nobody waits for it any more.
+    /// Records that `part` is being sent. Returns false if it is no longer needed.
     pub fn snapshot_part_sent(&mut self, part: &SnapshotPart, now: Instant) -> bool {
         let Mode::Install(sending) = &mut self.mode else { return false };
         sending.reads = false;
         let goes_on = sending.sent > 0 && sending.index == Some(part.index);
         if goes_on && sending.file != part.file {
-            // Another file has taken its place, with which the member could not go on.
+            // The file was replaced, so the member cannot resume it.
             *sending = Sending::default();
             return false;
         }
@@ -244,8 +242,8 @@ impl Progress {
         is_wanted
     }
 
-    /// The member has the `file` of the snapshot up to `offset`: it may be more than was sent to it
-    /// by this count, or less. The file may be one that an earlier leader has sent.
+    /// Records that the member has the snapshot `file` up to `offset`. This may be more or less
+    /// than was sent, because an earlier leader may have sent the same file.
     pub fn snapshot_acknowledged(&mut self, index: LogIndex, file: u64, offset: u64, now: Instant) {
         let Mode::Install(sending) = &mut self.mode else { return };
         let is_same = (sending.index, sending.file) == (Some(index), file);
@@ -259,7 +257,7 @@ impl Progress {
         sending.sent = sending.sent.max(offset);
     }
 
-    /// The last entry that the log may give up without harm to this member.
+    /// Returns the last index that can be compacted without affecting this member.
     pub fn spares(&self) -> LogIndex {
         match self.mode {
             Mode::Install(Sending { index: Some(index), .. }) => index,
@@ -267,20 +265,20 @@ impl Progress {
         }
     }
 
-    /// The member says how far it is. Whatever came before, it is at least there.
+    /// Records an acknowledgement. Reordered ones never move the progress back.
     pub fn acknowledge(&mut self, matched: LogIndex, durable: LogIndex, now: Instant) {
         if matched > self.matched || durable > self.durable {
             (self.moved_at, self.patience) = (now, 1);
         }
         self.matched = self.matched.max(matched);
         self.durable = self.durable.max(durable);
-        // What was known before is no answer: a member that has crashed may not know it any more.
+        // Only this acknowledgement can answer the probe. Earlier ones may predate a crash.
         if matches!(self.mode, Mode::Probe { asked: Some(asked) } if asked <= matched) {
             self.mode = Mode::Stream;
             self.next = self.matched.next();
         }
         if self.next <= self.matched {
-            // It has more than was sent to it by this count: an earlier copy has arrived.
+            // The member has more than the leader has counted, because an earlier copy arrived.
             self.next = self.matched.next();
             if matches!(self.mode, Mode::Fetch | Mode::Install(_)) {
                 self.mode = Mode::Stream;
@@ -291,16 +289,16 @@ impl Progress {
         }
     }
 
-    /// The member has lost what it has acknowledged.
+    /// Resets the progress of a member that has lost acknowledged entries.
     pub fn forget_durable(&mut self) {
         self.durable = LogIndex(0);
         self.matched = LogIndex(0);
     }
 
-    /// The member does not have the entry at `prev`; the leader's log may be its own up to `hint`.
+    /// Handles a rejection of `prev`. The logs may match up to `hint`.
     pub fn reject(&mut self, prev: LogIndex, hint: LogIndex, now: Instant) {
-        // A voter keeps what it has said to be durable. A learner has promised nothing, and may
-        // come back with an empty directory.
+        // A voter keeps the entries that it acknowledged as durable. A learner has made no promises
+        // and may return with an empty data directory.
         let is_durable = prev <= self.durable;
         let is_stale = is_durable && self.is_voter
             || self.mode == Mode::Wait
@@ -315,13 +313,13 @@ impl Progress {
         self.next = LogIndex(hint.0.min(prev.0 - 1)).max(self.durable).next();
     }
 
-    /// Gives up what was sent and never arrived. A question is repeated after `timeout`, entries
-    /// after `resend_timeout`: on a slow link they take their time.
+    /// Returns to probing if sent data is not acknowledged in time. Probes are repeated after
+    /// `timeout`, and entries after the longer `resend_timeout`, to allow for slow links.
     pub fn check(&mut self, now: Instant, timeout: Duration, resend_timeout: Duration) {
         let wait = match self.mode {
             Mode::Probe { asked: Some(_) } | Mode::Wait => timeout,
             Mode::Stream if self.matched.next() < self.next => resend_timeout,
-            // It may also take its time over what it has got, to check and load it.
+            // The member may also need time to verify and load the snapshot.
             Mode::Install(sending) if !sending.reads => resend_timeout,
             Mode::Probe { asked: None } | Mode::Stream | Mode::Fetch | Mode::Install(_) => return,
         };

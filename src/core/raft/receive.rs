@@ -1,5 +1,5 @@
-//! What a message does: the rules on terms that all of them share (Raft paper, section 5.1), then
-//! the one that is for it.
+//! Message dispatch: applies the term rules common to all messages (Raft paper, section 5.1), then
+//! calls the handler.
 
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
@@ -9,17 +9,16 @@ use crate::core::raft::log::EntryId;
 use crate::core::seeded::seeded;
 use crate::core::time::Now;
 
-/// No cluster holds so many elections between two messages: a term that is this much higher is
-/// damage or an attack, and would soon leave no higher ones.
+/// A larger jump in terms indicates corruption or an attack, and could soon exhaust the term range.
 const TERM_JUMP_MAX: u64 = 1 << 32;
 
 impl Node {
-    /// A message came from another member. The shell has checked that it is one, and who it says:
-    /// it may be one that this node's list does not name yet, or a learner there that has become a
+    /// Handles a peer message. The shell has validated it and identified the sender. The sender may
+    /// be missing from this node's member list, or be listed as a learner although it has become a
     /// voter (Raft thesis, section 4.1).
     ///
     /// # Errors
-    /// When no correct node sends such a message: its connection is to be closed.
+    /// When no correct node would send the message. The shell must close the connection.
     pub fn receive(&mut self, now: &Now, from: NodeId, message: Message) -> Result<(), Violation> {
         self.now = now.monotonic;
         if from == self.config.id {
@@ -41,7 +40,7 @@ impl Node {
                 self.on_pre_vote_granted(from, term);
                 return Ok(());
             }
-            // A node that was cut off must not unseat a leader that works.
+            // A node that was partitioned must not depose a working leader.
             Message::VoteRequest { is_transfer: false, .. } if self.has_live_leader() => {
                 return Ok(());
             }
@@ -55,7 +54,7 @@ impl Node {
             return Ok(());
         }
         if let Message::ReadIndexRequest { .. } = message {
-            // What the read may see depends on it, and the last turn may be long ago.
+            // The read index depends on the current log time, and the last tick may be long ago.
             self.look_at_log_time(now);
         }
         if let Message::PublishRequest { id, call, .. } = &message {
@@ -64,7 +63,7 @@ impl Node {
         self.receive_in_term(from, message)
     }
 
-    /// A sender of an earlier term learns of the current one, if it waits for an answer.
+    /// Replies with the current term to a request from an earlier term.
     fn answer_old_term(&mut self, from: NodeId, message: Message) {
         seeded!(self, CountsStaleAcks, self.count_ack(from, &message));
         let term = self.raft.term();
@@ -91,8 +90,8 @@ impl Node {
                 self.follow(from)?;
                 self.on_heartbeat(commit, round);
             }
-            // Also when this node is no voter by its own list: the candidate may have a newer one,
-            // and only the votes of that one's voters count.
+            // Vote even as a non-voter: the candidate may have a newer member list, and it counts
+            // only the votes of that list's voters.
             Message::VoteRequest { last, last_term, .. } => {
                 self.on_vote_request(from, last, last_term);
             }
@@ -135,7 +134,7 @@ impl Node {
             Message::KeysRead { hashes, .. } => self.state.store.note_reported_reads(&hashes),
             Message::PublishReply { id, index, .. } => self.on_publish_reply(id, index),
             Message::PublishRequest { .. } => unreachable!("it needs the time"),
-            // Granted ones never come here, and the others have only brought their term.
+            // Handled earlier. A rejected pre-vote matters only for its term.
             Message::PreVoteReply { .. } | Message::PreVoteRequest { .. } => {}
         }
         Ok(())

@@ -1,24 +1,24 @@
-//! How much the node's own log is certain to take.
+//! Tracks the guaranteed capacity of the local log.
 //!
-//! What is given to the log beyond its room may have to wait for a segment that can not be made,
-//! on a full disk, and every later record waits behind it: terms and votes, too.
+//! A record beyond that capacity may need a new segment, which cannot be created on a full disk. It
+//! would then block all later records, including terms and votes.
 
-/// Room that a record takes in the log beyond its body: its header, and the rest of a disk block.
+/// Log space that a record needs in addition to its body: the header and padding to a disk block.
 pub const RECORD_OVERHEAD_BYTES: u64 = 2 * 4096;
 
-/// The segment of the log behind the one that is written.
+/// The state of the next log segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum NextSegment {
-    /// It is there, and counts as room.
+    /// It exists and counts as capacity.
     Ready,
-    /// It is being made, and nobody knows yet whether it can be.
+    /// It is being created, which may still fail.
     Coming,
-    /// It could not be made, or not as long as a batch needs it; most likely for want of space.
-    /// That is tried again.
+    /// It could not be created, or not large enough for a batch, most likely because the disk is
+    /// full. Creation is retried.
     Lacking,
 }
 
-/// Room in the log, for what is not sealed yet.
+/// The log capacity left for batches that are not sealed yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Room {
     bytes: u64,
@@ -27,29 +27,30 @@ pub struct Room {
 }
 
 impl Room {
-    /// These bytes are certain; what comes next is not known yet.
+    /// Starts with `bytes` of capacity, and the next segment still pending.
     pub fn new(bytes: u64) -> Room {
         Room { bytes, next: NextSegment::Coming, wanted_bytes: None }
     }
 
-    /// The log takes `bytes` behind what it has seen; `unseen_bytes` are still on their way to it.
+    /// Sets the capacity to the `bytes` that the log reports, minus the `unseen_bytes` still queued
+    /// for it.
     pub fn set(&mut self, bytes: u64, unseen_bytes: u64, next: NextSegment) {
         (self.bytes, self.next) = (bytes.saturating_sub(unseen_bytes), next);
     }
 
-    /// Whether a batch of `batch_bytes` is certain to find its place.
+    /// Whether a batch of `batch_bytes` is guaranteed to fit.
     #[inline]
     pub fn holds(&self, batch_bytes: usize) -> bool {
         batch_bytes as u64 + RECORD_OVERHEAD_BYTES <= self.bytes
     }
 
-    /// Whether two batches are.
+    /// Whether two batches are guaranteed to fit.
     pub fn holds_both(&self, one_bytes: usize, other_bytes: usize) -> bool {
         (one_bytes + other_bytes) as u64 + 2 * RECORD_OVERHEAD_BYTES <= self.bytes
     }
 
-    /// As [`holds`](Room::holds), for a batch that waits otherwise. The log hears of that: the
-    /// batch may be too large for its next segment, and would never find more room.
+    /// Like [`holds`](Room::holds), but records the size of a batch that does not fit. The batch
+    /// may be larger than the next segment, and would otherwise wait forever.
     #[inline]
     pub fn ask(&mut self, batch_bytes: usize) -> bool {
         let holds = self.holds(batch_bytes);
@@ -59,18 +60,18 @@ impl Room {
         holds
     }
 
-    /// The largest batch that has asked in vain since the last call.
+    /// Takes the size of the largest batch that did not fit since the last call.
     pub fn take_wanted(&mut self) -> Option<usize> {
         self.wanted_bytes.take()
     }
 
-    /// A batch is on its way to the log.
+    /// Subtracts a sealed batch from the capacity.
     pub fn use_up(&mut self, batch_bytes: usize) {
         let bytes = batch_bytes as u64 + RECORD_OVERHEAD_BYTES;
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Whether more room may not come.
+    /// Whether no further capacity can be expected.
     #[inline]
     pub fn is_last(&self) -> bool {
         self.next == NextSegment::Lacking

@@ -1,9 +1,9 @@
-//! Which term each entry of the log has, in a few bytes a term.
+//! A compact map from log indexes to terms.
 
 use kvorum_protocol::{LogIndex, Term};
 
-/// The terms of the entries from 1 on. Terms never go down along a log, so the first entry of
-/// each term says it all.
+/// The terms of all entries from index 1. Terms never decrease along a log, so only the first index
+/// of each term is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// The first entry of each term, and the term; both strictly ascending.
@@ -13,8 +13,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// As they were told elsewhere: the first entry of each term, and the last entry of all.
-    /// `None` when no log has such terms.
+    /// Builds the map from the first index of each term and the last index of the log. Returns
+    /// `None` if they cannot describe a valid log.
     #[must_use]
     pub fn from_firsts(firsts: Vec<(LogIndex, Term)>, last: LogIndex) -> Option<Terms> {
         let begins = firsts.first().map_or(last == LogIndex(0), |(first, _)| first.0 == 1);
@@ -24,10 +24,10 @@ impl Terms {
         (begins && ends && ascends).then_some(Terms { firsts, last })
     }
 
-    /// Entries up to `last` follow, all of `term`.
+    /// Appends entries of `term` up to index `last`.
     ///
     /// # Panics
-    /// When the log would not grow, or its terms would go down.
+    /// When the log would not grow, or the term would decrease.
     pub fn push(&mut self, last: LogIndex, term: Term) {
         assert!(last > self.last, "the log grows");
         match self.firsts.last() {
@@ -40,14 +40,14 @@ impl Terms {
         self.last = last;
     }
 
-    /// The log ends with `last` now.
+    /// Removes the entries after `last`.
     pub fn truncate(&mut self, last: LogIndex) {
         self.last = self.last.min(last);
         let kept = self.firsts.partition_point(|(first, _)| *first <= self.last);
         self.firsts.truncate(kept);
     }
 
-    /// The term of an entry; 0 in front of the first one, `None` behind the last.
+    /// Returns the term of an entry: 0 before the first entry, `None` after the last.
     #[must_use]
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index > self.last {
@@ -57,8 +57,8 @@ impl Terms {
         Some(started.checked_sub(1).map_or(Term(0), |at| self.firsts[at].1))
     }
 
-    /// The last entry up to `index` whose term is at most `term`, and its term. Where two logs
-    /// part, this finds an entry that both may have, in one step for each term that differs.
+    /// Returns the last entry up to `index` whose term is at most `term`, and its term. This finds
+    /// the common prefix of two logs in one step per conflicting term.
     #[must_use]
     pub fn last_up_to(&self, index: LogIndex, term: Term) -> (LogIndex, Term) {
         let index = index.min(self.last);

@@ -1,4 +1,4 @@
-//! Handing leadership over (Raft thesis, section 3.10): on request, and when the own disk stalls.
+//! Leadership transfer (Raft thesis, section 3.10), on request or when the leader's disk stalls.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use crate::core::node::{Node, TransferError};
 use crate::core::raft::progress::Progress;
 use crate::core::time::{Instant, Now};
 
-/// A disk that has not answered for so long is as good as gone: another leads better.
+/// A leader whose disk makes no progress for this long transfers leadership.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
-/// Leadership on its way to another voter. Meanwhile no writes are admitted.
+/// A leadership transfer in progress. No writes are admitted meanwhile.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
-    /// Which.
+    /// The target voter.
     pub to: NodeId,
-    /// When it is given up.
+    /// When the transfer is aborted.
     pub deadline: Instant,
-    /// The voter was told to stand.
+    /// `TimeoutNow` has been sent to the target.
     is_told: bool,
 }
 
 impl Node {
-    /// Hands leadership to `to`, or to the voter that is furthest. Whether it has gone there shows
-    /// in the [`status`](Node::status); writes wait meanwhile. After an election timeout the node
-    /// gives up and goes on.
+    /// Starts a leadership transfer to `to`, or to the most up-to-date voter. The result shows in
+    /// the [`status`](Node::status), and writes wait meanwhile. The transfer is aborted after an
+    /// election timeout.
     ///
     /// # Errors
-    /// Why it can not.
+    /// The reason why the transfer cannot start.
     pub fn transfer(&mut self, now: &Now, to: Option<NodeId>) -> Result<(), TransferError> {
         self.now = now.monotonic;
         if self.leading.is_none() {
@@ -51,7 +51,7 @@ impl Node {
         Ok(())
     }
 
-    /// Hands leadership to the voter that is furthest.
+    /// Starts a leadership transfer to the most up-to-date voter.
     pub(in crate::core) fn transfer_to_best(&mut self) -> Result<(), TransferError> {
         let best = self.live_voters().max_by_key(|member| member.matched);
         let to = best.ok_or(TransferError::AllSilent)?.id;
@@ -59,7 +59,7 @@ impl Node {
         Ok(())
     }
 
-    /// The other voters that were heard within an election timeout.
+    /// Returns the other voters that have responded within an election timeout.
     fn live_voters(&self) -> impl Iterator<Item = &Progress> {
         let (now, timeout) = (self.now, self.config.election_timeout);
         let is_recent = move |heard_at: Instant| now.since(heard_at) < timeout;
@@ -73,16 +73,16 @@ impl Node {
         leading.transfer = Some(Transfer { to, deadline, is_told: false });
     }
 
-    /// Whether writes have to wait.
+    /// Whether a transfer is in progress, so that writes must wait.
     #[inline]
     pub(in crate::core) fn is_transferring(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.transfer.is_some())
     }
 
-    /// Tells the voter to stand once it has everything.
+    /// Sends `TimeoutNow` to the target once it has the whole log.
     pub(in crate::core) fn go_on_transferring(&mut self) {
         let last = self.log.end().index;
-        // Who is no voter any more has nothing to hurry for, and waits for the last answers.
+        // A leader that is no longer a voter first commits its remaining writes.
         let may_wait = !self.raft.is_voter() && self.log.committed() < last;
         if self.log.open_bytes() > 0 || may_wait {
             return;
@@ -97,7 +97,7 @@ impl Node {
         }
     }
 
-    /// Gives up a transfer that takes too long; begins one when the disk does.
+    /// Aborts a transfer that has timed out, and starts one if the local disk has stalled.
     pub(in crate::core) fn tick_transfer(&mut self) {
         let (now, durable) = (self.now, self.log.durable_lsn());
         let is_idle = self.log.staged_bytes() == 0;
@@ -120,7 +120,7 @@ impl Node {
         let better = self.live_voters().filter(|member| member.durable > own);
         let best = better.max_by_key(|member| member.durable).map(|member| member.id);
         if let Some(best) = best {
-            // The next attempt comes after another while.
+            // Restart the stall timer to delay the next attempt.
             let leading = self.leading.as_mut().expect("a leader leads");
             leading.durable_since = (durable, now);
             self.begin_transfer(best);

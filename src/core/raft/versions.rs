@@ -1,5 +1,5 @@
-//! Which cluster version each member's program knows. The version of the cluster may rise when all
-//! know a higher one.
+//! Tracks the highest cluster version that each member supports. The cluster version can be raised
+//! once all members support a higher one.
 
 use std::collections::BTreeMap;
 
@@ -7,27 +7,27 @@ use kvorum_protocol::NodeId;
 
 use crate::core::node::Node;
 
-/// What the members that this process has met have said of themselves.
+/// The versions that members have reported since this process started.
 #[derive(Debug, Default)]
 pub struct Versions {
     known: BTreeMap<NodeId, u16>,
 }
 
 impl Versions {
-    /// A member runs a program that knows this version, and maybe did not before.
+    /// Records the highest version that a member supports.
     pub fn learn(&mut self, member: NodeId, version: u16) {
         self.known.insert(member, version);
     }
 
-    /// The highest version that a member knows; `None` when it was never met.
+    /// Returns the highest version that a member supports, or `None` before its first handshake.
     pub fn of(&self, member: NodeId) -> Option<u16> {
         self.known.get(&member).copied()
     }
 }
 
 impl Node {
-    /// The shell has met another node, whichever of the two has called: `cluster_version` is the
-    /// highest that the program there knows.
+    /// Reports a completed peer handshake, inbound or outbound. `cluster_version` is the highest
+    /// version that the peer supports.
     pub fn met(&mut self, id: NodeId, cluster_version: u16) {
         self.versions.learn(id, cluster_version);
     }
@@ -38,9 +38,8 @@ impl Node {
         self.state.charter.version >= version || self.oldest_members(version).next().is_none()
     }
 
-    /// The members by the list in force, voters and learners without this node, that are not known
-    /// to know `version`, by their ids. Each with the highest that it knows, or `None` when this
-    /// process has never met it.
+    /// Returns the other voters and learners that are not known to support `version`, in ID order.
+    /// Each comes with its highest version, or `None` if there has been no handshake with it.
     pub fn oldest_members(&self, version: u16) -> impl Iterator<Item = (NodeId, Option<u16>)> {
         let others = self.members().members().iter().filter(|member| member.id != self.config.id);
         let known = others.map(|member| (member.id, self.versions.of(member.id)));
