@@ -1,5 +1,5 @@
-//! Executing log entries on the state: the same code for recovery and for commits, total over
-//! every command that a checked batch can hold.
+//! Applies log entries to the state. Recovery and normal operation share this code, which handles
+//! every command that a validated batch can contain.
 
 mod ahead;
 mod memory;
@@ -26,8 +26,8 @@ use crate::core::state::store::{HashSecret, Store};
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
 
-/// Changes the state as `entry` says, whose log time is `time`. What a command answers is in
-/// [`State::reply`] then. The outcome means nothing while its [`State::slice`] is midway.
+/// Applies `entry`, whose log time is `time`. A command leaves its reply in [`State::reply`]. The
+/// outcome is meaningless while [`State::slice`] is midway.
 #[inline]
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     let version = entry.index;
@@ -43,7 +43,7 @@ pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     Outcome { version, applied: change(&mut Parts::of(state).1, entry) }
 }
 
-/// The same for a write of a session, which may have been applied before.
+/// Applies a session write, unless it is a retry of one already applied.
 fn apply_once(
     state: &mut State,
     time: LogTimeMs,
@@ -78,13 +78,13 @@ fn apply_once(
     outcome
 }
 
-/// What a write of a session is compared with.
+/// The parts of the state that deduplicate session writes.
 struct Memory<'a> {
     sessions: &'a mut Sessions,
     replies: &'a mut Replies,
 }
 
-/// What an entry changes, and what it needs for that.
+/// The parts of the state that applying an entry needs.
 struct Parts<'a> {
     store: &'a mut Store,
     charter: &'a mut Charter,
@@ -117,13 +117,13 @@ impl<'a> Parts<'a> {
         (Memory { sessions, replies }, parts)
     }
 
-    /// An entry works on so many keys.
+    /// Accounts for an entry that accesses `keys` keys.
     #[inline]
     fn count_keys(&mut self, keys: usize) {
         *self.further_keys += keys.saturating_sub(1) as u64;
     }
 
-    /// Lets commands change the state, and answers what has come of them.
+    /// Executes commands on the state and returns their outcome.
     fn run(
         &mut self,
         entry: &Entry<'_>,
@@ -135,18 +135,18 @@ impl<'a> Parts<'a> {
         let mut door = Door::new(store, charter, history, scripts, entry.index);
         door.announced = entry.announced;
         run(&mut door, self.args, self.reply);
-        // Only a session keeps an outcome, and has use for the short form.
+        // Only sessions store outcomes, so only they need the compact form.
         entry.command.session.map_or(Applied::Replied, |_| Replies::outcome(self.reply))
     }
 
-    /// The door to database 0, for what an entry does that is no command of the table.
+    /// Returns a writer for database 0, for operations that are not in the command table.
     #[inline]
     fn door(&mut self, index: LogIndex) -> Door<'_> {
         Door::new(self.store, self.charter, self.history, self.scripts, index)
     }
 }
 
-/// Changes keys, or what holds for all of them.
+/// Applies an entry's changes, then passes freed locks to their waiters.
 #[inline]
 fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let applied = change_alone(parts, entry);
@@ -156,13 +156,13 @@ fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     applied
 }
 
-/// The same without what others get by it, who wait for a key.
+/// Like `change`, but does not pass freed locks to their waiters.
 #[inline]
 fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let index = entry.index;
     match entry.command.op {
         Op::Set { key, value } => {
-            // The rest says the entry itself, to those who watch.
+            // Watchers get the set event from the entry itself.
             parts.door(index).write(key, |store, version, place| {
                 match entry.announced.filter(|_| place == 0) {
                     Some((_, hash)) => store.set_hashed(hash, version, key, value),
@@ -175,7 +175,8 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             parts.count_keys(pairs.len());
             let mut door = parts.door(index);
             if door.names(Class::New) {
-                // In the order of Redis, key by key: so the history is told all of it.
+                // Redis emits these events key by key, so record all of them explicitly in that
+                // order.
                 for (key, value) in pairs.iter() {
                     door.set(key, value, None);
                     door.notify(Class::String, "set", key);
@@ -241,7 +242,7 @@ fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
     Applied::Nothing
 }
 
-/// The next slice of a command that may have too many keys for one.
+/// Applies the next slice of a command that may have too many keys for one slice.
 #[cold]
 fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> Applied {
     let mut slice = *parts.slice;
@@ -254,7 +255,7 @@ fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> App
     applied
 }
 
-/// Removes a key that the leader has named, unless it is another one by now.
+/// Removes a key that the leader has selected, unless it has been rewritten since.
 fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Removed<'_>) {
     let &Removed { database: place, version, key } = removed;
     if place == LEASES {

@@ -1,20 +1,20 @@
-//! What holds for the state as a whole, beside its keys and sessions.
+//! Replicated metadata of the state: the cluster version and the database mapping.
 
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{DecodeError, cluster_version};
 
 use crate::core::state::digest;
 
-/// How many bytes it takes in a snapshot: `u16` version, a `u8` for each database, six zeros.
+/// Encoded size in a snapshot: `u16` version, a `u8` for each database, six zeros.
 pub const CHARTER_BYTES: usize = 24;
 
-/// A part of the replicated state.
+/// The metadata of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Charter {
-    /// What all members compute: see [`cluster_version`]. It only rises.
+    /// The cluster version in effect: see [`cluster_version`]. It never decreases.
     pub version: u16,
-    /// Where the keys of each database are, by the number that clients give it: `SWAPDB` changes
-    /// the places of two.
+    /// Maps each client-visible database number to its index in the store. `SWAPDB` swaps two
+    /// entries.
     pub places: [u8; DATABASES as usize],
 }
 
@@ -29,21 +29,21 @@ fn place(number: usize) -> u8 {
 }
 
 impl Charter {
-    /// Where the keys of a database are. Those that have the scripts stay where they are.
+    /// Returns the store index of a database. Internal databases map to themselves.
     #[must_use]
     pub fn place(&self, database: u8) -> u8 {
         self.places.get(usize::from(database)).copied().unwrap_or(database)
     }
 
-    /// The number that clients give the database whose keys are at a place; `None` for those that
-    /// have the scripts.
+    /// Returns the client-visible number of the database at a store index, or `None` for an
+    /// internal one.
     #[must_use]
     pub fn database_at(&self, place: u8) -> Option<u8> {
         (0..).zip(self.places).find_map(|(number, at)| (at == place).then_some(number))
     }
 
-    /// The hash of a state with this charter, whose keys and sessions come to `contents`. Before
-    /// version 2 there was nothing to add.
+    /// Returns the state hash, given the hash of the keys and sessions. The metadata is included
+    /// from cluster version 2 on.
     #[must_use]
     pub fn hash(&self, contents: u64) -> u64 {
         if self.version == cluster_version::OLDEST {
@@ -53,7 +53,7 @@ impl Charter {
         digest::mix(contents ^ order, u64::from(self.version) << 32 | 1)
     }
 
-    /// Appends it in the layout above.
+    /// Appends the encoded metadata.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.version.to_le_bytes());
         out.extend_from_slice(&self.places);
@@ -63,7 +63,7 @@ impl Charter {
     /// Reads what [`encode`](Charter::encode) has written.
     ///
     /// # Errors
-    /// Anything else, and the oldest version, under which there is no charter to write.
+    /// Invalid input, or the oldest cluster version, whose snapshots have no metadata.
     pub fn decode(bytes: &[u8; CHARTER_BYTES]) -> Result<Charter, DecodeError> {
         let (version, rest) = bytes.split_first_chunk::<2>().expect("it is longer");
         let (places, zeros) = rest.split_first_chunk().expect("it is longer");

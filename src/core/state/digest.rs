@@ -1,41 +1,40 @@
-//! The state hash: one number for all that applied entries have made, the same on every node that
-//! has applied as many. Nodes compare it ([`audit`]), and a snapshot carries it.
+//! The state hash: a 64-bit digest that is equal on all nodes with the same applied index. Nodes
+//! compare it ([`audit`]), and snapshots store it.
 //!
 //! [`audit`]: crate::core::raft::audit
 //!
-//! It is a multiset hash: the sum of one term for each thing in the state. A change subtracts the
-//! old term and adds the new one, so it costs the same however large the state is, does not
-//! depend on any order, and can be summed up from nothing, a part at a time
-//! ([`State::hash_from_scratch`](super::State::hash_from_scratch)). It does not depend on the seed
-//! of the table.
+//! It is a multiset hash: the sum of one term per element of the state. A change subtracts the old
+//! term and adds the new one. Updates therefore take constant time, order does not matter, and the
+//! hash can be recomputed piecewise
+//! ([`State::hash_from_scratch`](super::State::hash_from_scratch)). It does not depend on the
+//! table's seed.
 //!
-//! | thing | its term is made of |
+//! | element | inputs of its term |
 //! |---|---|
 //! | item | version; of the key: length, first and last 8 bytes; of the value: length, first 16 |
 //! | its other fields | deadline, creation, lease, database; only where it has any |
-//! | session | name, window, last use, the first sequence that is not too old |
-//! | outcome in a session | name, sequence, the entry that took effect, what it did |
+//! | session | ID, window, last use, the first sequence number that is not too old |
+//! | outcome in a session | session ID, sequence number, the entry that took effect, its result |
 //!
-//! # What it finds
-//! Entries that were skipped, applied twice, at another index or to another key, on one node and
-//! not on others; keys that a snapshot or a recovery has lost, doubled or kept too long; values of
-//! another length; sessions that would answer a retry in another way. A bit that flips in memory
-//! is noticed when the item changes, or when the hash is summed up from nothing and compared.
+//! # Detected
+//! Entries that one node skipped, applied twice, or applied at another index or to another key;
+//! keys that a snapshot or recovery lost, duplicated or kept too long; values of a different
+//! length; sessions that would answer a retry differently. A bit flip in memory is detected when
+//! the item changes, or when the hash is recomputed and compared.
 //!
-//! # What it does not
-//! A value that differs behind its first 16 bytes alone, or a key that differs in its middle alone:
-//! reading all of them, and the old value before every overwrite, would cost large values a tenth
-//! of their throughput. The bytes are guarded by the checksums of batches and of snapshots. Nor is
-//! it a defence against an attacker: it has no key, and whoever can choose keys can make two states
-//! of equal hash.
+//! # Not detected
+//! Values that differ only after their first 16 bytes, and keys that differ only in the middle.
+//! Hashing whole values, including the old one on every overwrite, would cost large values a tenth
+//! of their throughput; the checksums of batches and snapshots protect those bytes. The hash is
+//! also no defence against an attacker: it is unkeyed, so a client that chooses keys can construct
+//! collisions.
 //!
-//! # What it costs
-//! Two multiplications of 64 bits to 128 and a few of 64 for an overwrite, one for a new key, on
-//! bytes that are in the cache for other reasons. A SET costs the reactor some 400 ns with deep
-//! pipelines; `benches/core` (a turn of 256 SETs) shows what this adds.
+//! # Cost
+//! An overwrite takes two 64-to-128-bit multiplications and a few 64-bit ones, and a new key takes
+//! one, all on bytes that are already cached. A deeply pipelined SET costs the reactor about 400
+//! ns; `benches/core` (a turn of 256 SETs) measures the hash's share.
 //!
-//! The numbers are a part of the format of snapshots and of what nodes say to each other: they must
-//! never change.
+//! The hash values are part of the snapshot format and the peer protocol, and must never change.
 
 use kvorum_protocol::{LogIndex, SessionSequence};
 
@@ -43,7 +42,7 @@ use crate::core::state::outcome::{Applied, Outcome};
 use crate::core::state::sessions::Session;
 use crate::core::state::store::Fields;
 
-/// How many bytes of a value have a part in the hash: those that a lookup has brought near.
+/// Number of leading bytes of a value that are hashed. A lookup has already cached them.
 const SAMPLE_BYTES: usize = 16;
 
 /// Odd numbers without a pattern: the first digits of pi, in hexadecimal, made odd.
@@ -55,32 +54,32 @@ const PI: [u64; 4] =
 pub struct Sum(u64);
 
 impl Sum {
-    /// One thing more.
+    /// Adds a term.
     #[inline]
     pub fn add(&mut self, term: u64) {
         self.0 = self.0.wrapping_add(term);
     }
 
-    /// One thing less.
+    /// Subtracts a term.
     #[inline]
     pub fn subtract(&mut self, term: u64) {
         self.0 = self.0.wrapping_sub(term);
     }
 
-    /// As a number.
+    /// Returns the sum as a number.
     #[inline]
     #[must_use]
     pub fn print(self) -> u64 {
         self.0
     }
 
-    /// What two parts of a state come to.
+    /// Returns the sum of both.
     #[must_use]
     pub fn and(self, other: Sum) -> Sum {
         Sum(self.0.wrapping_add(other.0))
     }
 
-    /// What is left without a part of it.
+    /// Returns the sum without `part`.
     #[must_use]
     pub fn without(self, part: Sum) -> Sum {
         Sum(self.0.wrapping_sub(part.0))
@@ -92,7 +91,7 @@ pub fn state(items: Sum, sessions: Sum) -> u64 {
     mix(items.0 ^ PI[0], sessions.0 ^ PI[1])
 }
 
-/// What the terms of a key have in common, whatever its value.
+/// The part of an item's term that depends only on its key.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyPrint(u64);
 
@@ -110,8 +109,8 @@ pub fn item(key: KeyPrint, version: LogIndex, value: &[u8]) -> u64 {
     mix(key.0 ^ version.0.wrapping_mul(PI[1]), value ^ PI[2])
 }
 
-/// What its further fields add to the term of an item: nothing for one that has none. It does not
-/// depend on version and value, so it stays as it is when only these change.
+/// Returns the term of an item's optional fields, or 0 if it has none. It does not change when only
+/// the version and value do.
 #[inline]
 pub fn fields(key: KeyPrint, version: LogIndex, fields: &Fields) -> u64 {
     if *fields == Fields::plain(version) {
@@ -123,7 +122,7 @@ pub fn fields(key: KeyPrint, version: LogIndex, fields: &Fields) -> u64 {
     mix(key.0 ^ deadline, place ^ PI[3]).wrapping_add(lease)
 }
 
-/// The first and the last 8 bytes, and how many there are.
+/// Hashes the first 8 bytes, the last 8 bytes and the length.
 #[inline]
 fn print(bytes: &[u8]) -> u64 {
     let (first, last) = match (bytes.first_chunk::<8>(), bytes.last_chunk::<8>()) {
@@ -134,7 +133,7 @@ fn print(bytes: &[u8]) -> u64 {
     ends.wrapping_add((bytes.len() as u64).wrapping_mul(PI[1]))
 }
 
-/// The same of fewer than 8 bytes.
+/// Returns the two words to hash for an input shorter than 8 bytes.
 #[inline]
 fn short(bytes: &[u8]) -> (u64, u64) {
     match (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
@@ -155,7 +154,7 @@ pub fn session(id: LogIndex, session: &Session) -> u64 {
     mix(shape ^ PI[2], session.last_used.0 ^ PI[3])
 }
 
-/// The term of what a session knows of a sequence.
+/// The term of the outcome that a session stores for a sequence number.
 #[inline]
 pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
     let did = match outcome.applied {
@@ -174,7 +173,8 @@ pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
     mix(mix(name.session ^ PI[1], name.sequence ^ PI[0]), what)
 }
 
-/// Folds the product of both, as wyhash does: every bit has a part in every bit.
+/// Multiplies and folds the product, as wyhash does, so that every input bit affects every output
+/// bit.
 #[inline]
 pub fn mix(one: u64, other: u64) -> u64 {
     let product = u128::from(one) * u128::from(other);

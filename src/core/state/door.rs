@@ -1,4 +1,5 @@
-//! The state as commands see it, and the one door through which they change it.
+//! The keyspace as commands see it: a read-only view, and the writer through which they make all
+//! changes.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -16,20 +17,20 @@ use crate::core::state::scripts::Scripts;
 use crate::core::state::settings;
 use crate::core::state::store::{Item, KeyHash, Store};
 
-/// One database, to look at.
+/// Read-only access to one database.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     store: &'a Store,
     charter: &'a Charter,
     scripts: &'a Scripts,
-    /// The number that clients give the database.
+    /// The client-visible database number.
     database: u8,
     time: LogTimeMs,
     chance: u64,
 }
 
 impl<'a> View<'a> {
-    /// `time` and `chance` are what [`Keyspace::time`] and [`Keyspace::chance`] say.
+    /// Creates a view. [`Keyspace::time`] and [`Keyspace::chance`] return `time` and `chance`.
     pub fn new(
         store: &'a Store,
         charter: &'a Charter,
@@ -132,24 +133,24 @@ impl Keyspace for View<'_> {
     }
 }
 
-/// The same, to change: what the commands of one entry do. The order of the table differs between
-/// nodes, so what is told here of several keys comes in the order of the keys.
+/// Write access for the commands of one entry. The table's order differs between nodes, so methods
+/// that return several keys sort them.
 pub struct Door<'a> {
     pub(super) store: &'a mut Store,
     charter: &'a mut Charter,
     pub(super) history: &'a mut History,
     scripts: &'a Scripts,
     pub(super) database: u8,
-    /// The entry.
+    /// The index of the entry.
     pub(super) version: LogIndex,
-    /// It has changed a key.
+    /// Whether the entry has changed a key.
     pub(super) has_written: bool,
-    /// A key that was hashed for the prefetch, as one of place 0.
+    /// A key whose hash, for store index 0, was computed during the prefetch.
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
 
 impl<'a> Door<'a> {
-    /// For the commands of the entry `version`.
+    /// Creates a writer for the entry at index `version`.
     pub fn new(
         store: &'a mut Store,
         charter: &'a mut Charter,
@@ -161,7 +162,7 @@ impl<'a> Door<'a> {
         Door { store, charter, history, scripts, database: 0, version, has_written, announced }
     }
 
-    /// Notes what has happened, for those who watch. Nobody watches what belongs to scripts.
+    /// Records an event for watchers. Internal databases cannot be watched.
     fn note(&mut self, database: u8, what: What<'_>) {
         if database < DATABASES {
             self.history.note(&Event { version: self.version, database, what });
@@ -179,14 +180,14 @@ impl<'a> Door<'a> {
         }
     }
 
-    /// Notes what a command has done to a key, in a word of Redis.
+    /// Records a keyspace event under its Redis name.
     fn note_name(&mut self, name: &str, key: &[u8]) {
         if self.database < DATABASES {
             self.history.note_name(self.version, self.database, key, name);
         }
     }
 
-    /// The same of a key that is in one place, if that is to be published.
+    /// Records a keyspace event for a key at a store index, if its class is enabled.
     pub(super) fn notify_at(&mut self, place: u8, class: Class, name: &str, key: &[u8]) {
         if self.names(class)
             && let Some(database) = self.charter.database_at(place)
@@ -195,14 +196,14 @@ impl<'a> Door<'a> {
         }
     }
 
-    /// Notes what has happened to keys that are in one place, whichever database has them there.
+    /// Records an event for the database that is currently mapped to a store index.
     pub(super) fn note_at(&mut self, place: u8, what: What<'_>) {
         if let Some(database) = self.charter.database_at(place) {
             self.note(database, what);
         }
     }
 
-    /// Notes that a key which was just touched had ended before, if it had.
+    /// Records an expiry event if the key just accessed had expired. Returns whether it had.
     #[inline]
     pub(super) fn note_lapse(&mut self, key: &[u8]) -> bool {
         let has_lapsed = self.store.take_lapse();
@@ -212,14 +213,13 @@ impl<'a> Door<'a> {
         has_lapsed
     }
 
-    /// Whether what commands do is to be published in words of this class.
+    /// Whether keyspace notifications of this class are enabled.
     #[inline]
     pub(super) fn names(&self, class: Class) -> bool {
         self.history.names(class)
     }
 
-    /// Changes a key with `change`, and notes what had become of it before: that it had ended, or
-    /// that it was not there.
+    /// Modifies a key with `change`, and records the `expired` and `new` events that this implies.
     #[inline]
     pub(super) fn write(&mut self, key: &[u8], change: impl FnOnce(&mut Store, LogIndex, u8)) {
         let place = self.place();
@@ -236,7 +236,7 @@ impl<'a> Door<'a> {
         self.charter.place(self.database)
     }
 
-    /// The hash of a key of the chosen database.
+    /// Returns the hash of a key in the selected database.
     #[inline]
     fn hash(&self, key: &[u8]) -> KeyHash {
         match (self.announced, self.place()) {
@@ -247,7 +247,7 @@ impl<'a> Door<'a> {
         }
     }
 
-    /// All nodes must do the same: chance is none here.
+    /// Returns a read-only view. Writes must be deterministic, so its random value is fixed at 0.
     fn view(&self) -> View<'_> {
         let time = self.store.time();
         View::new(self.store, self.charter, self.scripts, self.database, time, 0)

@@ -1,11 +1,11 @@
-//! What the last entries did to keys, for watches, tracking and pub/sub.
+//! The recent history of key changes, for watches, client tracking and pub/sub.
 //!
-//! The history keeps whole batches, which the log has made anyway, and beside each one notes on
-//! what its entries do not say: what a command computed, which key existed and which had expired.
-//! Long values are not copied: a note refers to the batch, or shares the item with the store. Over
-//! the budget, the oldest shared items and the oldest batches are dropped.
+//! The history shares whole batches with the log. Each batch has notes on the effects that its
+//! entries do not state: what a command computed, which key existed and which had expired. Long
+//! values are not copied: a note refers to the batch, or shares the item with the store. Over the
+//! budget, the oldest shared items and the oldest batches are dropped.
 //!
-//! Each reader has its own [`Position`] and goes on at its own pace.
+//! Each reader has its own [`Position`] and reads at its own pace.
 
 mod notes;
 
@@ -27,13 +27,13 @@ const COPIED_BYTES_MAX: usize = 4096;
 /// much, so that a reader that keeps up rarely finds a gap.
 const VALUES_BYTES_MIN: usize = 1 << 20;
 
-/// The last entries, and what they did.
+/// The most recent entries and their effects.
 #[derive(Default)]
 pub struct History {
     segments: VecDeque<Segment>,
-    /// The number of the first one: how many came before it.
+    /// The sequence number of the first segment.
     first_number: u64,
-    /// What the segments take.
+    /// Total size of the segments.
     bytes: usize,
     /// Long values, shared with the store until their keys change.
     items: Queue<SharedItem>,
@@ -43,19 +43,19 @@ pub struct History {
     /// The segments from this number on are kept beyond the budget, for a reader that must not miss
     /// anything.
     held: Option<u64>,
-    /// What commands say of keys is only written down where somebody wants it published.
+    /// The enabled keyspace notifications. Other named events are not recorded.
     notices: Notices,
-    /// How much older than the newest one they may be.
+    /// Maximum age of a segment, relative to the newest one.
     ms_max: Option<u64>,
 }
 
-/// A batch, from the first entry on that was applied from it here.
+/// A batch and its notes, starting at the first entry that this node applied from it.
 struct Segment {
     batch: Batch,
-    /// That entry, and where in the batch it begins.
+    /// The index of that entry, and its offset in the batch.
     first: LogIndex,
     offset: usize,
-    /// What its entries do not say, in their order.
+    /// The encoded notes, in entry order.
     notes: Vec<u8>,
 }
 
@@ -80,31 +80,31 @@ impl Segment {
     }
 }
 
-/// How far somebody has read.
+/// A reader's position in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Entries up to here are told.
+    /// The last entry delivered to the reader.
     told: LogIndex,
     segment: u64,
-    /// The next entry, where it begins in its batch, and where its notes do. All zero at the start
-    /// of a segment, which may not be there yet.
+    /// The next entry, its offset in the batch, and the offset of its notes. All zero at the start
+    /// of a segment, which may not exist yet.
     next: LogIndex,
     offset: usize,
     note: usize,
 }
 
 impl Position {
-    /// Entries up to here are told.
+    /// Returns the last entry delivered to the reader.
     #[must_use]
     pub fn told(&self) -> LogIndex {
         self.told
     }
 }
 
-/// What the history tells.
+/// An event read from the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told<'a> {
-    /// Something has happened to keys.
+    /// A change to keys.
     Event(Event<'a>),
     /// A key got a value that is no longer known, because it was changed again since. A watch of
     /// the key has a gap here.
@@ -116,64 +116,64 @@ pub enum Told<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// A command says what it has done to a key, in a word of Redis such as `incrby`. It comes
-    /// behind what has become of the key, and only where notices of that class are wanted.
+    /// A keyspace notification with its Redis name, such as `incrby`. It follows the key's change
+    /// event, and is only recorded if its class is enabled.
     Named {
         /// The number of the database.
         database: u8,
         /// The key.
         key: &'a [u8],
-        /// The word.
+        /// The event name.
         name: &'a [u8],
     },
     /// A message was published.
     Published {
-        /// To whom.
+        /// The channel.
         channel: &'a [u8],
-        /// What it says.
+        /// The payload.
         message: &'a [u8],
-        /// The channel is a shard channel, whose names are others.
+        /// Whether it is a shard channel. Those have their own namespace.
         is_sharded: bool,
     },
 }
 
-/// What came of reading on.
+/// The result of reading one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// One more entry is told.
+    /// One entry was delivered.
     Entry,
-    /// There is no further one yet.
+    /// There are no further entries yet.
     End,
-    /// What comes next is not kept any more.
+    /// The next entry has been dropped from the history.
     Lost,
 }
 
 impl History {
-    /// From now on it keeps `bytes`, and at least the newest batch.
+    /// Sets the size limit. The newest batch is always kept.
     pub fn set_bytes_max(&mut self, bytes: usize) {
         self.bytes_max = bytes;
         self.drop_surplus();
     }
 
-    /// From now on these of the names are written down that commands have for what they do.
+    /// Sets which keyspace notifications are recorded.
     pub fn set_notices(&mut self, notices: Notices) {
         self.notices = notices;
     }
 
-    /// Which ones that are.
+    /// Returns the enabled keyspace notifications.
     #[must_use]
     pub fn notices(&self) -> Notices {
         self.notices
     }
 
-    /// Whether names of this class are.
+    /// Whether notifications of this class are enabled.
     #[inline]
     #[must_use]
     pub fn names(&self, class: Class) -> bool {
         self.notices.have(class)
     }
 
-    /// From now on it keeps nothing that is so much older than the newest batch, by log time.
+    /// Sets the maximum age, in log time relative to the newest batch.
     pub fn set_ms_max(&mut self, ms: Option<u64>) {
         self.ms_max = ms;
         self.drop_surplus();
@@ -185,10 +185,10 @@ impl History {
         self.bytes + self.items.bytes + self.messages.bytes
     }
 
-    /// The history of a state that takes the place of this one: whoever reads this one is lost.
+    /// Returns an empty history for a replacement state. All existing positions become lost.
     #[must_use]
     pub fn restarted(&self) -> History {
-        // Also who was at the end: there may be entries between that one and the next.
+        // Invalidate positions at the end too, because the snapshot may skip entries.
         let first_number = self.first_number + self.segments.len() as u64 + 1;
         let (bytes_max, ms_max, notices) = (self.bytes_max, self.ms_max, self.notices);
         History { first_number, bytes_max, ms_max, notices, ..History::default() }
@@ -196,13 +196,12 @@ impl History {
 
     // Writing
 
-    /// The next entries that are applied come from `batch`, from the one at `first` on, which
-    /// begins at `offset`.
+    /// Starts a segment for `batch`, whose entry `first` at `offset` is applied next.
     pub fn follow(&mut self, batch: &Batch, first: LogIndex, offset: usize) {
         if self.segments.back().is_some_and(|last| last.batch.header().last_index() >= first) {
             return;
         }
-        // The next batch is likely to leave as much open as the last one.
+        // The next batch is likely to need as many notes as the last one.
         let notes = self.segments.back().map_or(0, |last| last.notes.len());
         let notes = Vec::with_capacity(notes.min(batch.bytes().len()));
         let segment = Segment { batch: batch.clone(), first, offset, notes };
@@ -211,7 +210,7 @@ impl History {
         self.drop_surplus();
     }
 
-    /// Keeps what is to be read from here on, until it is said again.
+    /// Pins the history from `position` on, until the next call.
     pub fn hold(&mut self, position: Option<&Position>) {
         self.held = position.map(|position| position.segment);
         self.messages.drop_before(position.map_or(LogIndex(u64::MAX), |at| at.told.next()));
@@ -245,7 +244,7 @@ impl History {
         }
     }
 
-    /// Records an event that its entry does not state itself.
+    /// Records an event that is not evident from its entry.
     pub fn note(&mut self, event: &Event<'_>) {
         let &Event { version, database, what } = event;
         let (kind, key): (_, &[u8]) = match what {
@@ -325,13 +324,13 @@ impl History {
 
     // Reading
 
-    /// Where to read what comes behind the entry at `told`; `None` when that is not all kept any
-    /// more. The last entry that was applied is at `applied`.
+    /// Returns the position after entry `told`, or `None` if later entries have been dropped.
+    /// `applied` is the last applied index.
     #[must_use]
     pub fn position(&self, told: LogIndex, applied: LogIndex) -> Option<Position> {
         let behind = self.segments.partition_point(|segment| segment.first <= told.next());
         let at = match behind.checked_sub(1) {
-            // Behind its last entry begins the next segment.
+            // After its last entry, continue with the next segment.
             Some(at) if self.segments[at].batch.header().last_index() <= told => at + 1,
             Some(at) => at,
             None if self.segments.is_empty() && told >= applied => 0,
@@ -341,8 +340,8 @@ impl History {
         Some(Position { told, segment, next: LogIndex(0), offset: 0, note: 0 })
     }
 
-    /// Passes over the next entries of one batch for as long as each is a plain SET of a key that
-    /// is not watched, as most are: that takes a fraction of what [`read`](History::read) does.
+    /// Skips consecutive plain SETs of unwatched keys within one batch. This common case is much
+    /// faster than [`read`](History::read).
     #[inline]
     pub fn skip_sets(
         &self,
@@ -369,8 +368,8 @@ impl History {
         position.told = position.told.max(LogIndex(next.0 - 1));
     }
 
-    /// Tells what the next entry did: calls `each` for each thing, in order. Entries behind
-    /// `applied` are not in the state yet. `find` looks a key of a database up in the state.
+    /// Calls `each` for every event of the next entry, in order. Entries after `applied` are not
+    /// read. `find` looks up a key of a database in the state.
     pub fn read<'a>(
         &'a self,
         position: &mut Position,
@@ -467,7 +466,7 @@ impl History {
     }
 }
 
-/// What an entry says itself.
+/// Calls `set` for the writes that are evident from the entry itself.
 #[inline]
 fn tell_plainly<'a>(command: &Command<'a>, mut set: impl FnMut(&'a [u8], &'a [u8])) {
     match command.op {

@@ -1,11 +1,9 @@
-//! The replicated state: all that applied entries have made, the same on every node that has
-//! applied as many.
+//! The replicated state machine. It is identical on all nodes with the same applied index.
 //!
-//! [`apply`] executes the entries of the log on the [`store`] of the keys and on the clients'
-//! [`sessions`], and says what came of each ([`outcome`]). The commands of a client reach it
-//! through one [`door`], which also runs their [`scripts`] and keeps [`leases`]; [`charter`] has
-//! what holds for all of it. [`digest`] hashes the state; [`snapshot`] says what it was at one
-//! index, and [`history`] what the last entries did to it.
+//! [`apply`] executes log entries on the key [`store`] and the client [`sessions`], and returns an
+//! [`outcome`] for each. Commands access the state only through [`door`], which also runs
+//! [`scripts`] and manages [`leases`]. [`charter`] holds the state's metadata, [`digest`] hashes
+//! the state, [`snapshot`] describes it at one index, and [`history`] records recent changes.
 
 pub mod apply;
 pub mod charter;
@@ -35,50 +33,51 @@ use crate::core::state::scripts::Scripts;
 use crate::core::state::sessions::{SessionBounds, Sessions};
 use crate::core::state::store::{HashSecret, Item, KeyHash, Store};
 
-/// What [`apply`](crate::core::state::apply::apply) changes, and nothing else does.
+/// The state machine. Only [`apply`](crate::core::state::apply::apply) changes its replicated
+/// parts.
 pub struct State {
     /// The keys and their values.
     pub store: Store,
-    /// What is remembered so that a write which is sent again is not applied again.
+    /// The client sessions, which deduplicate retried writes.
     pub sessions: Sessions,
-    /// What holds for all of it.
+    /// The cluster version and the database mapping.
     pub charter: Charter,
-    /// What commands of sessions have answered.
+    /// The replies of session commands, kept for retries.
     pub replies: Replies,
-    /// What the last entries did, for those who watch.
+    /// Recent changes, for watchers.
     pub history: History,
-    /// What the entry that was applied last has answered, if it was a command.
+    /// The reply of the last applied entry, if it was a command.
     pub reply: Vec<u8>,
-    /// Log time as a read is told it: it goes on between two entries.
+    /// The log time that reads observe. It also advances between entries.
     pub read_time: LogTimeMs,
-    /// How many keys were removed since the start because they had ended.
+    /// Number of keys expired since startup.
     pub ended: u64,
-    /// How many made room for others.
+    /// Number of keys evicted since startup.
     pub evicted: u64,
-    /// How much of a command is applied at once. While one [is midway](Slice::is_midway) the keys
-    /// are those of no index, and its entry is to be applied again.
+    /// How much of a command is applied at once. While a command [is midway](Slice::is_midway), the
+    /// keys correspond to no log index, and its entry must be applied again to continue.
     pub slice: Slice,
-    /// About how many keys entries have worked on since the start, beside one each.
+    /// Approximate number of keys accessed by entries since startup, excluding the first of each.
     pub further_keys: u64,
-    /// Room for the arguments of a command.
+    /// Reusable buffer for command arguments.
     args: Args,
-    /// What runs scripts.
+    /// The script interpreter.
     pub(in crate::core) scripts: Scripts,
-    /// For reads that ask for any key: the last random number.
+    /// State of the random number generator for reads such as `RANDOMKEY`.
     chance: Cell<u64>,
-    /// The bug that it shall have.
+    /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<crate::core::seeded::Bug>,
 }
 
 impl State {
-    /// The state before the first entry. `secret` keys the table.
+    /// Creates an empty state. `secret` keys the store's hash function.
     #[must_use]
     pub fn new(secret: impl Into<HashSecret>, bounds: SessionBounds) -> State {
         State::with_charter(Charter::default(), secret, bounds)
     }
 
-    /// The same with another charter, for the keys and sessions of a snapshot.
+    /// Creates an empty state with the given metadata, for loading a snapshot.
     #[must_use]
     pub fn with_charter(
         charter: Charter,
@@ -115,8 +114,8 @@ impl State {
         self.charter.hash(digest::state(self.store.digest(), self.sessions.digest()))
     }
 
-    /// The same, summed up from nothing: it takes a walk over the whole state. It differs from
-    /// [`hash`](State::hash) when memory was damaged.
+    /// Recomputes the state hash by scanning the whole state. It differs from [`hash`](State::hash)
+    /// if memory is corrupted.
     #[must_use]
     pub fn hash_from_scratch(&self) -> u64 {
         let (store, sessions) = (&self.store, &self.sessions);
@@ -124,8 +123,8 @@ impl State {
         self.charter.hash(contents)
     }
 
-    /// Bytes asked of the allocator: what `--memory-max` limits. The history has a limit of its
-    /// own: a key that was just replaced must not count twice.
+    /// Returns the allocated bytes that count against `--memory-max`. The history has its own
+    /// limit, so that an overwritten key does not count twice.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.store.bytes() + self.sessions.bytes() + self.replies.bytes()
@@ -137,7 +136,7 @@ impl State {
         scripts::steps_max(self.charter.version, &self.store)
     }
 
-    /// How many steps scripts have taken on this state, those that only read among them.
+    /// Returns the total steps executed by scripts, including read-only ones.
     #[inline]
     #[must_use]
     pub fn script_steps(&self) -> u64 {
@@ -151,7 +150,7 @@ impl State {
         self.get_hashed(self.store.hash(key), key)
     }
 
-    /// The same with what [`Store::hash`] has answered for the key.
+    /// Like `get`, with the key's [`Store::hash`] precomputed.
     #[inline]
     #[must_use]
     pub fn get_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<(LogIndex, &[u8])> {
@@ -167,7 +166,7 @@ impl State {
         self.store.read(if place == 0 { hash } else { self.store.hash_in(place, key) }, place, key)
     }
 
-    /// The item of a key of database 0, with what [`Store::hash`] has answered for the key.
+    /// Returns the item of a key in database 0, given the key's [`Store::hash`].
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
@@ -177,7 +176,7 @@ impl State {
         }
     }
 
-    /// Tells what the next entry did to keys: see [`History::read`].
+    /// Delivers the key changes of the next entry: see [`History::read`].
     pub fn read_history<'a>(
         &'a self,
         position: &mut Position,
@@ -191,7 +190,7 @@ impl State {
         })
     }
 
-    /// The same with what it says beside.
+    /// Like `read_history`, but also delivers keyspace notifications, pub/sub messages and gaps.
     pub fn read_whole_history<'a>(
         &'a self,
         position: &mut Position,
@@ -205,10 +204,10 @@ impl State {
         self.history.read(position, applied, find, each)
     }
 
-    /// A database, to look at.
+    /// Returns a read-only view of a database.
     #[must_use]
     pub fn view(&self, database: u8) -> View<'_> {
-        // Steps of the golden ratio, mixed: no two reads in a row choose alike.
+        // A golden-ratio sequence, mixed, so that consecutive reads get different values.
         let chance = self.chance.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.chance.set(chance);
         let chance = digest::mix(chance, chance.rotate_left(32) | 1);

@@ -1,48 +1,47 @@
-//! What an entry did to the state.
+//! The result of applying an entry.
 
 use kvorum_protocol::LogIndex;
 
 use crate::core::output::{Answer, Refusal};
 
-/// What an entry did, and which entry that was: a write that was sent twice takes effect by the
-/// first of its entries that is applied, and that one's outcome is the answer to all of them.
+/// The result of a write, and the entry that produced it. A retried write takes effect at its first
+/// applied entry, whose outcome answers all attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The entry that took effect.
     pub version: LogIndex,
-    /// What it did.
+    /// The result.
     pub applied: Applied,
 }
 
-/// What an entry did.
+/// The result of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// Nothing to answer: a no-op, or a change of members.
+    /// No result: a no-op or a membership change.
     Nothing,
     /// Values were stored, or a session was opened.
     Written,
     /// This many keys were removed.
     Deleted(u32),
-    /// A command or a transaction ran, and has answered `OK`. Until the next entry is applied, what
-    /// any has answered stands in [`State::reply`](super::State::reply).
+    /// A command or transaction replied `OK`. Every reply stays in
+    /// [`State::reply`](super::State::reply) until the next entry is applied.
     RepliedOk,
-    /// The same with null.
+    /// A command or transaction replied null.
     RepliedNull,
-    /// The same with a number that is not large.
+    /// A command or transaction replied with a 32-bit integer.
     RepliedNumber(i32),
-    /// The same with anything else, which is kept elsewhere if it has to be known again.
+    /// Any other reply. It is stored separately if a retry may need it.
     Replied,
-    /// Nothing: its session is over, or never was.
+    /// Not applied: the session has expired or is unknown.
     SessionExpired,
-    /// Nothing: its session has moved on, and does not know whether it was applied before.
+    /// Not applied: the sequence number is below the session's window, so it may be a retry.
     SequenceTooOld,
-    /// Nothing: the memory is full. A session does not record this outcome.
+    /// Not applied: the memory is full. A session does not record this outcome.
     MemoryFull,
 }
 
 impl Outcome {
-    /// What the client is told who waits for it. What a command has answered is `reply`, and is
-    /// appended to `values`.
+    /// Returns the answer for the client. A command's `reply` is appended to `values`.
     #[must_use]
     pub fn answer(self, reply: &[u8], values: &mut Vec<u8>) -> Answer {
         let version = self.version;

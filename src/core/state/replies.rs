@@ -1,4 +1,4 @@
-//! What commands of sessions have answered, for those who send them again.
+//! A cache of the replies of session commands, for answering retries.
 
 use std::collections::VecDeque;
 
@@ -10,19 +10,19 @@ use crate::core::state::outcome::Applied;
 /// A longer reply is not kept.
 const REPLY_BYTES_MAX: usize = 4096;
 
-/// All that are kept. Beyond it the oldest goes.
+/// Size limit of the cache. The oldest replies are dropped first.
 const ALL_BYTES_MAX: usize = 64 << 20;
 
-/// What one costs besides its bytes.
+/// Memory overhead per reply.
 const OVERHEAD_BYTES: usize = size_of::<(LogIndex, Box<[u8]>)>();
 
-/// For a write that was applied before, and whose reply is gone.
+/// The reply to a retry whose original reply is no longer cached.
 const GONE: &[u8] = b"-REPLYGONE the write was applied before, and its reply is not kept; \
     read what it has changed\r\n";
 
-/// Replies of the last commands, in the order of their entries. They follow from the entries alone,
-/// but are no part of the state hash or of snapshots: a node that has started from one says of
-/// older writes that their reply is gone, and applies none of them again.
+/// The replies of recent commands, in index order. They are deterministic, but not part of the
+/// state hash or of snapshots. A node started from a snapshot answers retries of older writes with
+/// `REPLYGONE`, and does not apply them again.
 #[derive(Default)]
 pub struct Replies {
     kept: VecDeque<(LogIndex, Box<[u8]>)>,
@@ -30,7 +30,7 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// What becomes of a reply: the shortest ones fit into the outcome itself.
+    /// Classifies a reply. The shortest ones are stored in the outcome itself.
     #[must_use]
     pub fn outcome(reply: &[u8]) -> Applied {
         match reply {
@@ -44,7 +44,7 @@ impl Replies {
         }
     }
 
-    /// Keeps what the entry at `index` has answered.
+    /// Caches the reply of the entry at `index`.
     pub fn keep(&mut self, index: LogIndex, reply: &[u8]) {
         if reply.len() > REPLY_BYTES_MAX {
             return;
@@ -57,7 +57,7 @@ impl Replies {
         }
     }
 
-    /// Puts into `out` what the entry at `index` has answered.
+    /// Writes the reply of the entry at `index` to `out`.
     pub fn recall(&self, index: LogIndex, applied: Applied, out: &mut Vec<u8>) {
         out.clear();
         match applied {
@@ -75,7 +75,7 @@ impl Replies {
         }
     }
 
-    /// Bytes asked of the allocator, about.
+    /// Returns the approximate allocated bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

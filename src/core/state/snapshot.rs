@@ -1,5 +1,5 @@
-//! What a snapshot says of itself: where in the log it was cut, and all that a node has to know
-//! beside keys and sessions to go on from there.
+//! The snapshot header: the snapshot's position in the log, and everything besides keys and
+//! sessions that a node needs to continue from there.
 //!
 //! ```text
 //!  0           8          16         24        28      32          40           48     56     64
@@ -7,10 +7,10 @@
 //! | end.index | end.term | end.time | end.crc | terms | hash_seed | state_hash | keys | list  |
 //! |    u64    |   u64    |   u64    |   u32   |  u32  |    u64    |    u64     | u64  | index |
 //! +-----------+----------+----------+---------+-------+-----------+------------+------+-------+
-//! behind it  per term: first index u64, term u64; then the member list, to the end
+//! then, per term: first index u64, term u64; then the member list, to the end
 //! ```
 //!
-//! All numbers are little-endian. `terms` says how many terms there are.
+//! All numbers are little-endian. `terms` is the number of terms.
 
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs, MemberList, Term};
 
@@ -25,22 +25,21 @@ const TERM_BYTES: usize = 16;
 /// The state of a node at one log index, without its keys and sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
-    /// The last batch that the snapshot covers: its index is that of the cut.
+    /// The last batch that the snapshot covers. Its index is the snapshot index.
     pub end: LogEnd,
-    /// The members in force at the cut.
+    /// The member list at the snapshot index.
     pub members: MemberList,
-    /// The index of the entry that names them; 0 when none does, as at the first boot of a copy.
+    /// The index of the member list's entry; 0 if it has none, as after a restore.
     pub members_index: LogIndex,
-    /// The first entry of each term up to the cut, as [`Terms`] holds them.
+    /// The first entry of each term up to the snapshot index, as [`Terms`] holds them.
     pub terms: Vec<(LogIndex, Term)>,
-    /// What the keys of a file were ordered by, as long as programs did so; 0 since then.
+    /// The seed that ordered the keys in files of older releases. Now always 0.
     pub hash_seed: u64,
-    /// The hash of the whole state at the cut, which all nodes of the cluster have in common.
+    /// The state hash at the snapshot index, which is equal on all nodes.
     pub state_hash: u64,
-    /// How many keys there were, with those that were due.
+    /// The number of keys, including expired ones not yet removed.
     pub keys: u64,
-    /// What holds for the state as a whole. It stands in front of the rest, and only from cluster
-    /// version 2 on.
+    /// The state's metadata. It is stored before the header, and only from cluster version 2 on.
     pub charter: Charter,
 }
 
@@ -104,19 +103,18 @@ impl SnapshotHead {
     }
 }
 
-/// The number at an offset of a layout whose length was checked: of the head, and of the headers
-/// in the file.
+/// Reads a little-endian `u32` at offset `at` of a header whose length has been checked.
 ///
 /// # Panics
-/// When `bytes` end before.
+/// When `bytes` is too short.
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(*bytes[at..].first_chunk().expect("within the fixed fields"))
 }
 
-/// The same for a longer one.
+/// Reads a little-endian `u64` at offset `at`.
 ///
 /// # Panics
-/// When `bytes` end before.
+/// When `bytes` is too short.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("within the fixed fields"))
 }

@@ -7,21 +7,21 @@ use kvorum_protocol::{Copies, LogIndex};
 use crate::core::output::ReplyTo;
 use crate::core::time::Instant;
 
-/// For whom to wait.
+/// The replication level that a request waits for.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait {
-    /// The entry.
+    /// The entry to wait for.
     pub index: LogIndex,
-    /// This node has to hold it durably.
+    /// Whether the entry must be durable on this node.
     pub here: bool,
-    /// How many others have to; more than there are means all of them.
+    /// Number of other members required. A number above the member count means all of them.
     pub others: usize,
-    /// After this time the answer is what is so then; `None`: there is no hurry.
+    /// After this time the reply reports the level reached so far. `None` waits indefinitely.
     pub timeout: Option<Duration>,
 }
 
 impl Wait {
-    /// Who of a cluster holds the entry, when its members hold these entries durably.
+    /// Counts the durable copies of the entry, given the members' durable indexes.
     fn copies(&self, own: LogIndex, others: &[LogIndex]) -> Copies {
         Copies {
             here: own >= self.index,
@@ -41,16 +41,16 @@ struct PendingWait {
     deadline: Instant,
 }
 
-/// All that wait.
+/// The pending `WAIT` and `WAITAOF` requests.
 #[derive(Debug, Default)]
 pub struct Waits {
     pending: Vec<PendingWait>,
-    /// Their first deadline; `None` when none of them has one.
+    /// The earliest deadline, if any request has one.
     earliest: Option<Instant>,
 }
 
 impl Waits {
-    /// What is so, if that is enough or there is no time; otherwise `to` waits from now on.
+    /// Returns the copies if they already satisfy `wait`. Otherwise queues the request.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -69,7 +69,7 @@ impl Waits {
         None
     }
 
-    /// Answers those that are fulfilled, and those whose time is over at `now`.
+    /// Answers the requests that are satisfied or have timed out at `now`.
     pub fn answer(
         &mut self,
         now: Option<Instant>,
@@ -91,18 +91,18 @@ impl Waits {
         self.earliest = (earliest < Instant::NEVER).then_some(earliest);
     }
 
-    /// Takes all that wait, whoever holds what.
+    /// Removes and returns all pending requests.
     pub fn take_all(&mut self) -> impl Iterator<Item = ReplyTo> {
         self.earliest = None;
         self.pending.drain(..).map(|pending| pending.to)
     }
 
-    /// How many wait.
+    /// Returns the number of pending requests.
     pub fn count(&self) -> usize {
         self.pending.len()
     }
 
-    /// When the first of them has waited long enough.
+    /// Returns the earliest deadline.
     pub fn deadline(&self) -> Instant {
         self.earliest.unwrap_or(Instant::NEVER)
     }

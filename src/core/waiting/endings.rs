@@ -1,9 +1,9 @@
-//! Keys and leases that end: removing them in the log, and reads at the moment of a deadline.
+//! Expiry of keys and leases: the leader's removal entries, and reads that meet an expired key.
 //!
-//! Log time decides which keys exist, and every batch has one. So the leader only has to see to it
-//! that log time goes on when somebody would notice: a read that finds a key due by the leader's
-//! clock waits for an entry with a later log time, as behind a write of its own. An idle cluster
-//! without deadlines writes nothing.
+//! Log time determines which keys exist, and every batch carries one. The leader only has to
+//! advance log time when a client could notice: a read that finds a key expired by the leader's
+//! clock waits for an entry with a later log time, as it would for its own write. An idle cluster
+//! without TTLs writes nothing.
 
 use std::time::Duration;
 
@@ -17,30 +17,30 @@ use crate::core::state::store::leases::id_of;
 use crate::core::state::store::{Item, KeyHash};
 use crate::core::time::{Instant, Now};
 
-/// So many keys one entry removes: applying it takes a fraction of a millisecond, and clients are
-/// served between two of them. It also removes as many as have got a deadline since the last one:
-/// however fast keys end, they are removed as fast.
+/// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
+/// clients are served between entries. The number of TTLs set since the last entry is added, so
+/// that removal keeps up with any expiry rate.
 const REMOVED_SOFT: usize = 384;
 
-/// The same while clients write, who are answered in the same turn.
+/// The base number while clients are writing, because their replies wait for the same turn.
 const REMOVED_BESIDE_WRITES: usize = 96;
 
-/// For each second that the first key is due, one entry removes so many more: a slow disk takes few
-/// entries a second.
+/// Additional keys per entry for each second that the oldest key is overdue. A slow disk commits
+/// few entries per second.
 const REMOVED_MORE_A_SECOND: u64 = 32;
 
-/// More are never removed at once.
+/// Maximum number of keys that one entry removes.
 const REMOVED_MAX: usize = 4096;
 
-/// The same in bytes of keys.
+/// Soft limit on the bytes of key names in one entry.
 const REMOVED_BYTES_SOFT: usize = 64 << 10;
 
-/// When to look again for keys that were due and could not be named.
+/// Delay before retrying a removal that could not be appended.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// When a leader has to name keys that are due: it wakes up for the first deadline, unless the
-    /// last entry that has named some is still on its way.
+    /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
+    /// previous removal entry is in flight.
     pub(in crate::core) fn ends_at(&self) -> Instant {
         let first = self.state.store.first_end().filter(|_| self.may_remove(self.removal));
         let look = self.lease_clock_at();
@@ -50,12 +50,12 @@ impl Node {
         self.ticked_at.after(left).min(look)
     }
 
-    /// Whether this node may name keys in an entry, behind the one at `last`.
+    /// Whether this node may append a removal entry, given the previous one at `last`.
     pub(in crate::core) fn may_remove(&self, last: LogIndex) -> bool {
         self.is_ready() && !self.is_transferring() && last <= self.log.applied()
     }
 
-    /// Names the keys and leases that are due in an entry.
+    /// Appends an entry that removes expired keys and leases.
     pub(in crate::core) fn end_due_keys(&mut self, now: &Now) {
         self.ticked_at = now.monotonic;
         let time = self.state.read_time;
@@ -70,7 +70,7 @@ impl Node {
         let has_writes = self.log.next_index() > self.removal.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut keys) = (0, 0);
-        // One lease is ended as a whole, however many keys it has.
+        // A lease expires atomically, however many keys it has.
         let leases = leases_until.into_iter().flat_map(|time| self.state.store.due_leases(time));
         let leases = leases.take_while(|item| {
             let fits = keys < removed_max;
@@ -86,7 +86,7 @@ impl Node {
             let (database, version) = (item.database(), item.version());
             Removed { database, version, key: item.key() }
         });
-        // Those that went with their database are swept away, without an entry.
+        // Keys of a flushed database are reclaimed without an entry.
         let mut removed = removed.peekable();
         if removed.peek().is_none() {
             return;
@@ -99,15 +99,15 @@ impl Node {
         }
     }
 
-    /// Puts an entry of the leader itself into the open batch, unless the log has no room for it.
+    /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
     pub(in crate::core) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
         let bytes = self.log.open_bytes() + command.encoded_len();
         self.room.holds(bytes).then(|| self.log.push(command))
     }
 
-    /// What a read at the leader has to wait for so that it finds no key whose deadline is over; 0
-    /// when it finds none anyway, and `None` when the log has no room for that at the moment.
-    /// `hash` is that of its key, if it is known.
+    /// Returns the index that a read on the leader must wait for so that it sees no expired key: 0
+    /// if it need not wait, and `None` if the log currently has no capacity for the entry. `hash`
+    /// is the hash of its key, if known.
     #[inline]
     pub(in crate::core) fn time_for(
         &mut self,
@@ -127,7 +127,7 @@ impl Node {
         self.time_behind(sees_due)
     }
 
-    /// The same for reads elsewhere, which may be of any key.
+    /// Like `time_for`, for reads on followers, which may access any key.
     pub(in crate::core) fn time_for_any(&mut self) -> Option<LogIndex> {
         self.time_behind(self.state.store.ends_by(self.state.read_time))
     }
@@ -140,9 +140,9 @@ impl Node {
         if may_see_due { self.bring_time_forward() } else { Some(LogIndex(0)) }
     }
 
-    /// Whether the leader has not applied yet what is decided, or what the ones before it have
-    /// left. Reads wait for that, and which keys it ends is not known before; none in a cluster of
-    /// the oldest version.
+    /// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
+    /// wait for these, and their TTLs are not known in advance. The oldest cluster version has no
+    /// TTLs.
     #[inline]
     fn lacks_entries(&self) -> bool {
         let RaftRole::Leader { first_index } = self.raft.role() else { return false };
@@ -150,9 +150,9 @@ impl Node {
             && self.state.charter.version > cluster_version::OLDEST
     }
 
-    /// An entry whose log time will be that of now, or a later one: the last one of the open batch,
-    /// or one that is made for it. `None` while the log has no room. On a full disk that may last:
-    /// 0, and the read is answered by the log time that there is.
+    /// Returns an entry whose log time will be at least the current time: the last one of the open
+    /// batch, or a new empty one. Returns `None` while the log has no capacity. On a full disk,
+    /// which may last, returns 0, so that the read is served at the existing log time.
     fn bring_time_forward(&mut self) -> Option<LogIndex> {
         self.clocks.promise(self.state.read_time);
         if self.log.open_bytes() > 0 {
@@ -162,7 +162,7 @@ impl Node {
     }
 }
 
-/// How many keys an entry removes at most when the first of them is due for so long.
+/// Returns the maximum number of keys for one entry, when the oldest is overdue by `late_ms`.
 fn removed_max(has_writes: bool, new_deadlines: usize, late_ms: u64) -> usize {
     let least = new_deadlines + if has_writes { REMOVED_BESIDE_WRITES } else { REMOVED_SOFT };
     let more = late_ms.saturating_mul(REMOVED_MORE_A_SECOND) / 1000;

@@ -21,7 +21,7 @@ use crate::core::waiting::memory::margin;
 const VICTIMS_MAX: usize = 1024;
 const URGENT_VICTIMS_MAX: usize = 8192;
 
-/// The same in bytes of key names.
+/// Soft limit on the bytes of key names in one entry.
 const VICTIM_KEY_BYTES_SOFT: usize = 256 << 10;
 
 /// LRU and LFU compare this many keys at a time, and evict at most one in `SAMPLE_PART` of them.

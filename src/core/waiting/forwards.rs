@@ -1,8 +1,9 @@
-//! Messages and replicated settings that a follower forwards to the leader. The leader appends an
-//! entry for each and returns its index; the follower replies when it has applied that entry.
+//! Pub/sub messages and replicated settings that a follower forwards to the leader. The leader
+//! appends an entry for each and returns its index; the follower replies when it has applied that
+//! entry.
 //!
-//! Nothing is sent twice: it might be published twice. What is lost on its way, or with its leader,
-//! is answered as a write whose outcome is open.
+//! Requests are never resent, because a message could be published twice. A request lost in transit
+//! or in a leader change fails like a write with an unknown outcome.
 
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{FORWARDED_BYTES_MAX, Limits};
@@ -14,28 +15,27 @@ use crate::core::node::{Node, Options, Violation, WriteOutcome};
 use crate::core::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::core::time::{Instant, Now};
 
-/// How many may wait at once.
+/// Maximum number of pending forwarded requests.
 const FORWARDS_MAX: usize = 4096;
 
-/// The answer to what another node has forwarded goes there and not to a connection: none has this
-/// name.
+/// The reply destination of requests that a follower has forwarded. It matches no connection.
 pub(super) const NOBODY: ReplyTo = ReplyTo::new(u64::MAX, u32::MAX);
 
-/// One of them.
+/// A forwarded request.
 #[derive(Debug)]
 struct Forward {
     id: u64,
     to: ReplyTo,
     deadline: Instant,
-    /// In which it was sent, and is an entry if it is one.
+    /// The term in which it was sent. Its entry, if any, has this term.
     term: Term,
-    /// The entry; `None` until the leader has said so.
+    /// The index of its entry; `None` until the leader replies.
     index: Option<LogIndex>,
     /// The reply once the entry is applied.
     reply: &'static [u8],
 }
 
-/// All that wait.
+/// The pending forwarded requests.
 #[derive(Debug, Default)]
 pub struct Forwards {
     waiting: Vec<Forward>,
@@ -43,14 +43,15 @@ pub struct Forwards {
 }
 
 impl Forwards {
-    /// When the first of them has waited long enough.
+    /// Returns the earliest deadline.
     pub fn deadline(&self) -> Instant {
         self.waiting.iter().map(|forward| forward.deadline).min().unwrap_or(Instant::NEVER)
     }
 }
 
 impl Node {
-    /// Hands a message to the leader; `None` when this is no message, or nobody would take it.
+    /// Forwards a command to the leader. Returns `None` if the command cannot be forwarded, or no
+    /// known leader supports it.
     #[cold]
     pub(in crate::core) fn forward(
         &mut self,
@@ -79,7 +80,7 @@ impl Node {
         Some(WriteOutcome::Forwarded)
     }
 
-    /// Another node asks this one, the leader, to publish a message.
+    /// Handles a request forwarded by a follower.
     pub(in crate::core) fn on_publish_request(
         &mut self,
         now: &Now,
@@ -94,7 +95,7 @@ impl Node {
         let command = Command::new(Op::Call(call));
         let index = match self.write(now, NOBODY, &command, &Options::default()) {
             WriteOutcome::Waiting(index) => index,
-            // Whoever led when it was sent leads no more, or has no room.
+            // This node is no longer the leader, or has no capacity.
             WriteOutcome::Later | WriteOutcome::Refused(_) | WriteOutcome::Forwarded => LogIndex(0),
         };
         let term = self.raft.term();
@@ -102,7 +103,7 @@ impl Node {
         Ok(())
     }
 
-    /// The leader has made a message an entry, or not: then `index` is 0.
+    /// Handles the leader's reply to a forwarded request. `index` is 0 if it was rejected.
     pub(in crate::core) fn on_publish_reply(&mut self, id: u64, index: LogIndex) {
         let waiting = &mut self.forwards.waiting;
         let Ok(at) = waiting.binary_search_by_key(&id, |forward| forward.id) else { return };
@@ -114,7 +115,7 @@ impl Node {
         self.replies.push(Reply { to: waiting.remove(at).to, answer });
     }
 
-    /// Answers for the messages that are applied, and for those that are lost.
+    /// Replies to the forwarded requests that have been applied or lost.
     pub(in crate::core) fn answer_forwards(&mut self, out: &mut Output) {
         if self.forwards.waiting.is_empty() {
             return;

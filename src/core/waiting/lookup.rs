@@ -1,4 +1,4 @@
-//! Answering a read from the state.
+//! Executes reads against the state.
 
 use kvorum_protocol::keyspace::Keyspace;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
@@ -10,7 +10,7 @@ use crate::core::state::State;
 use crate::core::state::store::KeyHash;
 use crate::core::values::Values;
 
-/// What GETs of these keys find.
+/// Looks up each key as a GET would.
 fn get_each<'a>(
     state: &'a State,
     keys: &KeyList<'_>,
@@ -19,7 +19,7 @@ fn get_each<'a>(
     state.store.prefetched(hashed).map(|(key, hash)| state.get_hashed(hash, key))
 }
 
-/// Appends the list of their values, or nothing.
+/// Appends the list of the keys' values. Appends nothing on error.
 fn get_many(state: &State, keys: &KeyList<'_>, out: &mut Vec<u8>) -> Result<(), Refusal> {
     let start = out.len();
     let count = u32::try_from(keys.len()).expect("bounded by KEYS_PER_READ_MAX");
@@ -38,13 +38,13 @@ fn length(state: &State, key: &[u8]) -> u64 {
     state.get(key).map_or(0, |(_, value)| value.len() as u64)
 }
 
-/// How many bytes of values a read answers.
+/// Returns the size of the values that a read would return.
 pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
     match read {
         Read::Get(key) => state.get(key).map_or(0, |(_, value)| value.len()),
         Read::GetMany(keys) => get_each(state, keys).flatten().map(|(_, value)| value.len()).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
-        // Whatever of its arguments is a key.
+        // Estimate by treating every argument as a key.
         Read::Call(call) => {
             let keys = state.view(call.database());
             let found = call.iter().skip(1).filter_map(|key| keys.find(key));
@@ -56,7 +56,7 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
     }
 }
 
-/// Answers a read other than a GET; lists are put together in `scratch`, which is empty before.
+/// Executes a read other than a GET. Replies are built in `scratch`, which must be empty.
 pub fn look_up<'a>(
     state: &'a State,
     read: &Read<'_>,
@@ -79,7 +79,7 @@ pub fn look_up<'a>(
     }
 }
 
-/// Lets commands that only read append their neutral reply.
+/// Executes read-only commands and appends their protocol-neutral reply.
 fn run_into(state: &State, read: &Read<'_>, out: &mut Vec<u8>) -> Result<(), Refusal> {
     let start = out.len();
     let mut args = Args::new();
@@ -99,8 +99,8 @@ fn run_into(state: &State, read: &Read<'_>, out: &mut Vec<u8>) -> Result<(), Ref
     Ok(())
 }
 
-/// Answers a read from the state as it is now, for later: `values` keeps what the answer refers to.
-/// `hash` is that of the key of a GET, if it is known.
+/// Executes a read now for delivery later, keeping the reply's bytes in `values`. `hash` is the
+/// hash of a GET's key, if known.
 #[inline]
 pub fn look_up_into(
     state: &State,

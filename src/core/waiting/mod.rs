@@ -1,16 +1,16 @@
-//! Requests that wait: for their place in the log, for copies on other disks, or to be sure that a
-//! read sees every write before it.
+//! Pending requests, which wait for log capacity, for replication, or for confirmation that a read
+//! is linearizable.
 //!
-//! - `writes` admits a write, and answers it: until then it stands in the `write_queue`.
-//! - `reads` answers a read, or lets it wait. A leader confirms its office for it in a round of
-//!   heartbeats (`read_rounds`); another node asks for the index that it has to have applied
-//!   (`read_index`), and waits for that (`read_queue`).
-//! - `raise` raises the cluster version for commands that need it; `endings` removes keys at their
-//!   deadline; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
+//! - `writes` admits and answers writes, which wait in the `write_queue`.
+//! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
+//!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
+//!   applied (`read_queue`).
+//! - `raise` raises the cluster version for commands that need it; `endings` removes expired keys;
+//!   `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
 //! - `lease_clock` keeps time in which no renewal was possible from counting against leases.
-//! - `forwards` has messages that are published at another node than the leader.
-//! - [`copies`]: WAIT, for more copies of a write that is done.
-//! - `lookup`: when to look for requests that have waited too long.
+//! - `forwards` sends pub/sub messages and settings from a follower to the leader.
+//! - [`copies`] implements `WAIT` and `WAITAOF`.
+//! - `lookup` executes reads against the state.
 
 pub mod copies;
 mod endings;

@@ -1,4 +1,4 @@
-//! Raising the cluster version, which new kinds of commands need.
+//! Raises the cluster version when a command needs a newer one.
 
 use kvorum_protocol::{Command, LogIndex, Op, Term, cluster_version};
 
@@ -6,9 +6,9 @@ use crate::core::node::Node;
 use crate::core::output::Refusal;
 
 impl Node {
-    /// Sees to it that the members compute what a command needs, and says no while one of them may
-    /// run a release that does not know it. Such a command raises the version as far as all members
-    /// go, so that it has what was corrected since.
+    /// Ensures that the cluster runs at least `version`, and fails while a member may not support
+    /// it. Raises to the highest version that all members support, so that the command gets later
+    /// fixes too.
     ///
     /// # Errors
     /// [`Refusal::OldMembers`].
@@ -39,7 +39,7 @@ impl Node {
         self.is_ready().then(|| in_force.max(self.raised).max(self.common_version()))
     }
 
-    /// The highest version that all members are known to compute.
+    /// Returns the highest version that all members are known to support.
     fn common_version(&self) -> u16 {
         let older = self.oldest_members(cluster_version::NEWEST);
         older
@@ -54,12 +54,12 @@ impl Node {
         self.log.push(&Command::new(Op::Raise { version, secret: &secret }))
     }
 
-    /// The first entry of a leader's term (Raft paper, section 8). It also tells the cluster
-    /// version: a cluster that has never decided anything begins with the newest one that its
-    /// members are known to compute, and with commands also while a member was not seen.
+    /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
+    /// cluster version. A new cluster starts at the highest version that all members are known to
+    /// support, and at least at `COMMANDS` unless a member is known to be older.
     pub(in crate::core) fn push_first_entry(&mut self) -> LogIndex {
         self.raised = 0;
-        // What was made in an earlier office may have been taken back, and never be applied.
+        // Entries from an earlier leadership may have been truncated and never be applied.
         (self.removal, self.eviction) = (LogIndex(0), LogIndex(0));
         let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
         if self.state.charter.version > cluster_version::OLDEST {

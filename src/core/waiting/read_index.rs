@@ -1,6 +1,6 @@
-//! Reads at a node that does not lead. It asks which index to wait for: the leader for a
-//! linearizable read (Raft thesis, section 6.4), or R voters for what they hold. All reads of a
-//! turn share a question.
+//! Reads on a follower or learner. The node queries which index to wait for: it asks the leader for
+//! a linearizable read (Raft thesis, section 6.4), or R voters for their last durable entries. All
+//! reads of a turn share one query.
 
 use std::time::Duration;
 
@@ -10,54 +10,53 @@ use crate::core::output::ReplyTo;
 use crate::core::time::Instant;
 use crate::core::waiting::read_queue::{LOOK_INTERVAL, OwnedRead};
 
-/// Questions that may be without an answer at once. Further reads gather in the next one.
+/// Maximum number of queries in flight. Further reads accumulate in the next query.
 const UNDER_WAY_MAX: usize = 64;
 
-/// How often the time for an answer doubles: up to far more than any link takes.
+/// Maximum number of times the retry timeout doubles, which takes it far beyond any link's latency.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// Who is asked.
+/// The target of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The leader, for what is committed.
+    /// The leader, for its commit index.
     Leader,
     /// This number of voters, for their last durable entry.
     Voters(usize),
 }
 
-/// A read that waits for an answer.
+/// A read that waits for the result of a query.
 #[derive(Debug)]
 pub struct AskedRead {
-    /// Where its answer goes.
+    /// The destination of the reply.
     pub to: ReplyTo,
-    /// What it reads.
+    /// The read.
     pub read: OwnedRead,
-    /// Its own condition: the state must have applied this.
+    /// An index that must also be applied before the read.
     pub after: LogIndex,
-    /// When it is given up.
+    /// When the read times out.
     pub deadline: Instant,
 }
 
-/// One question.
+/// One query, and the reads that share it.
 #[derive(Debug)]
 pub struct Ask {
     kind: Kind,
-    /// Changes with each repetition, so that an answer to an earlier one, which may come from a
-    /// leader that is none any more, never passes for this one's.
+    /// Changes with each retry, so that a late reply, possibly from a deposed leader, is ignored.
     id: Option<u64>,
     sent_at: Instant,
-    /// How often it was sent to the same leader. Each time its answer may take twice as long.
+    /// Number of attempts with the same leader. Each attempt doubles the timeout.
     times: u32,
     reads: Vec<AskedRead>,
     /// The earliest deadline of the reads.
     earliest: Instant,
-    /// Who has answered.
+    /// The members that have replied.
     heard: Vec<NodeId>,
-    /// The entries that they hold: wait for each.
+    /// The entries that they reported. The reads wait for all of them.
     targets: Vec<(Term, LogIndex)>,
 }
 
-/// The questions that have no complete answer.
+/// The pending queries.
 #[derive(Debug)]
 pub struct Asks {
     asks: Vec<Ask>,
@@ -67,12 +66,12 @@ pub struct Asks {
 }
 
 impl Asks {
-    /// No question yet. `first_id` is drawn, so that no two lives of a node share a number.
+    /// Creates an empty set. `first_id` is random, so that IDs do not repeat after a restart.
     pub fn new(first_id: u64) -> Asks {
         Asks { asks: Vec::new(), next_id: first_id, len: 0, key_bytes: 0 }
     }
 
-    /// Adds a read to the next question of this kind.
+    /// Adds a read to the next query of this kind.
     pub fn push(&mut self, kind: Kind, to: ReplyTo, read: &Read<'_>, at: (LogIndex, Instant)) {
         let (after, deadline) = at;
         let read = AskedRead { to, read: OwnedRead::new(read), after, deadline };
@@ -95,8 +94,8 @@ impl Asks {
         });
     }
 
-    /// Gives numbers to the questions that are new, or have been without an answer for
-    /// `patience`; `send` sends them, if it can. Those of a kind become one.
+    /// Sends the queries that are new or unanswered after `patience`, each with a fresh ID. `send`
+    /// returns false if it cannot send. Due queries of the same kind are merged.
     pub fn send(
         &mut self,
         now: Instant,
@@ -135,14 +134,14 @@ impl Asks {
         }
     }
 
-    /// Questions that were sent have to be sent again: the one who was asked leads no more.
+    /// Marks incomplete queries for resending, because the leader or its connection has changed.
     pub fn repeat(&mut self) {
         for ask in self.asks.iter_mut().filter(|ask| !ask.is_complete()) {
             (ask.id, ask.times) = (None, 0);
         }
     }
 
-    /// `from` holds this entry, and says so to the question `id`.
+    /// Records the entry that `from` reported for query `id`.
     pub fn answer(&mut self, id: u64, from: NodeId, term: Term, index: LogIndex) {
         let Some(ask) = self.asks.iter_mut().find(|ask| ask.id == Some(id)) else { return };
         if !ask.is_complete() && !ask.heard.contains(&from) {
@@ -151,7 +150,7 @@ impl Asks {
         }
     }
 
-    /// Takes the reads of a question that is answered, and whose every entry `is_here` by now.
+    /// Takes the reads of a completed query whose entries all satisfy `is_here`.
     pub fn take_ready(
         &mut self,
         is_here: impl Fn(Kind, Term, LogIndex) -> bool,
@@ -172,7 +171,7 @@ impl Asks {
         self.key_bytes -= reads.iter().map(|read| read.read.key_bytes()).sum::<usize>();
     }
 
-    /// Gives up what has waited too long.
+    /// Fails the reads that have timed out.
     pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
         for ask in self.asks.iter_mut().filter(|ask| ask.earliest <= now) {
             ask.reads.retain(|read| {
@@ -190,7 +189,7 @@ impl Asks {
         self.asks.retain(|ask| !ask.reads.is_empty());
     }
 
-    /// Gives up everything.
+    /// Fails all reads.
     pub fn void(&mut self, mut refuse: impl FnMut(ReplyTo)) {
         for ask in std::mem::take(&mut self.asks) {
             ask.reads.iter().for_each(|read| refuse(read.to));
@@ -198,9 +197,9 @@ impl Asks {
         (self.len, self.key_bytes) = (0, 0);
     }
 
-    /// When something should be sent again or given up.
+    /// Returns the time of the next retry or timeout.
     pub fn deadline(&self, patience: Duration) -> Instant {
-        // What was never sent waits for somebody to ask, which is no matter of time.
+        // An unsent query waits for a leader, not for a timer.
         let repeat = |ask: &Ask| match ask.id {
             Some(_) if !ask.is_complete() => ask.answer_due(patience),
             _ => Instant::NEVER,
@@ -209,19 +208,19 @@ impl Asks {
         self.asks.iter().map(due).min().unwrap_or(Instant::NEVER)
     }
 
-    /// How many reads wait.
+    /// Returns the number of pending reads.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Bytes of the keys that they ask for.
+    /// Returns the total size of their keys.
     pub fn key_bytes(&self) -> usize {
         self.key_bytes
     }
 }
 
 impl Ask {
-    /// When to ask again.
+    /// Returns the time of the next retry.
     fn answer_due(&self, patience: Duration) -> Instant {
         let doublings = self.times.saturating_sub(1).min(DOUBLINGS_MAX);
         self.sent_at.after(patience * (1 << doublings))

@@ -13,13 +13,13 @@ use crate::core::waiting::read_rounds::Condition;
 /// A read that may be answered once its index is applied, from exactly that state.
 #[derive(Debug)]
 pub struct PendingRead {
-    /// Where the answer goes.
+    /// The destination of the reply.
     pub to: ReplyTo,
-    /// What was asked.
+    /// The read.
     pub read: OwnedRead,
-    /// What has to be confirmed besides, if anything.
+    /// The leadership confirmation that the read also needs, if any.
     pub condition: Option<Condition>,
-    /// When it is given up.
+    /// When the read times out.
     pub deadline: Instant,
 }
 
@@ -59,7 +59,7 @@ impl OwnedRead {
         self.keys.len()
     }
 
-    /// What was asked.
+    /// Returns the borrowed form of the read.
     pub fn borrow(&self) -> Read<'_> {
         let list =
             || KeyList::decode_for_read(&self.keys).expect("it was a list when it was stored");
@@ -77,14 +77,14 @@ impl OwnedRead {
     }
 }
 
-/// What has waited too long is given up this much late, at most.
+/// Minimum interval between scans for timed-out requests, and so the maximum delay of a timeout.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// When to look for what has waited too long, though not at every deadline: they may be many and
-/// close together, and a look takes long.
+/// Schedules scans for timed-out requests. Scans are slow and deadlines may be dense, so not every
+/// deadline gets its own scan.
 #[derive(Debug)]
 pub struct Look {
-    /// At most `LOOK_INTERVAL` after the earliest deadline of what waits.
+    /// At most `LOOK_INTERVAL` after the earliest deadline.
     at: Instant,
 }
 
@@ -95,18 +95,18 @@ impl Default for Look {
 }
 
 impl Look {
-    /// Something waits until `deadline`.
+    /// Registers a deadline.
     #[inline]
     pub fn note(&mut self, deadline: Instant) {
         self.at = self.at.min(deadline);
     }
 
-    /// When there is something to look at.
+    /// Returns the time of the next scan.
     pub fn deadline(&self) -> Instant {
         self.at
     }
 
-    /// After a look: the earliest deadline that was met.
+    /// Schedules the next scan, given the earliest deadline that remains.
     pub fn again(&mut self, earliest: Instant, now: Instant) {
         self.at = earliest.max(now.after(LOOK_INTERVAL));
         if earliest == Instant::NEVER {
@@ -128,7 +128,7 @@ pub struct PendingReads {
 }
 
 impl PendingReads {
-    /// A read waits for `index`.
+    /// Queues a read until `index` is applied.
     pub fn push(&mut self, index: LogIndex, read: PendingRead) {
         self.look.note(read.deadline);
         self.key_bytes += read.read.key_bytes();
@@ -157,7 +157,7 @@ impl PendingReads {
         Some(read)
     }
 
-    /// How many reads wait.
+    /// Returns the number of pending reads.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -169,12 +169,12 @@ impl PendingReads {
         self.key_bytes
     }
 
-    /// When [`time_out`](PendingReads::time_out) has something to look at.
+    /// Returns when [`time_out`](PendingReads::time_out) is next due.
     pub fn deadline(&self) -> Instant {
         self.look.deadline()
     }
 
-    /// Gives up what has waited too long.
+    /// Fails the reads that have timed out.
     pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
         if self.deadline() > now {
             return;
@@ -191,7 +191,7 @@ impl PendingReads {
         self.look.again(earliest, now);
     }
 
-    /// Gives up what waits for a confirmation, because the node does not lead any more.
+    /// Fails the reads that need a leadership confirmation, after leadership is lost.
     pub fn void_conditional(&mut self, mut refuse: impl FnMut(ReplyTo)) {
         self.retain(|read| {
             if read.condition.is_some() {

@@ -1,11 +1,10 @@
-//! Reads at the leader: answered from the state at once, and held back until a round of
-//! heartbeats that began after they came has shown that the node still leads (Raft paper, section
-//! 8; thesis, section 6.4). One round confirms all reads of a turn.
+//! Reads on the leader. They execute immediately, and their replies are held until a heartbeat
+//! round that started after their arrival confirms leadership (Raft paper, section 8; thesis,
+//! section 6.4). One round confirms all reads of a turn.
 //!
-//! Taking the answer at once and not after the round keeps the order of a connection: a write
-//! behind the read does not change what the read has seen. And it is linearizable: nobody else
-//! can have led, and answered a write, before the read came, if a majority still followed this
-//! leader after it came.
+//! Executing before the round preserves the order on a connection: a later write cannot affect the
+//! read. It is also linearizable: if a majority still followed this leader after the read arrived,
+//! no newer leader can have acknowledged a write before it arrived.
 
 use std::collections::VecDeque;
 
@@ -16,7 +15,7 @@ use crate::core::time::Instant;
 use crate::core::values::Values;
 use crate::core::waiting::read_queue::LOOK_INTERVAL;
 
-/// What confirms a read: a number of voters, in this round or a later one.
+/// The confirmation that a read needs: a number of voters, in this round or a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     /// The round.
@@ -28,25 +27,25 @@ pub struct Condition {
 /// How many voters have to confirm something, the leader included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
-    /// A majority of those that are voters by then: one of an earlier list could miss that others
-    /// have elected another leader.
+    /// A majority of the voters at the time of confirmation. A majority of an earlier list could
+    /// miss the election of another leader.
     Majority,
     /// This many.
     Count(usize),
 }
 
-/// A follower that wants to know what to wait for.
+/// A follower's read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// Who.
+    /// The follower.
     pub by: NodeId,
-    /// The number of its question.
+    /// The request ID.
     pub id: u64,
-    /// The answer.
+    /// The read index to return.
     pub index: LogIndex,
 }
 
-/// What waits for one condition.
+/// The replies that wait for one condition.
 #[derive(Debug)]
 struct Held {
     condition: Condition,
@@ -63,21 +62,21 @@ struct Held {
 pub struct Rounds {
     /// The last round that was begun.
     begun: u64,
-    /// In the order in which they came.
+    /// In arrival order.
     held: VecDeque<Held>,
     replies: usize,
     value_bytes: usize,
-    /// Room for the next one.
+    /// A released `Held`, kept to reuse its buffers.
     spare: Option<Held>,
 }
 
 impl Rounds {
-    /// The condition of a read that comes now: no round that has begun already is good enough.
+    /// Returns the condition for a read that arrives now. Rounds already started cannot confirm it.
     pub fn condition(&self, voters: Needed) -> Condition {
         Condition { round: self.begun + 1, voters }
     }
 
-    /// Where an answer under this condition is put: its bytes go to the returned buffer.
+    /// Returns the group of replies for `condition`, creating it if necessary.
     fn held(&mut self, condition: Condition) -> &mut Held {
         let at = self.held.iter().rposition(|held| held.condition == condition);
         let at = at.unwrap_or_else(|| {
@@ -96,7 +95,7 @@ impl Rounds {
         &mut self.held[at]
     }
 
-    /// Holds an answer back; `write` puts its bytes together.
+    /// Holds a reply until `condition` is met. `write` builds the reply.
     pub fn hold(
         &mut self,
         condition: Condition,
@@ -115,12 +114,12 @@ impl Rounds {
         answer
     }
 
-    /// Holds the answer to a follower back.
+    /// Holds a follower's read index until `condition` is met.
     pub fn hold_asked(&mut self, condition: Condition, asked: Asked) {
         self.held(condition).asked.push(asked);
     }
 
-    /// The round to begin now, if anything waits for one that has not begun.
+    /// Starts a round and returns its number, if any reply is waiting for a new one.
     pub fn begin(&mut self) -> Option<u64> {
         let waits = self.held.iter().any(|held| held.condition.round > self.begun);
         if !waits {
@@ -135,8 +134,7 @@ impl Rounds {
         self.begun
     }
 
-    /// Releases what is confirmed, as `is_confirmed` judges. True when `out` is full before the
-    /// end.
+    /// Releases the replies whose condition `is_confirmed`. Returns true if `out` fills up first.
     pub fn release(
         &mut self,
         out: &mut Output,
@@ -165,7 +163,7 @@ impl Rounds {
         false
     }
 
-    /// Whether nothing waits.
+    /// Whether no replies are held.
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
@@ -180,12 +178,12 @@ impl Rounds {
         self.value_bytes
     }
 
-    /// When the first of them has waited too long.
+    /// Returns the earliest deadline.
     pub fn deadline(&self) -> Instant {
         self.held.iter().map(|held| held.earliest).min().unwrap_or(Instant::NEVER)
     }
 
-    /// Gives up what has waited too long.
+    /// Fails the reads that have timed out.
     pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
         for held in self.held.iter_mut().filter(|held| held.earliest <= now) {
             held.earliest = Instant::NEVER;
@@ -201,7 +199,7 @@ impl Rounds {
         }
     }
 
-    /// Everything that is held back, as the node does not lead any more.
+    /// Fails all held reads after leadership is lost.
     pub fn void(self, mut refuse: impl FnMut(ReplyTo, Refusal)) {
         for held in self.held {
             for (reply, _) in held.replies {

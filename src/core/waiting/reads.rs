@@ -1,4 +1,4 @@
-//! Reads, on the leader and elsewhere.
+//! The read path on leaders and followers.
 
 use std::time::Duration;
 
@@ -22,20 +22,19 @@ use crate::core::waiting::read_index::Kind;
 use crate::core::waiting::read_queue::{OwnedRead, PendingRead};
 use crate::core::waiting::read_rounds::{Asked, Condition, Needed};
 
-/// Reads that may wait, of all connections together.
+/// Maximum number of pending reads across all connections.
 const WAITING_READS_MAX: usize = 1 << 18;
 
-/// Bytes of keys that they may ask for, and of values that may be held back for them, beyond
-/// which no further one may begin to wait.
+/// No further read is queued once the keys and held values of pending reads reach this size.
 const WAITING_READS_BYTES_SOFT: usize = 32 << 20;
 
 impl Node {
-    /// Answers a read, or lets it wait: for its R, and until [`Asker::after`] is applied, so that
-    /// it sees that write and nothing behind it. `scratch` takes the bytes of answers that are put
-    /// together.
+    /// Answers a read, or defers it until its quorum is reached and [`Asker::after`] is applied, so
+    /// that it sees that write and no later write of its connection. Replies are built in
+    /// `scratch`.
     ///
     /// # Errors
-    /// A refusal.
+    /// The reason for rejecting the read.
     #[inline(always)]
     pub fn read<'a>(
         &'a mut self,
@@ -60,8 +59,7 @@ impl Node {
         look_up(&self.state, read, scratch).map(|response| ReadOutcome::Ready(response, None))
     }
 
-    /// Whether a read is a GET that surely waits for nothing, as most are: the short form of
-    /// [`defer`](Node::defer).
+    /// Whether a read is a GET that need not wait. The fast path around [`defer`](Node::defer).
     #[inline]
     fn is_plain_get(&self, asker: &Asker, read: &Read<'_>) -> bool {
         let needs_nobody = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
@@ -76,7 +74,7 @@ impl Node {
         matches!(read, Read::Get(_)) && needs_nobody && is_applied && !self.is_loading()
     }
 
-    /// Lets a read wait, or refuses it; `None` when the state can answer it now.
+    /// Defers or rejects a read. Returns `None` if it can be answered now.
     fn defer(
         &mut self,
         now: &Now,
@@ -92,10 +90,10 @@ impl Node {
             Err(refusal) => return Some(Err(refusal)),
         };
         let is_local = quorum == Quorum::Count(1);
-        // Whoever is the only voter, and leads, asks nobody.
+        // A leader that is the only voter needs no confirmation.
         let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
         let mut after = asker.after.max(self.first_readable());
-        // Another member may have applied more, and shown it.
+        // Another member may already have applied and returned later entries.
         if !is_local && self.is_between_slices() {
             after = after.max(self.log.committed());
         }
@@ -108,7 +106,7 @@ impl Node {
             seeded!(self, ReadsBeforeNoop, first_index = LogIndex(0));
             after = after.max(first_index);
             if quorum != Quorum::Majority {
-                // Whatever a voter that still follows holds, it got from this log.
+                // Every entry on a voter that still follows this leader came from this log.
                 after = after.max(LogIndex(self.log.next_index().0 - 1));
             }
             seeded!(self, ReadsWithoutRound, is_confirmed = true);
@@ -138,7 +136,7 @@ impl Node {
         None
     }
 
-    /// Whether the keys that a read lists are in order; if not, that is begun.
+    /// Whether the ordered key index that a read needs is ready. If not, starts building it.
     #[inline]
     pub fn has_order_for(&mut self, read: &Read<'_>) -> bool {
         match read {
@@ -170,8 +168,8 @@ impl Node {
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 
-    /// At the leader of others: answers now, and holds the answer back until `needed` voters have
-    /// confirmed that this node leads.
+    /// Executes a read on a cluster's leader, and holds the reply until `needed` voters have
+    /// confirmed the leadership.
     fn hold(
         &mut self,
         needed: Needed,
@@ -202,7 +200,7 @@ impl Node {
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 
-    /// At another node: the read waits for what the leader, or R voters, will name.
+    /// Queues a read on a follower until the leader, or R voters, report the index to wait for.
     fn ask_and_wait(
         &mut self,
         quorum: Quorum,
@@ -226,8 +224,8 @@ impl Node {
         Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
     }
 
-    /// Whether a read that waits for `after` is one too many, so that [`read`](Node::read) would
-    /// say [`Later`](ReadOutcome::Later).
+    /// Whether the limit on pending reads would make [`read`](Node::read) return
+    /// [`Later`](ReadOutcome::Later) for a read that waits for `after`.
     #[inline]
     #[must_use]
     pub fn is_full_of_reads(&self, after: LogIndex) -> bool {
@@ -248,7 +246,7 @@ impl Node {
 
     // The leader's rounds
 
-    /// Asks the others whether this node still leads, if reads wait for that.
+    /// Starts a heartbeat round if reads are waiting for one.
     pub(in crate::core) fn begin_round(&mut self) {
         let leading = self.leading.as_mut().expect("a leader leads");
         if leading.rounds.begin().is_some() {
@@ -267,7 +265,7 @@ impl Node {
         Electorate { voters: self.raft.voters().len(), own: self.own_votes() }
     }
 
-    /// Releases what is confirmed; true when `out` is full first.
+    /// Releases the confirmed reads. Returns true if `out` fills up first.
     pub(in crate::core) fn release_reads(&mut self, out: &mut Output) -> bool {
         let Some(mut leading) = self.leading.take_if(|leading| !leading.rounds.is_empty()) else {
             return false;
@@ -283,7 +281,7 @@ impl Node {
         let is_news = leading.told_commit < self.log.committed();
         self.leading = Some(leading);
         if !answers.is_empty() && is_news {
-            // Who waits for an index has to hear that it is committed.
+            // The follower cannot apply the read index until it learns that it is committed.
             self.send_heartbeats();
         }
         let term = self.raft.term();
@@ -295,10 +293,10 @@ impl Node {
 
     pub(in crate::core) fn on_read_index_request(&mut self, from: NodeId, id: u64) {
         let RaftRole::Leader { first_index } = self.raft.role() else { return };
-        // Everything that any earlier leader has committed stands before the no-op.
+        // All entries committed by earlier leaders precede the no-op.
         let index = self.log.committed().max(first_index);
         seeded!(self, ReadsBeforeNoop, index = self.log.committed());
-        // Who gets no answer asks again.
+        // The follower retries if it gets no reply.
         let Some(time) = self.time_for_any() else { return };
         let index = index.max(time);
         let leading = self.leading.as_mut().expect("a leader leads");
@@ -331,14 +329,14 @@ impl Node {
         self.steps() >= steps_end
     }
 
-    // Questions from elsewhere
+    // Read index queries on followers
 
-    /// How long a question may stay without an answer before it is repeated.
+    /// Returns the initial retry timeout of a query.
     pub(in crate::core) fn ask_patience(&self) -> Duration {
         self.config.heartbeat * 3
     }
 
-    /// Sends the questions of the turn.
+    /// Sends the queries of this turn.
     pub(in crate::core) fn ask(&mut self) {
         let (patience, term, leader) = (self.ask_patience(), self.raft.term(), self.raft.leader());
         let mut sent = Vec::new();
@@ -366,13 +364,13 @@ impl Node {
         }
     }
 
-    /// Reads whose question is answered wait for their index like all others.
+    /// Moves the reads of completed queries to the queue of reads that wait for an index.
     pub(in crate::core) fn settle_asks(&mut self) {
         loop {
             let applied = self.log.applied();
             let applied_term = self.log.terms().term_at(applied).expect("it is in the log");
             seeded!(self, FollowerReadsAtOnce, applied_term = kvorum_protocol::Term(u64::MAX));
-            // An entry of a later term was applied: what is not here of an earlier one is lost.
+            // Once an entry of a later term is applied, a missing entry of an earlier term is lost.
             let is_here = |kind, term, index| match kind {
                 Kind::Leader => true,
                 Kind::Voters(_) => applied >= index || applied_term > term,
@@ -390,12 +388,12 @@ impl Node {
     }
 }
 
-/// Who confirms reads.
+/// The voters that confirm reads.
 #[derive(Clone, Copy)]
 struct Electorate {
     /// How many voters there are.
     voters: usize,
-    /// What the leader itself counts for.
+    /// The leader's own weight: 0 or 1.
     own: usize,
 }
 

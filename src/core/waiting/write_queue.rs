@@ -1,11 +1,10 @@
-//! Writes in the log whose answer is due.
+//! Writes that are in the log and await their reply.
 //!
-//! Most wait for exactly a majority, which is what commits them: they are answered when they are
-//! applied. Some are answered earlier or later (W below or above a majority) and stand in queues
-//! of their own, one for each W, so that the common ones pay nothing for them. When voters go, a
-//! W that was a majority may be more than one: who has asked for that number still gets it.
-//! Who is answered early is told the version alone: nobody may ask for that whose answer depends
-//! on the state.
+//! Most writes wait for a majority, and are answered when they are applied. Writes with a lower or
+//! higher W use one separate queue per W, so that they do not slow down the common case. If voters
+//! are removed, a numeric W that was a majority may exceed the new one; it is still honoured. An
+//! early reply contains only the version, so it is not allowed for writes whose reply depends on
+//! the state.
 
 use std::collections::VecDeque;
 
@@ -16,20 +15,20 @@ use crate::core::time::Instant;
 use crate::core::waiting::read_queue::Look;
 use crate::core::waiting::read_rounds::Needed;
 
-/// W of a write that waits for all voters, however many they are by then.
+/// The W of a write that waits for all voters, whatever their number is by then.
 pub const ALL_VOTERS: usize = usize::MAX;
 
-/// A write that waits.
+/// A pending write.
 #[derive(Debug)]
 struct PendingWrite {
     index: LogIndex,
     to: ReplyTo,
     deadline: Instant,
-    /// Its W, if that is a number and not just what commits it.
+    /// Its W, if given as a number and not as a majority.
     voters: Option<usize>,
-    /// That was less than a majority when it was admitted: it need not be committed.
+    /// Its W was below a majority at admission, so it can be answered before it is committed.
     is_early: bool,
-    /// What is to be answered, once it is applied.
+    /// The reply, once the write is applied.
     answer: Option<Answer>,
 }
 
@@ -39,16 +38,16 @@ struct OtherQueue {
     voters: usize,
     /// In the order of their indexes.
     writes: VecDeque<PendingWrite>,
-    /// How many of them have their answer.
+    /// How many of them have been applied.
     applied: usize,
 }
 
-/// All writes that wait.
+/// All pending writes.
 #[derive(Debug)]
 pub struct PendingWrites {
-    /// How many voters commit.
+    /// The number of voters needed to commit.
     majority: usize,
-    /// Those that a commit answers, in the order of their indexes.
+    /// The writes that are answered on commit, in index order.
     common: VecDeque<PendingWrite>,
     /// The others, by their W.
     others: Vec<OtherQueue>,
@@ -56,7 +55,7 @@ pub struct PendingWrites {
 }
 
 impl PendingWrites {
-    /// Nothing waits. `majority` voters commit.
+    /// Creates empty queues for a cluster in which `majority` voters commit.
     pub fn new(majority: usize) -> PendingWrites {
         PendingWrites {
             majority,
@@ -66,13 +65,13 @@ impl PendingWrites {
         }
     }
 
-    /// Another number of voters commits from now on. Whoever waits for a majority waits for that;
-    /// who waits for a higher number goes on to wait for that many.
+    /// Sets the size of a majority. Writes that wait for a majority use the new size; writes with a
+    /// higher numeric W keep it.
     pub fn set_majority(&mut self, majority: usize) {
         let falls = majority < self.majority;
         self.majority = majority;
         if !falls {
-            // What a commit answers stays so: it takes more than was asked for.
+            // A commit now needs at least as many voters as the queued writes asked for.
             return;
         }
         let is_above = |write: &PendingWrite| write.voters.is_some_and(|voters| voters > majority);
@@ -88,7 +87,7 @@ impl PendingWrites {
         }
     }
 
-    /// The write at `index` waits for the durable copies that are `needed`.
+    /// Queues the write at `index` until it has the `needed` durable copies.
     #[inline]
     pub fn push(&mut self, index: LogIndex, needed: Needed, to: ReplyTo, deadline: Instant) {
         self.look.note(deadline);
@@ -115,8 +114,9 @@ impl PendingWrites {
         &mut self.others[at].writes
     }
 
-    /// The entry at `index` was applied; answers who is to be told so now. A write with a W of
-    /// its own keeps its answer until that is reached: `answer` is told whether it is due.
+    /// Notes that the entry at `index` was applied, and returns the reply if it is due now. A write
+    /// with another W keeps its reply until W is reached. The argument of `answer` is whether the
+    /// reply is due.
     #[inline]
     pub fn applied(
         &mut self,
@@ -156,7 +156,7 @@ impl PendingWrites {
         Some(write.to.connection)
     }
 
-    /// How many writes wait.
+    /// Returns the number of pending writes.
     #[inline]
     pub fn count(&self) -> usize {
         self.common.len() + self.others.iter().map(|queue| queue.writes.len()).sum::<usize>()
@@ -186,12 +186,12 @@ impl PendingWrites {
         None
     }
 
-    /// When [`time_out`](PendingWrites::time_out) has something to look at.
+    /// Returns when [`time_out`](PendingWrites::time_out) is next due.
     pub fn deadline(&self) -> Instant {
         self.look.deadline()
     }
 
-    /// Gives up what has waited too long: it stays in the log, without anybody to answer.
+    /// Fails the writes that have timed out. Their entries stay in the log.
     pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
         if self.deadline() > now {
             return;
@@ -220,7 +220,7 @@ impl PendingWrites {
         self.look.again(earliest, now);
     }
 
-    /// Takes everybody who waits: leadership is lost, and other entries may come in their place.
+    /// Removes all pending writes after leadership is lost, because their entries may be replaced.
     pub fn drain(&mut self) -> impl Iterator<Item = ReplyTo> {
         let others = self.others.drain(..).flat_map(|queue| queue.writes);
         self.common.drain(..).chain(others).map(|write| write.to)

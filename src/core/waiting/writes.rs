@@ -1,9 +1,9 @@
-//! Admitting writes, and answering them.
+//! Admits writes and replies to them.
 //!
-//! With W below a majority a write is answered before it is committed, if its answer is certain by
-//! then: that of a SET, whose version is the entry's index. What depends on the state (how many
-//! keys a DELETE removes, whether a write of a session is a retry) waits until it is committed: W
-//! is a majority there.
+//! With W below a majority, a write is answered before it is committed if its reply is already
+//! known, as for a SET, whose version is its entry's index. A write whose reply depends on the
+//! state (the key count of a DELETE, or whether a session write is a retry) always waits for at
+//! least a majority.
 
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, COMMAND_BYTES_MAX};
 use kvorum_protocol::{Command, Copies, LogIndex, Quorum};
@@ -17,14 +17,14 @@ use crate::core::waiting::copies::Wait;
 use crate::core::waiting::read_rounds::Needed;
 use crate::core::waiting::write_queue::ALL_VOTERS;
 
-/// Bytes of writes that may be open or on their way to the disk. Beyond it further writes wait at
-/// their connections, and reads go on.
+/// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
+/// backpressure while reads continue.
 const LOG_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// The same for writes that are not decided: a leader that has lost its followers takes no more.
+/// Maximum bytes of uncommitted writes, which stops a leader that has lost its followers.
 const UNDECIDED_BYTES_MAX: usize = 64 << 20;
 
-/// Requests that may wait for copies, of all connections together.
+/// Maximum number of pending `WAIT` and `WAITAOF` requests across all connections.
 const PENDING_WAITS_MAX: usize = 1 << 16;
 
 const _: () = assert!(COMMAND_BYTES_MAX < u32::MAX as usize);
@@ -40,7 +40,7 @@ impl Node {
         room.saturating_sub(self.log.open_bytes()).min(memory.try_into().unwrap_or(usize::MAX))
     }
 
-    /// Admits a write into the log, or says why not.
+    /// Admits a write into the log, or returns why it was not admitted.
     #[inline]
     pub fn write(
         &mut self,
@@ -59,7 +59,7 @@ impl Node {
         if self.is_transferring() || self.is_backlogged() {
             return WriteOutcome::Later;
         }
-        // Before the room is looked at: each record needs its own header and padding.
+        // Seal before checking the capacity: each record needs its own header and padding.
         if self.log.open_bytes() >= BATCH_BYTES_SOFT {
             self.seal_open(self.raft.term(), now);
         }
@@ -90,7 +90,7 @@ impl Node {
         WriteOutcome::Waiting(index)
     }
 
-    /// How many durable copies the write waits for, if it may be admitted.
+    /// Validates a write and returns the number of durable copies that it waits for.
     #[inline]
     fn admit(&mut self, command: &Command<'_>, options: &Options) -> Result<Needed, Refusal> {
         if !self.raft.is_leader() {
@@ -103,7 +103,7 @@ impl Node {
             return Err(Refusal::RequestTooLarge);
         }
         let majority = majority(self.raft.voters().len());
-        // A write of a session that is lost with its leader, and sent again, is applied later.
+        // A session write that is lost with its leader and retried is applied at a later index.
         let may_be_retried = command.session.is_some();
         seeded!(self, SessionAnswersBeforeCommit, may_be_retried = false);
         let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
@@ -111,7 +111,7 @@ impl Node {
         Ok(match quorum {
             _ if waits_for_commit && voters < majority => Needed::Majority,
             Quorum::Majority => Needed::Majority,
-            // Whoever is alone is all and a majority; of two or more, another one may join.
+            // With one voter, all equals a majority. With more, `All` includes voters added later.
             Quorum::All if voters == 1 => Needed::Majority,
             Quorum::All => Needed::Count(ALL_VOTERS),
             Quorum::Count(_) => Needed::Count(voters),
@@ -126,7 +126,7 @@ impl Node {
         }
         let all = self.raft.voters().len();
         let held: Vec<_> = (1..=all).map(|voters| self.held_by(voters)).collect();
-        // Of voters that are none any more nobody can say what they hold.
+        // A W above the current number of voters cannot be reached.
         let held_by = |voters| match voters {
             ALL_VOTERS => held[all - 1],
             voters => held.get(voters - 1).copied().unwrap_or_default(),
@@ -142,11 +142,12 @@ impl Node {
         }
     }
 
-    /// Who holds an entry durably: at once if that is enough, otherwise (`None`) through
-    /// [`Output::replies`] as soon as it is, or when the time is over. Only a leader knows.
+    /// Returns the durable copies of an entry if they satisfy `wait`. Otherwise returns `None`, and
+    /// the reply arrives in [`Output::replies`] once they do or the wait times out. Only a leader
+    /// can answer.
     ///
     /// # Errors
-    /// A refusal.
+    /// This node is not the leader, or too many waits are pending.
     pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
         if !self.raft.is_leader() {
             return Err(self.not_leader());
@@ -160,7 +161,7 @@ impl Node {
         Ok(self.waits.admit(now.monotonic, to, wait, own, &others))
     }
 
-    /// Answers those that wait for copies: also those that have waited long enough at `now`.
+    /// Answers the waits that are satisfied or have timed out at `now`.
     pub(in crate::core) fn answer_waits(&mut self, now: Option<Instant>) {
         if self.waits.count() == 0 {
             return;

@@ -1,8 +1,8 @@
-//! Looking ahead in a batch, so that an entry finds its items in the cache.
+//! Prefetches the items of upcoming entries into the CPU cache while a batch is applied.
 //!
-//! A key costs two cache misses, one after the other: the line of the table, then the item. Both
-//! are begun while earlier entries are applied. They are begun in small bursts: even a prefetch
-//! holds the processor up while it walks the page tables, and it walks a few of them at once.
+//! A key costs two dependent cache misses: the table's cache line, then the item. Both loads start
+//! while earlier entries are applied. They are issued in small bursts, because even a prefetch
+//! stalls the CPU during a page table walk, and the CPU can do a few walks in parallel.
 
 use std::ops::ControlFlow;
 
@@ -11,18 +11,18 @@ use kvorum_protocol::{Command, LogIndex, Op, batch};
 
 use crate::core::state::store::{KeyHash, Store};
 
-/// So many keys are fetched together: their lines of the table, and a burst later their items.
+/// Number of keys prefetched together: first their table lines, then, one burst later, their items.
 const BURST: usize = 8;
 
 /// How many entries are looked at ahead, and how many keys of each.
 pub(super) const LOOKAHEAD: usize = 3 * BURST;
 
-/// An entry on its way to the state.
+/// A decoded entry that is about to be applied.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
     /// Its index.
     pub index: LogIndex,
-    /// What it does.
+    /// Its command.
     pub command: Command<'a>,
     /// Where the next entry of the batch starts.
     pub end: usize,
@@ -32,19 +32,19 @@ pub struct Entry<'a> {
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
 
-/// Keys on their way to the cache.
+/// A two-stage pipeline of keys being prefetched.
 #[derive(Default)]
 pub(super) struct Prefetcher {
-    /// Nothing is fetched for these yet.
+    /// Keys whose prefetch has not started.
     fresh: [Option<KeyHash>; BURST],
     /// Invariant: below `BURST`, and `fresh` has no key from here on.
     count: usize,
-    /// Their lines of the table are on their way.
+    /// Keys whose table lines are being prefetched.
     lined: [Option<KeyHash>; BURST],
 }
 
 impl Prefetcher {
-    /// Hashes a key in its database, and has it fetched soon.
+    /// Hashes a key in its database and queues it for prefetching.
     #[inline]
     pub(super) fn announce(&mut self, store: &Store, key: Option<(u8, &[u8])>) -> Option<KeyHash> {
         let hash = key.map(|(database, key)| store.hash_in(database, key));
@@ -63,13 +63,13 @@ impl Prefetcher {
         (self.lined, self.count) = (std::mem::take(&mut self.fresh), 0);
     }
 
-    /// No more keys come.
+    /// Drains the pipeline.
     fn finish(&mut self, store: &Store) {
         self.burst(store);
         self.burst(store);
     }
 
-    /// Announces the keys of an entry. Answers [`Entry::announced`].
+    /// Queues the keys of an entry. Returns the value for [`Entry::announced`].
     #[inline]
     fn announce_op<'a>(&mut self, store: &Store, op: &Op<'a>) -> Option<(&'a [u8], KeyHash)> {
         match op {
@@ -113,8 +113,8 @@ pub fn for_each_entry<'a, S>(
     let (command, memory_limit) = (Command::new(Op::Noop), MemoryLimit::of(bytes));
     let nothing = Entry { index, command, end: offset, memory_limit, announced: None };
     let (mut ring, mut prefetcher) = ([nothing; LOOKAHEAD], Prefetcher::default());
-    // Counts of entries. A `Raise` keys the hashes anew: nothing behind it is looked at before it
-    // is applied.
+    // Counts of entries. A `Raise` rekeys the hash function, so later entries are not decoded until
+    // it is applied.
     let (mut applied, mut decoded, mut raised) = (0, 0, 0);
     loop {
         let store = store_of(state);

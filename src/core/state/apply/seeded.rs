@@ -1,4 +1,4 @@
-//! How bugs apply an entry.
+//! Injected bugs in applying entries.
 
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::keyspace::{KeyspaceMut as _, LEASES, Leases as _};
@@ -13,7 +13,8 @@ use crate::core::state::sessions::Known;
 use crate::core::state::store::Item;
 use crate::core::state::store::leases::id_of;
 
-/// What comes of an entry that a bug applies; `None` if the state is as it was.
+/// Applies an entry with the injected bug. Returns `None`, leaving the state unchanged, if the bug
+/// does not affect it.
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Option<Outcome> {
     let bug = state.bug?;
     match entry.command.session {
@@ -25,7 +26,7 @@ pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Option<Ou
     }
 }
 
-/// The same for a write without a session.
+/// Handles a write without a session.
 fn apply_oddly(bug: Bug, state: &mut State, entry: &Entry<'_>) -> Option<Applied> {
     match (bug, entry.command.op) {
         (Bug::ChecksIgnored, Op::Transaction(transaction)) => {
@@ -42,7 +43,7 @@ fn apply_oddly(bug: Bug, state: &mut State, entry: &Entry<'_>) -> Option<Applied
         }
         (Bug::OutageEndsLeases, Op::Noop | Op::Raise { .. }) => {
             let applied = change(&mut Parts::of(state).1, entry);
-            // Where it stands when the term has begun.
+            // Remove the outage that the start of the term has recorded.
             state.store.remove(LEASES, b"");
             Some(applied)
         }
@@ -78,7 +79,7 @@ fn apply_oddly(bug: Bug, state: &mut State, entry: &Entry<'_>) -> Option<Applied
     }
 }
 
-/// The same for a write of a session, which may have been applied before.
+/// Handles a session write, which may be a retry.
 fn apply_again(
     bug: Bug,
     state: &mut State,
@@ -114,7 +115,7 @@ fn apply_again(
 }
 
 impl State {
-    /// Whether the deadline of a key is over.
+    /// Whether a key has expired.
     pub(in crate::core::state) fn is_due(&self, key: &[u8]) -> bool {
         let deadline = self.store.item(0, key).and_then(Item::deadline);
         deadline.is_some_and(|deadline| deadline <= self.read_time)

@@ -1,4 +1,4 @@
-//! The notes of the history: what an entry did beyond what the entry itself says.
+//! The notes of the history: the effects of an entry that are not evident from the entry itself.
 //!
 //! ```text
 //! u64 index, u8 kind | storage << 4, u8 database, u16 key length, u32 value length, key, value

@@ -1,4 +1,4 @@
-//! A session as it stands in a snapshot.
+//! The snapshot encoding of a session.
 //!
 //! ```text
 //!  0    8        12         16          24          32      40
@@ -7,9 +7,8 @@
 //! |u64 |  u32   |   u32    |    u64    |    u64    |  u64  |
 //! +----+--------+----------+-----------+-----------+-------+------------ - -
 //! outcome   kind u8; unless it is 0, version u64; if it is 3, count u32; if it is 8, number i32
-//! kinds     0 none has come, 1 nothing, 2 written, 3 deleted, 4 session expired, 5 too old;
-//!           from cluster version 2 on a command that has answered 6 OK, 7 null, 8 a number,
-//!           9 something else
+//! kinds     0 not received, 1 nothing, 2 written, 3 deleted, 4 session expired, 5 too old;
+//!           from cluster version 2 on, a command's reply: 6 OK, 7 null, 8 a number, 9 other
 //! ```
 
 use std::collections::vec_deque::VecDeque;
@@ -31,21 +30,21 @@ const REPLIED_NULL: u8 = 7;
 const REPLIED_NUMBER: u8 = 8;
 const REPLIED: u8 = 9;
 
-/// What stands before the outcomes of a session.
+/// Size of the fields before the outcomes.
 const FIXED_BYTES: usize = 40;
 
-/// The most that an outcome takes.
+/// Maximum encoded size of an outcome.
 const OUTCOME_BYTES_MAX: usize = 13;
 
-/// The longest session.
+/// Maximum encoded size of a session.
 pub const SESSION_BYTES_MAX: usize = FIXED_BYTES + SESSION_WINDOW_MAX as usize * OUTCOME_BYTES_MAX;
 
-/// The most that all sessions of a cluster take.
+/// Maximum encoded size of all sessions of a cluster.
 pub const ALL_SESSIONS_BYTES_MAX: usize =
     SESSIONS_MAX * FIXED_BYTES + SESSION_SLOTS_MAX * OUTCOME_BYTES_MAX;
 
 impl Session {
-    /// Appends the session, which has the name `id`, in the layout above.
+    /// Appends the session with ID `id` in the layout above.
     pub fn encode(&self, id: LogIndex, out: &mut Vec<u8>) {
         let outcomes = u32::try_from(self.outcomes.len()).expect("at most its window");
         out.extend_from_slice(&id.0.to_le_bytes());
@@ -77,10 +76,11 @@ impl Session {
         }
     }
 
-    /// Reads the session at the start of `bytes`; returns its name, and what stands behind it too.
+    /// Decodes the session at the start of `bytes`. Returns its ID, the session and the remaining
+    /// bytes.
     ///
     /// # Errors
-    /// No session stands there, or not a whole one.
+    /// The session is invalid or truncated.
     pub fn decode(bytes: &[u8]) -> Result<(LogIndex, Session, &[u8]), DecodeError> {
         let mut rest = bytes;
         let id = LogIndex(take_u64(&mut rest)?);

@@ -1,16 +1,16 @@
-//! The table of client sessions: for every session the outcomes of its last writes, so that a
-//! write which is sent again is answered instead of applied (Ongaro, "Consensus: bridging theory
-//! and practice", section 6.3).
+//! Client sessions. Each stores the outcomes of its recent writes, so that a retried write is
+//! answered without being applied again (Ongaro, "Consensus: bridging theory and practice", section
+//! 6.3).
 //!
-//! It is a part of the replicated state. What it decides (who is over, whose turn it is to make
-//! room, which sequences are too old) follows from the entries alone: time is the log's, and use is
-//! an entry's index. So all nodes that have applied as much say the same, whenever they started.
+//! Sessions are part of the replicated state. Expiry, eviction and the window depend only on the
+//! log: time is log time, and recency is an entry's index. All nodes with the same applied index
+//! therefore agree, regardless of when they started.
 //!
 //! ```text
 //! one session, window 8            first                    highest sequence seen
 //!                                    v                        v
 //!   sequences   ... 11  12  13  14 | 15  16  17  18  19  20  21 |
-//!               too old              ok   ?  ok  ok   ?   ?  ok   ? has not come, and may
+//!               too old              ok   ?  ok  ok   ?   ?  ok   ? not received yet
 //! ```
 
 use std::cmp::Reverse;
@@ -35,14 +35,14 @@ mod seeded;
 mod table;
 mod walk;
 
-/// How much is remembered. The same on all nodes of a cluster, or their states would differ.
+/// Limits on sessions. They must be equal on all nodes, or their states diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionBounds {
-    /// The most sessions.
+    /// Maximum number of sessions.
     pub sessions: usize,
-    /// The most that their windows may be together.
+    /// Maximum sum of their windows.
     pub slots: usize,
-    /// A session that was not used for longer is over; milliseconds of log time.
+    /// A session expires after this many milliseconds of log time without use.
     pub idle_ms: u64,
 }
 
@@ -61,14 +61,14 @@ impl Default for SessionBounds {
 pub struct Session {
     /// How many outcomes it keeps.
     pub window: u32,
-    /// The last entry that used it: its own at first.
+    /// The last entry that used it; initially the one that opened it.
     pub last_used: LogIndex,
     /// Log time of that entry.
     pub last_time: LogTimeMs,
     /// The lowest sequence that is not too old; 1 at first.
     pub first: u64,
-    /// The outcomes from `first` on, up to the highest sequence seen; `None` where none has come.
-    /// At most `window`, and room for no more.
+    /// The outcomes from `first` to the highest sequence number seen; `None` for writes not
+    /// received. Length and capacity are at most `window`.
     pub outcomes: VecDeque<Option<Outcome>>,
 }
 
@@ -78,8 +78,9 @@ impl Session {
         Session { window, last_used, last_time, first: 1, outcomes: VecDeque::new() }
     }
 
-    /// Where the outcome of a sequence stands, after the window has moved up to it if need be;
-    /// `None` when the window has left it behind. `at_cut` is told what it leaves behind now.
+    /// Returns the position of a sequence number's outcome, sliding the window forward if
+    /// necessary, or `None` if it is below the window. `at_cut` receives the outcomes that slide
+    /// out.
     fn place(
         &mut self,
         name: SessionSequence,
@@ -104,7 +105,7 @@ impl Session {
         Some(place)
     }
 
-    /// The terms of its first outcomes in the state hash.
+    /// Returns the state hash terms of the first `count` outcomes.
     fn terms_of(&self, id: LogIndex, count: usize) -> impl Iterator<Item = u64> {
         let known = (self.first..=u64::MAX).zip(self.outcomes.iter().take(count));
         known.filter_map(move |(sequence, outcome)| {
@@ -113,7 +114,7 @@ impl Session {
         })
     }
 
-    /// All that it adds to the state hash.
+    /// Returns the session's contribution to the state hash.
     #[must_use]
     pub fn digest(&self, id: LogIndex) -> Sum {
         let mut sum = Sum::default();
@@ -134,7 +135,7 @@ impl Session {
     }
 }
 
-/// When a session was used, as far as the queue of all has heard.
+/// A session's last use, as recorded in the LRU heap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Use {
     index: LogIndex,
@@ -147,21 +148,20 @@ pub struct Sessions {
     bounds: SessionBounds,
     /// By the index of the entry that opened each.
     table: Table,
-    /// Who was longest without use. A write does not touch it: what it says of a session may be
-    /// long ago, and is brought up to date when the session comes to its front. At least one entry
-    /// for each session.
+    /// The LRU heap. Writes do not update it: a stale entry is refreshed when it reaches the front.
+    /// Every session has at least one entry.
     by_use: BinaryHeap<Reverse<Use>>,
     sums: Sums,
-    /// The sessions of an earlier index are being handed out.
+    /// The snapshot walk in progress, if any.
     walk: Option<Walk>,
 }
 
-/// What all sessions come to.
+/// Totals over all sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sums {
-    /// Of all windows.
+    /// Sum of the windows.
     slots: usize,
-    /// How many outcomes there is room for.
+    /// Allocated capacity for outcomes.
     room: usize,
     /// The part of all sessions in the state hash.
     digest: Sum,
@@ -181,7 +181,7 @@ impl Sums {
     }
 }
 
-/// What is known of one write of a session.
+/// The outcome slot of one session write.
 pub struct Known<'a> {
     name: SessionSequence,
     outcome: &'a mut Option<Outcome>,
@@ -189,14 +189,14 @@ pub struct Known<'a> {
 }
 
 impl Known<'_> {
-    /// Its outcome, when it came before.
+    /// Returns the outcome, if the write has been applied before.
     #[inline]
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         *self.outcome
     }
 
-    /// It is applied now, for the first time.
+    /// Records the outcome of the write's first application.
     #[inline]
     pub fn note(self, outcome: Outcome) {
         debug_assert!(self.outcome.is_none(), "a write has one outcome");
@@ -206,7 +206,7 @@ impl Known<'_> {
 }
 
 impl Sessions {
-    /// No session.
+    /// Creates an empty session table.
     #[must_use]
     pub fn new(bounds: SessionBounds) -> Sessions {
         Sessions {
@@ -218,7 +218,7 @@ impl Sessions {
         }
     }
 
-    /// How many there are. Some may have been unused for too long already.
+    /// Returns the number of sessions, including expired ones that are not removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.len()
@@ -230,7 +230,7 @@ impl Sessions {
         self.len() == 0
     }
 
-    /// Bytes asked of the allocator, what is kept for a walk included.
+    /// Returns the allocated bytes, including the buffers of a snapshot walk.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.table.bytes()
@@ -245,21 +245,21 @@ impl Sessions {
         self.sums.digest
     }
 
-    /// The same, summed up from nothing.
+    /// Recomputes `digest` from all sessions.
     #[must_use]
     pub fn digest_from_scratch(&self) -> Sum {
         let each = self.table.iter().map(|(id, session)| session.digest(id));
         each.fold(Sum::default(), Sum::and)
     }
 
-    /// The entry at `index` opens a session of that name. Others end if they were unused for too
-    /// long, or to make room.
+    /// Opens a session whose ID is `index`. Removes expired sessions, and evicts others if
+    /// necessary.
     pub fn open(&mut self, index: LogIndex, time: LogTimeMs, window: u32) {
         self.make_room(time, window as usize);
         self.load(index, Session::new(window, index, time));
     }
 
-    /// Takes over a session as it was in another table.
+    /// Inserts an existing session, for example from a snapshot.
     pub fn load(&mut self, id: LogIndex, session: Session) {
         self.sums.add(id, &session);
         let (index, time) = (session.last_used, session.last_time);
@@ -267,7 +267,7 @@ impl Sessions {
         self.table.insert(id, session);
     }
 
-    /// All sessions with their names, in the order in which they were opened.
+    /// Returns all sessions with their IDs, in the order in which they were opened.
     #[must_use]
     pub fn in_order(&self) -> Vec<(LogIndex, &Session)> {
         let mut all: Vec<_> = self.table.iter().collect();
@@ -275,12 +275,11 @@ impl Sessions {
         all
     }
 
-    /// What is known of a write that the entry at `index` brings: its outcome, if it came before,
-    /// and then that is to be answered. Otherwise the write is to be applied, and its outcome to be
-    /// noted.
+    /// Looks up the session write in the entry at `index`. If it already has an outcome, the caller
+    /// replies with that. Otherwise the caller applies the write and records its outcome.
     ///
     /// # Errors
-    /// What the write does instead, which is nothing, when its session or its sequence is over.
+    /// The session has expired or the sequence number is too old. The write must not be applied.
     #[inline]
     pub fn outcome_of(
         &mut self,
@@ -310,7 +309,7 @@ impl Sessions {
         Ok(Known { name, outcome: &mut session.outcomes[at], digest: &mut sums.digest })
     }
 
-    /// A session is over.
+    /// Removes a session.
     fn end(&mut self, place: Place) {
         let (id, session) = self.table.remove(place);
         self.sums.subtract(id, &session);
@@ -319,8 +318,8 @@ impl Sessions {
         }
     }
 
-    /// Ends the sessions that were unused for too long at `time`, and as many more as it takes for
-    /// a new one with this window.
+    /// Removes the sessions that have expired at `time`, and evicts others until a new one with
+    /// this window fits.
     fn make_room(&mut self, time: LogTimeMs, window: usize) {
         loop {
             let Some(mut front) = self.by_use.peek_mut() else { return };
@@ -346,7 +345,7 @@ impl Sessions {
 }
 
 impl SessionBounds {
-    /// Whether what was used last at one log time is over at another.
+    /// Whether a session last used at `last` has expired at `now`.
     fn is_over(&self, last: LogTimeMs, now: LogTimeMs) -> bool {
         now.0.saturating_sub(last.0) > self.idle_ms
     }

@@ -1,4 +1,4 @@
-//! How bugs forget sessions, or what was applied for them.
+//! Injected bugs that lose sessions or their outcomes.
 
 use kvorum_protocol::{LogIndex, SessionSequence};
 
@@ -23,13 +23,13 @@ impl Sessions {
         }
     }
 
-    /// Hands out no session of a walk.
+    /// Ends a snapshot walk without returning any session.
     pub(in crate::core) fn skip_walk(&mut self) -> SessionSlice {
         self.walk = None;
         SessionSlice { sessions: 0, is_last: true }
     }
 
-    /// Forgets what used sessions were at the cut.
+    /// Forgets the pre-images of sessions used during a snapshot walk.
     pub(in crate::core) fn forget_cut(&mut self) {
         if let Some(walk) = &mut self.walk {
             walk.used.clear();

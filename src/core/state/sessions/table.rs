@@ -1,5 +1,5 @@
-//! Where sessions are kept: each in a place that is its own until it ends, so that a walk over
-//! the places meets each once, whatever comes and goes meanwhile.
+//! The session table. A session keeps its slot until it ends, so a walk over the slots visits each
+//! session once, despite concurrent inserts and removals.
 
 use foldhash::quality::FixedState;
 use hashbrown::HashMap;
@@ -7,11 +7,11 @@ use kvorum_protocol::LogIndex;
 
 use crate::core::state::sessions::Session;
 
-/// Where a session is kept. Those that come later may have a lower one: it was free.
+/// The slot of a session. Slots are reused, so a newer session may have a lower one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(u32);
 
-/// All sessions, by name and by place.
+/// All sessions, by ID and by slot.
 pub(super) struct Table {
     slots: Vec<Option<(LogIndex, Session)>>,
     /// The slots of sessions that have ended.
@@ -20,10 +20,10 @@ pub(super) struct Table {
 }
 
 impl Place {
-    /// The lowest one.
+    /// The first slot.
     pub const FIRST: Place = Place(0);
 
-    /// The one behind it.
+    /// Returns the next slot.
     pub fn next(self) -> Place {
         Place(self.0 + 1)
     }
@@ -31,7 +31,7 @@ impl Place {
 
 impl Table {
     pub fn new() -> Table {
-        // The cluster chooses the names, not its clients: no seed is needed.
+        // The cluster assigns the IDs, not its clients, so no seed is needed.
         let places = HashMap::with_hasher(FixedState::default());
         Table { slots: Vec::new(), free: Vec::new(), places }
     }
@@ -40,7 +40,7 @@ impl Table {
         self.places.len()
     }
 
-    /// Bytes asked of the allocator, without the outcomes.
+    /// Returns the allocated bytes, excluding the outcomes.
     pub fn bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Option<(LogIndex, Session)>>()
             + self.free.capacity() * size_of::<Place>()
@@ -52,7 +52,7 @@ impl Table {
         self.places.get(&id).copied()
     }
 
-    /// The session at a place that [`place_of`](Table::place_of) has named.
+    /// Returns the session in a slot that [`place_of`](Table::place_of) has returned.
     #[inline]
     pub fn at(&self, place: Place) -> &Session {
         &self.slots[place.0 as usize].as_ref().expect("a session is there").1
@@ -63,12 +63,12 @@ impl Table {
         &mut self.slots[place.0 as usize].as_mut().expect("a session is there").1
     }
 
-    /// What is kept at any place before the [`end`](Table::end).
+    /// Returns the contents of any slot before the [`end`](Table::end).
     pub fn get(&self, place: Place) -> Option<&(LogIndex, Session)> {
         self.slots[place.0 as usize].as_ref()
     }
 
-    /// Behind the last place that was ever used.
+    /// Returns the slot after the last one ever used.
     pub fn end(&self) -> Place {
         place(self.slots.len())
     }
@@ -78,7 +78,7 @@ impl Table {
     }
 
     /// # Panics
-    /// When there is one of that name.
+    /// When a session with this ID exists.
     pub fn insert(&mut self, id: LogIndex, session: Session) {
         let slot = Some((id, session));
         let place = match self.free.pop() {
@@ -95,7 +95,7 @@ impl Table {
         assert!(before.is_none(), "session {id} was there");
     }
 
-    /// Takes the session out that is kept at `place`.
+    /// Removes and returns the session at `place`.
     pub fn remove(&mut self, place: Place) -> (LogIndex, Session) {
         let (id, session) = self.slots[place.0 as usize].take().expect("a session is there");
         self.places.remove(&id);

@@ -1,20 +1,20 @@
-//! Handing out the sessions of one index, a slice at a time, while later entries use, end and open
-//! others.
+//! Walks the sessions as of the snapshot index (the *cut*), one slice at a time, while later
+//! entries use, end and open sessions.
 //!
-//! A walk passes over all places of the table once. What is named by an index behind the cut was
-//! opened later, and is passed over. What the walk has not come to is changed in two ways only:
+//! A walk visits each slot of the table once, and skips sessions whose ID is after the cut. An
+//! unvisited session can change in only two ways:
 //!
-//! - A session is **used**. Four numbers change, and are noted before the first time. An outcome is
-//!   added, whose version tells that it is newer than the cut; and the window leaves others behind,
-//!   which are kept until the walk has come. So a use costs no more than what it changes, however
-//!   large the window is, in memory too.
-//! - A session **ends**. It is set aside as it is, and handed out from there.
+//! - It is **used**. Four numbers change, and are saved before the first use. The new outcome's
+//!   version shows that it is newer than the cut. Outcomes that slide out of the window are kept
+//!   until the walk arrives. The time and memory of a use thus depend on what it changes, not on
+//!   the window size.
+//! - It **ends**. It is set aside unchanged, and written from there.
 //!
 //! ```text
-//! at the cut         first [ a  b  .  d ]                 . none had come
+//! at the cut         first [ a  b  .  d ]                 . not received
 //! used since                     first [ e  d  f  g ]     e, f, g are newer than the cut
-//! noted              first, length 4; left behind: a  b
-//! handed out         a  b  (e is newer: none)  d
+//! saved              first, length 4; slid out: a  b
+//! written            a  b  (e is newer: none)  d
 //! ```
 
 use std::collections::vec_deque::VecDeque;
@@ -26,44 +26,44 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use crate::core::state::sessions::table::{Place, Table};
 use crate::core::state::sessions::{Outcome, Session, Sessions};
 
-/// A walk that goes on.
+/// A walk in progress.
 pub(super) struct Walk {
-    /// What has a higher name, or a higher version, came after the cut.
+    /// The snapshot index. Higher session IDs and versions are newer than the snapshot.
     pub(super) cut: LogIndex,
-    /// The first place that it has not passed.
+    /// The next slot to visit.
     next: Place,
-    /// What sessions were that have been used, while the walk has not come to them. It grows as it
-    /// fills: room for all of them from the start would weigh on a node whose sessions are hardly
-    /// used, and moving even [`SESSIONS_MAX`](kvorum_protocol::limits::SESSIONS_MAX) of them is
-    /// done in a few milliseconds.
+    /// Pre-images of the unvisited sessions that have been used. The map grows on demand:
+    /// preallocating would waste memory when few sessions are used, and rehashing even
+    /// [`SESSIONS_MAX`](kvorum_protocol::limits::SESSIONS_MAX) entries takes only a few
+    /// milliseconds.
     pub(super) used: HashMap<LogIndex, Before, FixedState>,
-    /// The sessions that have ended before the walk has come to them.
+    /// The sessions that ended before the walk reached them.
     ended: VecDeque<Ended>,
-    /// How many outcomes there is room for in both.
+    /// Allocated capacity for outcomes in `used` and `ended`.
     room: usize,
 }
 
 type Ended = (LogIndex, Session, Option<Before>);
 
-/// What a session was at the cut, as far as it was changed since.
+/// The parts of a session that have changed since the cut, with their values at the cut.
 pub(super) struct Before {
     last_used: LogIndex,
     last_time: LogTimeMs,
     first: u64,
-    /// How many outcomes there were, those that had not come included.
+    /// The number of outcomes, including gaps.
     len: usize,
-    /// The first of them, which the window has left behind since.
+    /// The leading outcomes, which have since slid out of the window.
     left: VecDeque<Option<Outcome>>,
 }
 
-/// What a session was at the cut that is being used, to be told what it loses.
+/// The pre-image of a session in use. It receives the outcomes that slide out of the window.
 pub(super) struct AtCut<'a> {
     before: &'a mut Before,
-    /// How many outcomes the walk has room for.
+    /// The walk's allocated capacity for outcomes.
     room: &'a mut usize,
 }
 
-/// What a slice of a walk has handed out.
+/// The result of one slice of a walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionSlice {
     /// How many sessions were appended.
@@ -73,10 +73,10 @@ pub struct SessionSlice {
 }
 
 impl Sessions {
-    /// Begins to hand out the sessions of `cut`: the index of the last entry that was applied.
+    /// Starts a walk of the sessions as of `cut`, the last applied index.
     ///
     /// # Panics
-    /// When a walk goes on.
+    /// When a walk is in progress.
     pub fn begin_walk(&mut self, cut: LogIndex) {
         assert!(self.walk.is_none(), "one walk at a time");
         self.walk = Some(Walk {
@@ -88,11 +88,11 @@ impl Sessions {
         });
     }
 
-    /// Appends the next sessions to `out`, in no order, each as [`Session::encode`] does: looks at
-    /// no more than `places_max`, and stops behind the one that takes it past `bytes_max` bytes.
+    /// Appends the next sessions to `out` with [`Session::encode`], in no particular order. Visits
+    /// at most `places_max` slots, and stops once `bytes_max` bytes are reached.
     ///
     /// # Panics
-    /// When no walk goes on.
+    /// When no walk is in progress.
     pub fn walk(&mut self, places_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> SessionSlice {
         let walk = self.walk.as_mut().expect("a walk goes on");
         let (mut sessions, mut left) = (0, places_max);
@@ -108,27 +108,26 @@ impl Sessions {
         SessionSlice { sessions, is_last }
     }
 
-    /// Ends the walk before it is through; does nothing when none goes on. Answers what was kept
-    /// for it, which may take long to drop.
+    /// Aborts the walk, if any. Returns its buffers, which may be slow to drop.
     pub fn end_walk(&mut self) -> impl Send + use<> {
         self.walk.take()
     }
 }
 
 impl Walk {
-    /// Bytes asked of the allocator.
+    /// Returns the allocated bytes.
     pub fn bytes(&self) -> usize {
         self.used.allocation_size()
             + self.ended.capacity() * size_of::<Ended>()
             + self.room * size_of::<Option<Outcome>>()
     }
 
-    /// Whether a session is still to be handed out.
+    /// Whether the walk has yet to write this session.
     fn awaits(&self, place: Place, id: LogIndex) -> bool {
         place >= self.next && id <= self.cut
     }
 
-    /// A session is about to be used: answers what has to be told which outcomes it loses.
+    /// Saves the pre-image of a session before it is used, if the walk still needs it.
     #[inline(never)]
     pub fn before_use(
         &mut self,
@@ -143,7 +142,7 @@ impl Walk {
         Some(AtCut { before, room: &mut self.room })
     }
 
-    /// A session has ended that was kept at `place`.
+    /// Keeps a session that has ended at `place`, if the walk still needs it.
     #[inline(never)]
     pub fn take_ended(&mut self, place: Place, id: LogIndex, session: Session) {
         if self.awaits(place, id) {
@@ -157,7 +156,7 @@ impl Walk {
         self.next == table.end() && self.ended.is_empty()
     }
 
-    /// Hands one session out that has ended, or passes a place; returns how many it appended.
+    /// Writes one ended session, or visits one slot. Returns the number of sessions appended.
     fn step(&mut self, table: &Table, out: &mut Vec<u8>) -> u32 {
         if let Some((id, session, before)) = self.ended.pop_front() {
             self.room -= session.outcomes.capacity();
@@ -194,13 +193,13 @@ impl Walk {
 }
 
 impl AtCut<'_> {
-    /// The window leaves its first outcomes behind.
+    /// Saves the outcomes that slide out of the window.
     pub fn keep(self, left: impl ExactSizeIterator<Item = Option<Outcome>>) {
         let Before { len, left: kept, .. } = self.before;
         let count = left.len().min(*len - kept.len());
         let (room, wanted) = (kept.capacity(), kept.len() + count);
         if wanted > room {
-            // Twice as much as before, that it need not move each time; but never more than all.
+            // Double the capacity to amortize growth, but never beyond the length at the cut.
             kept.reserve_exact(wanted.max(2 * room).min(*len) - kept.len());
             *self.room += kept.capacity() - room;
         }
@@ -215,10 +214,10 @@ impl Before {
         Before { last_used, last_time, first, len, left: VecDeque::new() }
     }
 
-    /// What `now` was at the cut.
+    /// Reconstructs the session `now` as it was at the cut.
     fn restore(self, now: &Session, cut: LogIndex) -> Session {
         let Before { last_used, last_time, first, len, left: mut outcomes } = self;
-        // While some of them are still there, they are the first ones.
+        // The outcomes from the cut that are still in the window are at its front.
         outcomes.extend(now.outcomes.iter().copied().take(len - outcomes.len()));
         for outcome in &mut outcomes {
             *outcome = outcome.filter(|outcome| outcome.version <= cut);
