@@ -1,4 +1,5 @@
-//! What a store has to do besides, a little in each turn: no answer depends on it.
+//! Incremental background maintenance of the store, and queries on key deadlines. No reply depends
+//! on the progress of maintenance.
 
 use kvorum_protocol::LogTimeMs;
 
@@ -6,7 +7,7 @@ use super::hasher::KeyHash;
 use super::item::Item;
 use super::{SHARDS, Store};
 
-/// How many items a call looks at, about.
+/// Approximate number of items that one call processes.
 const ITEMS_SOFT: usize = 2048;
 
 impl Store {
@@ -18,9 +19,9 @@ impl Store {
         (moves && self.walk.is_none()) || self.orders.has_chores()
     }
 
-    /// Moves some items to the table of the current secret, or else puts some keys in order, or
-    /// else takes away some items that went with their database. No item moves or goes during a
-    /// walk, which relies on what it has not passed.
+    /// Does a bounded amount of maintenance, in order of priority: rehashing under the current
+    /// secret, building ordered indexes, and sweeping flushed items. No item is moved or swept
+    /// during a snapshot walk, which relies on unvisited items staying in place.
     pub fn do_chores(&mut self) {
         let mut items = 0;
         while items < ITEMS_SOFT && self.has_chores() {
@@ -28,7 +29,7 @@ impl Store {
                 items += 1 + self.len() / SHARDS;
                 self.move_over();
             } else if self.orders.has_chores() {
-                // One more key in an index takes as long as some that are moved.
+                // Indexing a key costs as much as moving several.
                 items += 1 + 4 * self.put_in_order();
             } else if let Some(shard) = self.sweeping {
                 items += 1 + self.shards[shard].len();
@@ -54,7 +55,7 @@ impl Store {
         self.table_bytes += table.bytes();
     }
 
-    /// Whether any key ends.
+    /// Whether any key has a TTL.
     #[inline]
     #[must_use]
     pub fn has_deadlines(&self) -> bool {
@@ -67,20 +68,20 @@ impl Store {
         std::mem::take(&mut self.deadlines.inserted)
     }
 
-    /// When the first key ends.
+    /// Returns the earliest deadline of a key.
     #[must_use]
     pub fn first_deadline(&self) -> Option<LogTimeMs> {
         self.deadlines.first()
     }
 
-    /// Whether a key ends behind the log time of the state, and not after `time`.
+    /// Whether a key expires after the state's log time and no later than `time`.
     #[inline]
     #[must_use]
     pub fn ends_by(&self, time: LogTimeMs) -> bool {
         self.deadlines.next_after(self.time()).is_some_and(|deadline| deadline <= time)
     }
 
-    /// The items of keys that are due at `time` and not removed yet, the earliest first.
+    /// Returns the items that have expired at `time` and are not removed yet, earliest first.
     pub fn due_items(&self, time: LogTimeMs) -> impl Iterator<Item = &Item> {
         let due = self.prefetched(self.deadlines.due(time));
         due.filter_map(|(deadline, hash)| self.item_with(deadline, hash))

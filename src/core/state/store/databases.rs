@@ -1,4 +1,4 @@
-//! What a store knows of each of its databases.
+//! Per-database counters, and flushing.
 
 use kvorum_protocol::LogIndex;
 
@@ -20,7 +20,7 @@ pub(super) fn data_bytes_of(item: &Item) -> u64 {
 /// One database.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Database {
-    /// How many items it has, with those that are due, without flushed ones.
+    /// Number of items, including expired ones and excluding flushed ones.
     pub(super) keys: usize,
     /// How many of them have a deadline.
     pub(super) deadlines: usize,
@@ -28,7 +28,7 @@ pub(super) struct Database {
     data_bytes: u64,
     /// Their part in the state hash.
     pub(super) digest: Sum,
-    /// Items of earlier versions went when it was flushed, and only wait to be swept away.
+    /// Items with an earlier version have been flushed and are waiting to be swept.
     pub(super) flushed: LogIndex,
 }
 
@@ -49,13 +49,13 @@ impl Database {
         self.digest.subtract(item.encoded().term());
     }
 
-    /// Counts that the value of an item is about to be replaced.
+    /// Accounts for replacing the value of `item` with `value`.
     #[inline]
     pub(super) fn resize(&mut self, item: &Item, value: &[u8]) {
         self.data_bytes = self.data_bytes + value.len() as u64 - item.value().len() as u64;
     }
 
-    /// Counts the items of another part of the same database.
+    /// Adds the counters of another part of the same database.
     pub(super) fn take_in(&mut self, other: &Database) {
         self.keys += other.keys;
         self.data_bytes += other.data_bytes;
@@ -72,7 +72,7 @@ impl Store {
         self.databases.iter().map(|database| database.data_bytes).sum()
     }
 
-    /// Stands for the keys and values of a database: it is another number when they are others.
+    /// Returns a fingerprint of a database that changes with its keys and values.
     #[inline]
     #[must_use]
     pub fn print_of(&self, database: u8) -> u64 {
@@ -90,15 +90,14 @@ impl Store {
     #[must_use]
     pub fn count(&self, database: u8) -> (usize, usize) {
         let Database { keys, deadlines, .. } = self.databases[usize::from(database)];
-        // Most often nothing is due: an entry that removes it is never far behind.
+        // Few keys are expired at any time, because their removal follows promptly.
         let due = self.due_items(self.time).filter(|item| item.database() == database).count();
         (keys - due, deadlines - due)
     }
 
-    /// The entry at `version` removes all keys of a database. That costs the same however many
-    /// there are: their items are passed over from now on, and go later, a few at a time. Only when
-    /// the same entry `has_written` before, they are looked through, because what it writes behind
-    /// this has the same version.
+    /// Removes all keys of a database in constant time, for the entry at `version`. The items
+    /// become invisible and are swept incrementally. If the same entry `has_written` before, all
+    /// items are scanned, because its writes before and after the flush have the same version.
     pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
         if has_written {
             let is_new = |item: &&Item| item.database() == database && item.version() == version;

@@ -1,4 +1,4 @@
-//! Which keys end when.
+//! The expiry index.
 
 use std::collections::BTreeSet;
 
@@ -6,16 +6,16 @@ use kvorum_protocol::LogTimeMs;
 
 use super::hasher::KeyHash;
 
-/// What a key with a deadline costs here: two words in nodes that are three quarters full.
+/// Memory per entry: two words in B-tree nodes that are three quarters full.
 const ENTRY_BYTES: usize = 24;
 
-/// The deadlines of all items, in order. An item is named by the hash of its key: two keys of one
-/// hash and one deadline would share an entry, and the second of them would only be removed when it
-/// is written again. It ends on time all the same, because every access compares the deadline.
+/// The deadlines of all items, sorted. Items are identified by key hash, so two keys with the same
+/// hash and deadline share an entry, and the second is only removed when it is written again. It
+/// still expires on time, because every access checks the deadline.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     entries: BTreeSet<(LogTimeMs, KeyHash)>,
-    /// How many were inserted since this was last taken.
+    /// Number of insertions since the counter was last taken.
     pub(super) inserted: usize,
 }
 
@@ -42,24 +42,24 @@ impl Deadlines {
         self.entries.is_empty()
     }
 
-    /// The earliest one.
+    /// Returns the earliest deadline.
     pub(super) fn first(&self) -> Option<LogTimeMs> {
         self.entries.first().map(|(deadline, _)| *deadline)
     }
 
-    /// The earliest one after `time`.
+    /// Returns the earliest deadline after `time`.
     #[inline]
     pub(super) fn next_after(&self, time: LogTimeMs) -> Option<LogTimeMs> {
         let first = (LogTimeMs(time.0.saturating_add(1)), KeyHash(0));
         self.entries.range(first..).next().map(|(deadline, _)| *deadline)
     }
 
-    /// Those that are due at `time`, the earliest first.
+    /// Returns the entries that have expired at `time`, earliest first.
     pub(super) fn due(&self, time: LogTimeMs) -> impl Iterator<Item = (LogTimeMs, KeyHash)> {
         self.entries.iter().copied().take_while(move |(deadline, _)| *deadline <= time)
     }
 
-    /// Bytes asked of the allocator, about.
+    /// Returns the approximate allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         self.entries.len() * ENTRY_BYTES
     }

@@ -1,4 +1,4 @@
-//! One key with its value as it stands in a snapshot.
+//! The snapshot encoding of an item.
 //!
 //! ```text
 //!  0                 6            8               12
@@ -8,11 +8,10 @@
 //! +-----------------+------------+---------------+----------+---------+-------+----------+----
 //! ```
 //!
-//! The first eight bytes are one little-endian number, `version << 16 | key length`; the next four
-//! are another one, `flags << 27 | value length`. Bit 0 of the flags says that there is a deadline,
-//! bit 1 that the key was created by another entry than `version`, bit 2 that it is in another
-//! database than 0, bit 3 that it ends with a lease; each of these fields is there only then.
-//! Before cluster version 2 no flag is set.
+//! The first eight bytes are the little-endian number `version << 16 | key length`, and the next
+//! four are `flags << 27 | value length`. An optional field is present only if its flag is set: bit
+//! 0 for the deadline, bit 1 for a creating entry other than `version`, bit 2 for a database other
+//! than 0, and bit 3 for a lease. No flag is set before cluster version 2.
 
 use kvorum_protocol::keyspace::{LEASES, SETTINGS};
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
@@ -27,9 +26,9 @@ const HEADER_BYTES: usize = 12;
 /// A key with its value and the index of the entry that last changed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodedItem<'a> {
-    /// That index.
+    /// The index of the entry that last changed the key.
     pub version: LogIndex,
-    /// What is known of the key besides.
+    /// The key's metadata.
     pub fields: Fields,
     /// The key.
     pub key: &'a [u8],
@@ -51,10 +50,10 @@ impl<'a> EncodedItem<'a> {
         out.extend_from_slice(self.value);
     }
 
-    /// Reads the item at the start of `bytes`; also returns what stands behind it.
+    /// Decodes the item at the start of `bytes`, and returns it with the remaining bytes.
     ///
     /// # Errors
-    /// No item stands there, or not a whole one.
+    /// The item is invalid or truncated.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<(EncodedItem<'a>, &'a [u8]), DecodeError> {
         let (word, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;

@@ -1,22 +1,21 @@
-//! The keyed hash of keys: it decides where a key stands in the table, and when `SCAN` comes to it.
+//! The keyed hash function, which determines a key's position in the table and in `SCAN` order.
 
 use siphasher::sip::SipHasher13;
 
 use super::item::Item;
 
-/// The secret that keys the hashing. No client learns it, so none can choose keys that all stand in
-/// one place and make every access to them slow.
+/// The key of the hash function. It is hidden from clients to prevent hash flooding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct HashSecret(pub u128);
 
-/// A secret is not shown.
+/// Omits the secret.
 impl std::fmt::Debug for HashSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("HashSecret(..)")
     }
 }
 
-/// For tests, in which nothing is secret.
+/// For tests, which need no secrecy.
 impl From<u64> for HashSecret {
     fn from(seed: u64) -> HashSecret {
         HashSecret(u128::from(seed))
@@ -28,14 +27,14 @@ impl From<u64> for HashSecret {
 pub struct KeyHash(pub(super) u64);
 
 impl KeyHash {
-    /// The hash itself, for what needs a number that nobody can guess.
+    /// Returns the hash as a number that clients cannot predict.
     #[must_use]
     pub fn as_number(self) -> u64 {
         self.0
     }
 }
 
-/// Hashes keys with one secret. SipHash-1-3 is made to withstand keys that were chosen against it.
+/// Hashes keys with SipHash-1-3, which resists hash flooding.
 #[derive(Clone, Copy)]
 pub(super) struct KeyHasher {
     pub(super) secret: HashSecret,
@@ -48,8 +47,8 @@ impl KeyHasher {
         KeyHasher { secret, sip }
     }
 
-    /// Tells orders of keys apart, and next to nothing of the secret; never 0, with which every
-    /// walk over the keys begins.
+    /// Returns an 8-bit tag that identifies the key order in `SCAN` cursors and reveals almost
+    /// nothing of the secret. Never 0, which is the initial cursor.
     pub(super) fn mark(&self) -> u64 {
         self.sip.hash(b"mark of the order") % 255 + 1
     }
@@ -66,7 +65,7 @@ impl KeyHasher {
         self.hash_in(item.database(), item.key())
     }
 
-    /// The same key stands elsewhere in each database.
+    /// Hashes a key so that it gets a different position in each database.
     #[inline]
     pub(super) fn hash_in(&self, database: u8, key: &[u8]) -> KeyHash {
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,4 +1,4 @@
-//! One key with its value: a single allocation behind a thin pointer.
+//! A key and its value in a single allocation behind a thin pointer.
 //!
 //! ```text
 //!  0                 6            8               12
@@ -8,12 +8,12 @@
 //! +-----------------+------------+---------------+----------+---------+-------+----------+----
 //! ```
 //!
-//! Each of the fields from `deadline` to `database` is there only where its flag is set, so a key
-//! that was written once, and has no deadline, pays for none of them. Behind a large value stands
-//! its [`Tail`], which lets answers have it without a copy.
+//! The fields from `deadline` to `database` are present only if their flag is set, so a key that
+//! was written once and has no TTL stores none of them. A large value is followed by a [`Tail`],
+//! which lets replies share it without a copy.
 //!
-//! A `Box<[u8]>` would do the same without `unsafe`, but as a fat pointer it takes twice the room
-//! in the table: at ten million keys that is 80 to 160 MB.
+//! A `Box<[u8]>` would avoid `unsafe`, but its fat pointer doubles the size of the table: 80 to 160
+//! MB more at ten million keys.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
@@ -29,20 +29,20 @@ use crate::loan::{Lent, Loan, Sharers};
 const HEADER_BYTES: usize = 12;
 const ALIGN: usize = align_of::<Tail>();
 
-/// A shorter value has no [`Tail`]: it is copied as quickly as one is fetched.
+/// A shorter value has no [`Tail`], because copying it is as fast as loading the `Tail`.
 const LARGE_VALUE_BYTES: usize = 2 << 10;
 
 const VALUE_LENGTH_BITS: u32 = 27;
 const VERSION_BITS: u32 = 48;
 
-/// No version reaches it: at a million entries a second, after nine years of nothing else.
+/// Exclusive upper bound of versions. Reaching it takes nine years at a million entries per second.
 pub const VERSION_END: LogIndex = LogIndex(1 << VERSION_BITS);
 
 const _: () = assert!(VALUE_BYTES_MAX < 1 << VALUE_LENGTH_BITS);
 const _: () = assert!(KEY_BYTES_MAX < 1 << (64 - VERSION_BITS));
 
-/// Which of the fields between the header and the key are there: a set of flags. Snapshots have
-/// them as they are.
+/// Flags for the optional fields between the header and the key. They are part of the snapshot
+/// format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Flags(u32);
 
@@ -53,25 +53,25 @@ impl Flags {
     const LEASE: u32 = 8;
     const ALL: u32 = 15;
 
-    /// Those in the upper bits of the word that has the length of the value.
+    /// Extracts the flags from the upper bits of the value length word.
     #[inline]
     pub(super) fn of_word(word: u32) -> Flags {
         Flags(word >> VALUE_LENGTH_BITS)
     }
 
-    /// Whether this version knows all of them.
+    /// Whether this release supports all flags that are set.
     pub(super) fn are_known(self) -> bool {
         self.0 & !Flags::ALL == 0
     }
 
-    /// The word for a value of this length.
+    /// Combines the flags with a value length into one word.
     #[inline]
     pub(super) fn word(self, value_len: usize) -> u32 {
         let value_len = u32::try_from(value_len).expect("bounded by VALUE_BYTES_MAX");
         value_len | self.0 << VALUE_LENGTH_BITS
     }
 
-    /// The length of the value in such a word.
+    /// Extracts the value length from such a word.
     #[inline]
     pub(super) fn value_len(word: u32) -> usize {
         (word & ((1 << VALUE_LENGTH_BITS) - 1)) as usize
@@ -120,22 +120,22 @@ impl Flags {
     }
 }
 
-/// What is known of a key beside its version and its value.
+/// The metadata of a key, besides its version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fields {
-    /// The entry that made the key, or the first one that counts: before cluster version 2 nobody
-    /// did.
+    /// The entry that created the key. Creation is not tracked before cluster version 2, so for an
+    /// older key this is its last write before then.
     pub created: LogIndex,
-    /// The log time at which it ends, if any.
+    /// The log time at which the key expires, if any.
     pub deadline: Option<LogTimeMs>,
-    /// The lease with which it ends, if any.
+    /// The lease that the key is attached to, if any.
     pub lease: Option<LogIndex>,
-    /// The database that it is in.
+    /// The store index of the key's database.
     pub database: u8,
 }
 
 impl Fields {
-    /// Those of a key without a deadline in database 0, which the entry `version` makes.
+    /// Returns the fields of a key without a TTL that entry `version` creates in database 0.
     #[inline]
     pub fn plain(version: LogIndex) -> Fields {
         Fields { created: version, deadline: None, lease: None, database: 0 }
@@ -169,14 +169,14 @@ impl Fields {
     }
 }
 
-/// Who else may read a large value. Its bytes do not change as long as anybody does.
+/// Tracks the other readers of a large value. The value is immutable while there are any.
 #[derive(Default)]
 struct Tail {
     sharers: Sharers,
     loan: Loan,
 }
 
-/// An item as it was when it was [shared](Item::share), whatever has become of its key since.
+/// An item as it was when it was [shared](Item::share), unaffected by later writes to its key.
 #[derive(Debug)]
 pub struct SharedItem(Item);
 
@@ -199,7 +199,7 @@ pub struct Item {
 // SAFETY: an `Item` owns its allocation as an `Arc<[u8]>` does, and holds nothing that is bound to
 // a thread.
 unsafe impl Send for Item {}
-// SAFETY: `&Item` only reads the allocation, but for its `Tail`, which is atomic.
+// SAFETY: `&Item` only reads the allocation, except for its `Tail`, which is atomic.
 unsafe impl Sync for Item {}
 
 impl Item {
@@ -209,7 +209,7 @@ impl Item {
         Item::of_parts(version, fields, key, [value, &[]])
     }
 
-    /// The same with a value in two parts.
+    /// Like `new`, with the value given in two parts.
     pub fn of_parts(version: LogIndex, fields: &Fields, key: &[u8], value: [&[u8]; 2]) -> Item {
         let value_len = value[0].len() + value[1].len();
         assert!(key.len() <= KEY_BYTES_MAX && value_len <= VALUE_BYTES_MAX);
@@ -242,21 +242,21 @@ impl Item {
         LogIndex(self.word() >> 16)
     }
 
-    /// What is known of it besides.
+    /// Returns the key's metadata.
     #[inline]
     pub fn fields(&self) -> Fields {
         let (created, deadline) = (self.created(), self.deadline());
         Fields { created, deadline, lease: self.lease(), database: self.database() }
     }
 
-    /// The log time at which it ends.
+    /// The log time at which the key expires.
     #[inline]
     pub fn deadline(&self) -> Option<LogTimeMs> {
         // SAFETY: the flag says that the field is there.
         self.flags().has_deadline().then(|| LogTimeMs(unsafe { self.field_at(0) }))
     }
 
-    /// The entry that made the key.
+    /// The entry that created the key.
     #[inline]
     pub fn created(&self) -> LogIndex {
         let flags = self.flags();
@@ -267,7 +267,7 @@ impl Item {
         LogIndex(unsafe { self.field_at(flags.created_at()) })
     }
 
-    /// The lease with which it ends.
+    /// The lease that the key is attached to.
     #[inline]
     pub fn lease(&self) -> Option<LogIndex> {
         let flags = self.flags();
@@ -275,7 +275,7 @@ impl Item {
         flags.has_lease().then(|| LogIndex(unsafe { self.field_at(flags.lease_at()) }))
     }
 
-    /// The database that it is in.
+    /// The store index of the key's database.
     #[inline]
     pub fn database(&self) -> u8 {
         let flags = self.flags();
@@ -299,14 +299,14 @@ impl Item {
     /// The value.
     #[inline]
     pub fn value(&self) -> &[u8] {
-        // SAFETY: as in `key`; the value stands behind the key.
+        // SAFETY: as in `key`; the value follows the key.
         unsafe {
             let start = self.header.as_ptr().add(self.key_at() + self.key_len());
             std::slice::from_raw_parts(start, self.value_len())
         }
     }
 
-    /// For who has made sure that nobody else reads it.
+    /// The caller must ensure that the value is not shared.
     #[inline]
     fn value_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `value`; `&mut self` of the only pointer leaves no other reference.
@@ -316,12 +316,12 @@ impl Item {
         }
     }
 
-    /// The value is about to be sent: answers it if that takes no copy.
+    /// Records a send of the value, and returns its pages if it can be sent zero-copy.
     pub fn lend(&self) -> Option<Lent<'_>> {
         self.tail()?.loan.lend(self.value())
     }
 
-    /// Another pointer to it, if its value is large.
+    /// Returns a shared reference to the item, if its value is large.
     #[inline]
     pub fn share(&self) -> Option<SharedItem> {
         self.tail()?.sharers.join();
@@ -331,11 +331,11 @@ impl Item {
     #[inline]
     fn tail(&self) -> Option<&Tail> {
         let at = || self.value_end().next_multiple_of(ALIGN);
-        // SAFETY: `of_parts` has written it at the first aligned place behind so long a value.
+        // SAFETY: for a value of this length, `of_parts` wrote a `Tail` at the next aligned offset.
         has_tail(self.value_len()).then(|| unsafe { self.header.add(at()).cast().as_ref() })
     }
 
-    /// Whether an answer or the kernel may still read the value.
+    /// Whether a reply or the kernel may still read the value.
     #[inline]
     fn is_borrowed(&self) -> bool {
         self.tail().is_some_and(|tail| tail.sharers.has_others() || tail.loan.is_out())
@@ -347,14 +347,14 @@ impl Item {
         self.flags().0 & !Flags::CREATED == 0
     }
 
-    /// Whether it keeps the entry that made the key, beside its version.
+    /// Whether it stores the creating entry separately from its version.
     #[inline]
     pub fn has_creation(&self) -> bool {
         self.flags().has_created()
     }
 
-    /// Replaces the value by one of the same length, and leaves the fields as they are. Answers
-    /// false, and changes nothing, when the lengths differ or others may read the value.
+    /// Overwrites the value in place and keeps the fields. Returns false, changing nothing, if the
+    /// length differs or the value is shared.
     #[inline]
     pub fn rewrite(&mut self, version: LogIndex, value: &[u8]) -> bool {
         if value.len() != self.value_len() || self.is_borrowed() {
@@ -368,8 +368,8 @@ impl Item {
         true
     }
 
-    /// Replaces the bytes of the value from `at` on, in place. Answers false, and changes nothing,
-    /// when they do not fit, other fields are there than before, or others may read the value.
+    /// Overwrites part of the value in place, from offset `at`. Returns false, changing nothing, if
+    /// the bytes do not fit, the set of fields differs, or the value is shared.
     pub fn patch(&mut self, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> bool {
         let (value_len, flags) = (self.value_len(), fields.flags(version));
         let fits = at.checked_add(bytes.len()).is_some_and(|end| end <= value_len);
@@ -392,13 +392,13 @@ impl Item {
         size_class(layout(self.flags(), self.key_len(), self.value_len()).size())
     }
 
-    /// Asks the processor to bring the header and the start of the key near.
+    /// Prefetches the header and the start of the key.
     #[inline]
     pub fn prefetch_key(&self) {
         prefetch(self.header.as_ptr());
     }
 
-    /// Asks the processor to bring the item's first cache lines near.
+    /// Prefetches the item's first cache lines.
     #[inline]
     pub fn prefetch(&self) {
         prefetch(self.header.as_ptr());
@@ -406,7 +406,7 @@ impl Item {
         prefetch(self.header.as_ptr().wrapping_add(128));
     }
 
-    /// The same for the first KiB of the value; the processor guesses the rest.
+    /// Prefetches the first KiB of the value. The hardware prefetcher handles the rest.
     #[inline]
     pub fn prefetch_value(&self) {
         self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
@@ -434,8 +434,8 @@ impl Item {
         }
         let mut at = HEADER_BYTES;
         fields.encode(flags, |field| {
-            // SAFETY: behind the header there is room for the fields that `flags` name, and
-            // `encode` gives exactly these.
+            // SAFETY: the allocation has space after the header for the fields in `flags`, and
+            // `encode` yields exactly those.
             unsafe {
                 let start = self.header.as_ptr().add(at);
                 std::ptr::copy_nonoverlapping(field.as_ptr(), start, field.len());
@@ -457,10 +457,10 @@ impl Item {
     }
 
     /// # Safety
-    /// `at` is where one of the 8-byte fields stands that are there, behind the header.
+    /// `at` must be the offset, from the end of the header, of an 8-byte field that is present.
     #[inline]
     unsafe fn field_at(&self, at: usize) -> u64 {
-        // SAFETY: the caller vouches for `at`.
+        // SAFETY: the caller guarantees that `at` is valid.
         unsafe { self.header.as_ptr().add(HEADER_BYTES + at).cast::<u64>().read_unaligned() }
     }
 
@@ -509,14 +509,14 @@ impl Drop for Item {
     }
 }
 
-/// A hint, which a processor without it ignores.
+/// Issues a prefetch hint. A no-op on architectures other than x86-64.
 #[inline]
 pub(super) fn prefetch(at: *const u8) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: it reads nothing that the program can see and can not fault, whatever the
-        // address. SSE is part of x86_64.
+        // SAFETY: a prefetch has no visible effect and cannot fault at any address. SSE is part of
+        // x86_64.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(at.cast()) }
     }
     #[cfg(not(target_arch = "x86_64"))]

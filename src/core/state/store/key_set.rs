@@ -1,24 +1,23 @@
-//! A sorted set of keys that takes little more room than they do.
+//! A sorted set of keys with little memory overhead.
 //!
-//! Keys stand one behind the other in *leaves* of some kilobytes, and a map knows where each leaf
-//! begins. So a key is found after a few cache misses, and a million keys are some ten thousand
-//! allocations, not a million. A leaf that is full is split; one that has lost most of its keys
-//! stays until the last of them goes.
+//! Keys are concatenated in *leaves* of a few kilobytes, which a map indexes by their lower bound.
+//! A lookup takes a few cache misses, and a million keys need about ten thousand allocations. Full
+//! leaves are split. Sparse leaves are not merged; a leaf is removed with its last key.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// A leaf is split when it has more, unless that is a single key.
+/// A larger leaf is split, unless it holds a single key.
 const LEAF_BYTES_MAX: usize = 4096;
 
-/// What a leaf costs beside its two vectors and the key in the map, about.
+/// Approximate overhead of a leaf, besides its two vectors and its key in the map.
 const LEAF_OVERHEAD_BYTES: usize = 96;
 
-/// The set.
+/// A sorted set of keys.
 #[derive(Default)]
 pub(super) struct KeySet {
-    /// By a key up to which the leaf before reaches, and which none of its own comes before.
+    /// Leaves by lower bound: each leaf's keys are at least its bound and below the next one.
     /// Invariant: no leaf is empty.
     leaves: BTreeMap<Box<[u8]>, Leaf>,
     /// Sum of `bytes_of` of all leaves.
@@ -31,7 +30,7 @@ fn bytes_of(first: &[u8], leaf: &Leaf) -> usize {
 }
 
 impl KeySet {
-    /// Bytes asked of the allocator, about.
+    /// Returns the approximate allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -39,7 +38,7 @@ impl KeySet {
     /// Adds a key, if it is not there.
     pub(super) fn insert(&mut self, key: &[u8]) {
         if self.leaves.first_key_value().is_none_or(|(first, _)| **first > *key) {
-            // It takes all keys that come before those of the others.
+            // The empty lower bound makes this leaf take all keys before the other leaves.
             let leaf = Leaf::of(key);
             self.bytes += bytes_of(&[], &leaf);
             self.leaves.insert(Box::default(), leaf);
@@ -84,7 +83,7 @@ impl KeySet {
         leaves.flat_map(Leaf::keys).skip_while(move |key| *key < start)
     }
 
-    /// Removes some of the first keys; how many. 0: there are none.
+    /// Removes the first leaf and returns its number of keys, or 0 if the set is empty.
     pub(super) fn remove_some(&mut self) -> usize {
         let Some((first, leaf)) = self.leaves.pop_first() else { return 0 };
         self.bytes -= bytes_of(&first, &leaf);
@@ -92,11 +91,11 @@ impl KeySet {
     }
 }
 
-/// Neighbouring keys.
+/// A run of consecutive keys.
 struct Leaf {
-    /// One behind the other.
+    /// The keys, concatenated.
     text: Vec<u8>,
-    /// Where each of them ends.
+    /// The end offset of each key.
     ends: Vec<u32>,
 }
 
@@ -121,7 +120,7 @@ impl Leaf {
         (0..self.ends.len()).map(|at| self.key(at))
     }
 
-    /// Where a key is, or where it belongs.
+    /// Returns the position of a key, or the position at which to insert it.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.ends.len());
         while low < high {
@@ -152,8 +151,8 @@ impl Leaf {
         self.ends[at..].iter_mut().for_each(|end| *end -= length);
     }
 
-    /// Gives half of the keys away if there are too many. Behind a key that came `last` in the leaf
-    /// more of the kind are likely: that one alone begins the next.
+    /// Splits off the upper half of an oversized leaf. If the key inserted at `last` is the final
+    /// one, insertions are probably ascending, so only that key moves to the new leaf.
     fn split(&mut self, last: usize) -> Option<Leaf> {
         let count = self.ends.len();
         if self.text.len() <= LEAF_BYTES_MAX || count == 1 {

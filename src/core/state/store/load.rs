@@ -1,5 +1,4 @@
-//! Filling an empty store, with several hands at once: each has some neighbouring shards for
-//! itself.
+//! Loads an empty store in parallel. Each loader owns a contiguous range of shards.
 
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::keyspace::PLACES;
@@ -9,18 +8,18 @@ use super::hasher::{KeyHash, KeyHasher};
 use super::leases::Leases;
 use super::{EncodedItem, Item, SHARDS, Shard, Store, shard_of};
 
-/// Fills some of the shards of a store. What is put there counts when the store is told what the
-/// loader says at its end ([`Store::take_in`]).
+/// Fills a range of shards. Its result must be passed to [`Store::take_in`], which updates the
+/// store's counters and indexes.
 pub struct ShardLoader<'a> {
     hasher: &'a KeyHasher,
     first_shard: usize,
     shards: &'a mut [Shard],
-    /// A table has room for so many from the start.
+    /// The initial capacity of each shard.
     keys_per_shard: usize,
     loaded: Loaded,
 }
 
-/// What a loader has put into its shards.
+/// The counters and index entries of the items that a loader has inserted.
 #[derive(Debug, Default)]
 #[must_use = "the store has to be told"]
 pub struct Loaded {
@@ -32,7 +31,7 @@ pub struct Loaded {
 }
 
 impl Store {
-    /// Divides an empty store that will hold `keys` among so many loaders.
+    /// Splits an empty store that will hold `keys` keys among up to `count` loaders.
     ///
     /// # Panics
     /// When the store is not empty.
@@ -51,7 +50,7 @@ impl Store {
         parts.map(loader).collect()
     }
 
-    /// Counts what a loader has brought.
+    /// Merges a loader's result into the store.
     pub fn take_in(&mut self, loaded: Loaded) {
         for (database, part) in self.databases.iter_mut().zip(&loaded.databases) {
             database.take_in(part);
@@ -64,8 +63,8 @@ impl Store {
 }
 
 impl ShardLoader<'_> {
-    /// Puts an item into its shard, unless that is another loader's; answers false, and does
-    /// nothing, when the key is there.
+    /// Inserts an item, unless it belongs to another loader's shard. Returns false, changing
+    /// nothing, for a duplicate key.
     #[inline]
     #[must_use]
     pub fn insert_own(&mut self, item: &EncodedItem<'_>) -> bool {
@@ -89,7 +88,7 @@ impl ShardLoader<'_> {
         true
     }
 
-    /// Nothing more comes.
+    /// Finishes loading and returns the result.
     pub fn finish(self) -> Loaded {
         let table_bytes = self.shards.iter().map(Shard::bytes).sum();
         Loaded { table_bytes, ..self.loaded }

@@ -1,15 +1,14 @@
-//! The table: every live key in memory, as a hash table of many small tables.
+//! The in-memory key-value table: a hash table split into many small shards.
 //!
-//! One large table would stop the world when it grows (0.2 to 1 s at ten million keys). With
-//! `SHARDS` small ones an insert grows at most one of them, a few thousand keys at ten million.
-//! The walk of a snapshot, and loading one, go shard by shard.
+//! Growing one large table would stall the node (0.2 to 1 s at ten million keys). With `SHARDS`
+//! small tables, an insert grows at most one, which holds a few thousand of ten million keys.
+//! Snapshots are written and loaded shard by shard.
 //!
-//! Hashing is keyed with a secret that no client learns: none can aim its keys at one shard.
+//! The hash function is keyed with a secret, so clients cannot aim keys at one shard.
 //!
-//! A key that is *due*, because its deadline is not after the log time of the state, does not exist
-//! for anybody who asks; its item stays until an entry of the log removes it, so that all nodes
-//! hold the same. A key that was *flushed* with its database does not exist for anybody either; its
-//! item goes when there is time for it ([`chores`]).
+//! A key has *expired* if its deadline is not after the state's log time. It is invisible, but its
+//! item stays until a log entry removes it, so that all nodes hold the same items. A key that was
+//! *flushed* with its database is invisible too, and is removed in the background ([`chores`]).
 
 use kvorum_protocol::keyspace::PLACES;
 use kvorum_protocol::limits::DATABASES;
@@ -54,17 +53,17 @@ mod usage;
 mod walk;
 mod writes;
 
-/// How many small tables.
+/// Number of shards.
 pub const SHARDS: usize = 1 << 12;
 
-/// How many items are brought near at once, so that their cache misses overlap.
+/// Number of items prefetched together, so that their cache misses overlap.
 const PREFETCHED_TOGETHER: usize = 16;
 
 /// All keys and values, with the log index that last changed each.
 pub struct Store {
     shards: Box<[Shard]>,
     hasher: KeyHasher,
-    /// The tables of another secret, whose items have not all moved over.
+    /// The shards of the previous secret, while rehashing is in progress.
     former: Option<Box<Former>>,
     /// The last entry that was applied, or is applied now.
     applied: LogIndex,
@@ -77,18 +76,18 @@ pub struct Store {
     databases: [Database; PLACES],
     /// Every item with a deadline has an entry here, unless it is a lease.
     deadlines: Deadlines,
-    /// The keys of databases that are listed.
+    /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
     leases: Leases,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
     /// Sum of `bytes` of all shards.
     table_bytes: usize,
-    /// The next shard to look for items of flushed databases in, while there may be any.
+    /// The next shard to sweep for flushed items, while any may remain.
     sweeping: Option<usize>,
-    /// The state of an earlier index is being handed out.
+    /// The snapshot walk in progress, if any.
     walk: Option<Walk>,
-    /// What is to key the hashing as soon as that is over.
+    /// The secret to switch to once the walk ends.
     next_secret: Option<HashSecret>,
     /// See [`Store::take_lapse`].
     has_lapsed: bool,
@@ -125,13 +124,13 @@ impl Store {
         }
     }
 
-    /// How many keys clients have, with those that are due and not removed yet.
+    /// Returns the number of client keys, including expired ones not removed yet.
     #[must_use]
     pub fn keys(&self) -> usize {
         self.databases[..usize::from(DATABASES)].iter().map(|database| database.keys).sum()
     }
 
-    /// How many items there are: keys, and what belongs to scripts.
+    /// Returns the number of items, including those of internal databases.
     #[must_use]
     pub fn len(&self) -> usize {
         self.databases.iter().map(|database| database.keys).sum()
@@ -143,8 +142,8 @@ impl Store {
         self.len() == 0
     }
 
-    /// Bytes asked of the allocator for items, tables, deadlines, indexes and the strays of a walk:
-    /// what `--memory-max` limits.
+    /// Returns the bytes allocated for items, tables, deadlines, indexes and snapshot pre-images,
+    /// which count against `--memory-max`.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
@@ -157,7 +156,7 @@ impl Store {
         self.databases.iter().fold(Sum::default(), |sum, database| sum.and(database.digest))
     }
 
-    /// The same, summed up from nothing.
+    /// Recomputes `digest` from all items.
     #[must_use]
     pub fn digest_from_scratch(&self) -> Sum {
         let mut sum = Sum::default();
@@ -167,7 +166,7 @@ impl Store {
         sum
     }
 
-    /// Log time of the last entry that was applied: what decides which keys are due.
+    /// Returns the log time of the last applied entry, which determines the keys that have expired.
     #[inline]
     #[must_use]
     pub fn time(&self) -> LogTimeMs {
@@ -180,14 +179,14 @@ impl Store {
         self.previous_time
     }
 
-    /// The last entry that was applied; while one is applied, that.
+    /// Returns the index of the entry being applied, or else of the last applied one.
     #[inline]
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// The entry at this index, of this log time, is applied next.
+    /// Sets the index and log time of the entry about to be applied.
     #[inline]
     pub fn advance(&mut self, index: LogIndex, time: LogTimeMs) {
         self.applied = index;
@@ -195,15 +194,15 @@ impl Store {
         self.time = self.time.max(time);
     }
 
-    /// Whether the key that was just written or removed had ended before: its item was still here,
-    /// and nobody has been told.
+    /// Whether the key just written or removed had expired without an expiry event. Resets the
+    /// flag.
     #[inline]
     #[must_use]
     pub fn take_lapse(&mut self) -> bool {
         self.has_lapsed && std::mem::take(&mut self.has_lapsed)
     }
 
-    /// From now on an item keeps the entry that created its key.
+    /// Makes items track the entry that created their key from now on.
     pub fn keep_creation(&mut self) {
         self.keeps_creation = true;
     }
@@ -222,7 +221,7 @@ impl Store {
         self.hasher.hash_in(database, key)
     }
 
-    /// Hashes a key that is looked up soon, and starts bringing its part of the table near.
+    /// Hashes a key that will be looked up soon, and prefetches its cache line of the table.
     #[inline]
     #[must_use]
     pub fn announce(&self, database: u8, key: &[u8]) -> KeyHash {
@@ -231,15 +230,14 @@ impl Store {
         hash
     }
 
-    /// The same for keys that are hashed already.
+    /// Prefetches the table's cache lines for already hashed keys.
     #[inline]
     pub fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
         hashes.into_iter().for_each(|hash| self.shards[shard_of(hash)].prefetch(hash));
     }
 
-    /// Starts bringing the items of keys near. A run of requests is looked up much faster behind
-    /// this, because their cache misses overlap; more so when all were
-    /// [announced](Store::announce).
+    /// Prefetches the items of keys. This speeds up a run of lookups because their cache misses
+    /// overlap, especially if the keys were [announced](Store::announce) first.
     #[inline]
     pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
         for hash in hashes {
@@ -249,14 +247,14 @@ impl Store {
         }
     }
 
-    /// Both for keys that are hashed already.
+    /// Prefetches both the table lines and the items of already hashed keys.
     #[inline]
     pub fn prefetch_all(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
         self.prefetch_lines(hashes.clone());
         self.prefetch(hashes);
     }
 
-    /// Passes on things that have the hash of a key, when its item is on its way.
+    /// Yields `things` unchanged, prefetching the items of their key hashes in groups.
     pub fn prefetched<T: Copy>(
         &self,
         mut things: impl Iterator<Item = (T, KeyHash)>,
@@ -269,7 +267,7 @@ impl Store {
         groups.flatten().flatten()
     }
 
-    /// Starts bringing a long value near, whose item is.
+    /// Prefetches a long value whose item is already cached.
     #[inline]
     pub fn prefetch_value(&self, hash: KeyHash) {
         if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
@@ -311,27 +309,27 @@ impl Store {
         self.exists(item).then_some(item)
     }
 
-    /// Whether the key of an item exists for those who ask.
+    /// Whether an item is visible: neither expired nor flushed.
     #[inline]
     fn exists(&self, item: &Item) -> bool {
         !self.is_flushed(item) && !self.is_due(item)
     }
 
-    /// Whether an item ended with the log time of the state, and only waits for its removal. A
-    /// lease has not ended before it is removed.
+    /// Whether an item has expired at the state's log time and awaits removal. Never true for a
+    /// lease, which lasts until an entry removes it.
     #[inline]
     #[must_use]
     pub fn is_due(&self, item: &Item) -> bool {
         item.own_deadline().is_some_and(|deadline| deadline <= self.time)
     }
 
-    /// Whether an item went with its database, and only waits to be swept away.
+    /// Whether an item was flushed with its database and awaits sweeping.
     #[inline]
     fn is_flushed(&self, item: &Item) -> bool {
         item.version() < self.databases[usize::from(item.database())].flushed
     }
 
-    /// Stores a value in database 0; `version` is the index of the entry that says so.
+    /// Stores a value in database 0. `version` is the index of the writing entry.
     #[inline]
     pub fn set(&mut self, version: LogIndex, key: &[u8], value: &[u8]) {
         let hash = self.hash(key);
@@ -352,7 +350,7 @@ impl Store {
         };
         let database = &mut self.databases[0];
         if item.version() < database.flushed || !item.is_plain() {
-            // A walk has what was there already: it must not get it twice.
+            // `before_change` has already saved the pre-image, which must not be saved twice.
             let before = self.take_out(hash, 0, key);
             let fields = self.fields(version, 0, before.as_ref(), None);
             self.insert(hash, Item::new(version, &fields, key, value));
@@ -379,13 +377,13 @@ impl Store {
         self.take(self.hasher.hash_in(database, key), database, key)
     }
 
-    /// Removes a key of database 0; answers whether it existed.
+    /// Removes a key of database 0, and returns whether it existed.
     #[inline]
     pub fn delete(&mut self, key: &[u8]) -> bool {
         self.take(self.hash(key), 0, key).is_some()
     }
 
-    /// Removes the item of a key if `goes` says so, also one that is due; answers whether it did.
+    /// Removes a key, even an expired one, if `goes` returns true. Returns whether it was removed.
     pub fn remove_if(
         &mut self,
         database: u8,
@@ -412,7 +410,7 @@ impl Store {
         self.take_out(hash, database, key)
     }
 
-    /// The same behind [`before_change`](Store::before_change).
+    /// Like `take`, for callers that have already called [`before_change`](Store::before_change).
     fn take_out(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
         let shard = &mut self.shards[shard_of(hash)];
         let item = shard.remove(hash, |item| item.is(database, key))?;
@@ -423,7 +421,7 @@ impl Store {
         exists.then_some(item)
     }
 
-    /// An item has left the table.
+    /// Updates the counters and indexes for an item removed from the table.
     #[inline]
     fn forget(&mut self, hash: KeyHash, item: &Item) {
         self.item_bytes -= item.bytes();
@@ -444,7 +442,7 @@ impl Store {
         }
     }
 
-    /// Adds an item whose key has none.
+    /// Adds the item of a key that is not in the table.
     #[inline]
     fn insert(&mut self, hash: KeyHash, item: Item) {
         self.item_bytes += item.bytes();
@@ -453,7 +451,7 @@ impl Store {
         self.place(hash, item);
     }
 
-    /// Puts an item into the table, which counts already.
+    /// Puts an already counted item into the table.
     #[inline]
     fn place(&mut self, hash: KeyHash, item: Item) {
         if let Some(deadline) = item.own_deadline() {
@@ -476,7 +474,7 @@ impl Store {
         }
     }
 
-    /// The item of a key may be changed, removed or made next.
+    /// Prepares for creating, changing or removing a key during rehashing or a snapshot walk.
     #[inline(never)]
     fn before_change(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
         if self.former.is_some() {
@@ -489,7 +487,7 @@ impl Store {
 }
 
 impl Item {
-    /// Whether it is the one of this key.
+    /// Whether this is the item of the given key.
     #[inline]
     fn is(&self, database: u8, key: &[u8]) -> bool {
         self.key() == key && self.database() == database
@@ -500,7 +498,7 @@ fn empty_shards() -> Box<[Shard]> {
     (0..SHARDS).map(|_| Shard::default()).collect()
 }
 
-/// The small tables use the lowest and the highest bits themselves; these are from the middle.
+/// Selects the shard by the middle bits, because shards use the lowest and highest bits themselves.
 #[inline]
 fn shard_of(hash: KeyHash) -> usize {
     (hash.0 >> 32) as usize & (SHARDS - 1)

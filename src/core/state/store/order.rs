@@ -1,9 +1,9 @@
-//! Keys in order, for those who list them.
+//! Ordered key indexes, for commands that list keys.
 //!
-//! A database has an index from the moment on when somebody asks for it. It is made a few shards at
-//! a time, beside other work ([`chores`](super::chores)); while that goes on it hears already of
-//! keys that come and go, so that each shard has to be passed only once. Whoever never lists pays
-//! for nothing but the question whether there is an index.
+//! A database gets an index on the first request. The index is built a few shards at a time in the
+//! background ([`chores`](super::chores)) and receives inserts and removals meanwhile, so each
+//! shard is scanned only once. Without such requests, the only cost is checking whether an index
+//! exists.
 
 use std::ops::ControlFlow;
 
@@ -11,37 +11,37 @@ use super::item::Item;
 use super::key_set::KeySet;
 use super::{SHARDS, Store};
 
-/// So few items are put in order at once, and nobody has to wait.
+/// A store with at most this many items is indexed immediately.
 const ITEMS_AT_ONCE: usize = 2048;
 
-/// So many items of a page are brought near at once, that their cache misses overlap.
+/// Number of a page's items prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
 
 /// The indexes of a store.
 #[derive(Default)]
 pub(super) struct Orders {
-    /// Those of databases that were listed, one each.
+    /// One index for each database that has been listed.
     indexes: Vec<Index>,
-    /// What is left of those that were flushed.
+    /// The key sets of flushed databases, which are freed incrementally.
     flushed: Vec<KeySet>,
 }
 
 struct Index {
     database: u8,
-    /// Keys that have an item which was not flushed: of the shards before `next_shard` all.
+    /// The keys of unflushed items. Complete for the shards before `next_shard`.
     keys: KeySet,
     /// `SHARDS` when the index is complete.
     next_shard: usize,
 }
 
 impl Orders {
-    /// Whether nobody has listed anything.
+    /// Whether no database has an index.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.indexes.is_empty()
     }
 
-    /// The keys of a database, if all of them are here.
+    /// Returns the index of a database, if it is complete.
     fn complete(&self, database: u8) -> Option<&KeySet> {
         let index = self.indexes.iter().find(|index| index.database == database)?;
         (index.next_shard == SHARDS).then_some(&index.keys)
@@ -51,7 +51,7 @@ impl Orders {
         self.indexes.iter_mut().find(|index| index.database == database)
     }
 
-    /// An item has come.
+    /// Adds an item's key to its database's index, if any.
     #[inline]
     pub(super) fn insert(&mut self, item: &Item) {
         if !self.is_empty() {
@@ -59,7 +59,7 @@ impl Orders {
         }
     }
 
-    /// An item has gone that was not flushed.
+    /// Removes the key of an unflushed item from its database's index, if any.
     #[inline]
     pub(super) fn remove(&mut self, item: &Item) {
         if !self.is_empty() {
@@ -74,7 +74,7 @@ impl Orders {
         }
     }
 
-    /// All items of a database were flushed.
+    /// Empties the index of a flushed database.
     pub(super) fn flush(&mut self, database: u8) {
         if let Some(index) = self.of(database) {
             index.next_shard = SHARDS;
@@ -83,8 +83,8 @@ impl Orders {
         }
     }
 
-    /// Items are about to move from shard to shard: those that were not passed may come to stand
-    /// where they would be missed.
+    /// Restarts incomplete indexes before rehashing, which may move items into shards already
+    /// scanned.
     pub(super) fn begin_again(&mut self) {
         for index in self.indexes.iter_mut().filter(|index| index.next_shard < SHARDS) {
             index.next_shard = 0;
@@ -97,7 +97,7 @@ impl Orders {
         !self.flushed.is_empty() || self.indexes.iter().any(|index| index.next_shard < SHARDS)
     }
 
-    /// Bytes asked of the allocator, about.
+    /// Returns the approximate allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         let sets = self.indexes.iter().map(|index| &index.keys).chain(&self.flushed);
         sets.map(KeySet::bytes).sum()
@@ -105,8 +105,8 @@ impl Orders {
 }
 
 impl Store {
-    /// Whether the keys of a database are in order, so that [`range`](Store::range) costs what it
-    /// finds. If not, that is begun.
+    /// Whether a database has a complete index, so that [`range`](Store::range) takes time
+    /// proportional to its result. If not, starts building it.
     pub fn order(&mut self, database: u8) -> bool {
         if self.orders.of(database).is_none() {
             let index = Index { database, keys: KeySet::default(), next_shard: 0 };
@@ -119,8 +119,8 @@ impl Store {
         self.orders.complete(database).is_some()
     }
 
-    /// Takes the keys of the next shard into an index, or frees a part of one that was flushed.
-    /// Answers how many that were.
+    /// Indexes the next shard, or frees part of a flushed index. Returns the number of keys
+    /// processed.
     ///
     /// # Panics
     /// When the store is not [settled](Store::is_settled).
@@ -146,9 +146,9 @@ impl Store {
         shard.len()
     }
 
-    /// Calls `each` with the items of a database whose keys begin with `prefix` and come behind
-    /// `after`, in the order of the keys, until it breaks. Where they are not [in
-    /// order](Store::order) it looks at all items.
+    /// Calls `each`, in key order and until it breaks, with the items of a database whose keys
+    /// start with `prefix` and sort after `after`. Scans all items if there is no
+    /// [index](Store::order).
     pub fn range<'a>(
         &'a self,
         database: u8,
@@ -170,7 +170,7 @@ impl Store {
                 }
                 self.prefetch(ahead.iter().map(|(hash, _)| *hash));
                 for (hash, key) in ahead.drain(..) {
-                    // What is due has no item for those who ask.
+                    // Expired keys are still in the index, but have no visible item.
                     let item = self.item_hashed(hash, database, key);
                     if item.is_some_and(|item| each(item).is_break()) {
                         return;

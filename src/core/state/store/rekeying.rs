@@ -1,21 +1,20 @@
-//! Moving the table to another secret, a few items at a time.
+//! Incremental rehashing under a new secret.
 //!
-//! A node keys its table with a secret of its own until it learns that of the cluster, which all
-//! nodes have in common so that a `SCAN` can go on at any of them. Until every item has moved, a
-//! key may stand in either table. Whatever changes a key moves it first, so that a change only ever
-//! looks at the new one.
+//! A node uses its own secret until it learns the cluster's, which all nodes share so that a `SCAN`
+//! can resume on any of them. During rehashing, a key may be in either table. A write moves its key
+//! first, and then only accesses the new table.
 
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::Item;
 use super::{SHARDS, Shard, Store, empty_shards, shard_of};
 
-/// The tables of the secret that was in force before.
+/// The shards of the previous secret.
 pub(super) struct Former {
     pub(super) shards: Box<[Shard]>,
     hasher: KeyHasher,
     /// The first shard that may hold any item.
     next: usize,
-    /// What all of them ask of the allocator, until they are dropped.
+    /// The bytes allocated for these shards.
     pub(super) table_bytes: usize,
 }
 
@@ -27,14 +26,13 @@ impl Former {
 }
 
 impl Store {
-    /// What keys the hashing, or will do so behind a walk.
+    /// Returns the current secret, or the one that takes effect after the snapshot walk.
     #[must_use]
     pub fn secret(&self) -> HashSecret {
         self.next_secret.unwrap_or(self.hasher.secret)
     }
 
-    /// Keys the hashing with another secret: from now on, or as soon as the walk is over that
-    /// passes over the tables.
+    /// Switches to another secret, immediately or when the current snapshot walk ends.
     pub fn rekey(&mut self, secret: HashSecret) {
         if self.walk.is_some() {
             self.next_secret = Some(secret);
@@ -43,7 +41,7 @@ impl Store {
         if secret == self.hasher.secret {
             return;
         }
-        // One at a time. The secret changes once in the life of a cluster.
+        // Finish any earlier rehashing first. The secret changes only once in a cluster's lifetime.
         while self.move_over() {}
         let hasher = std::mem::replace(&mut self.hasher, KeyHasher::new(secret));
         if self.item_bytes == 0 {
@@ -57,13 +55,13 @@ impl Store {
         self.former = Some(Box::new(Former { shards, hasher, next: 0, table_bytes }));
     }
 
-    /// Whether all items are where they belong.
+    /// Whether no rehashing is in progress.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.former.is_none()
     }
 
-    /// Moves the items of the next shard; answers whether there are more.
+    /// Rehashes the next shard, and returns whether more remain.
     pub(super) fn move_over(&mut self) -> bool {
         let Some(mut former) = self.former.take() else { return false };
         let items = std::mem::take(&mut former.shards[former.next]);

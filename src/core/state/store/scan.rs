@@ -1,10 +1,9 @@
-//! Passing over all keys in calls of their own, as `SCAN` does, while keys come and go.
+//! Cursor-based iteration for `SCAN`, which tolerates writes between calls.
 //!
-//! Every key has a *position*, which follows from its hash alone: the number of its shard, then
-//! more of the hash. A call answers for a whole range of positions, from its cursor up to the next
-//! one. So a key that is there all the time is found, whatever else changes and however the tables
-//! grow; and since all nodes of a cluster share the secret of the hash, the next call may ask
-//! another one.
+//! A key's *position* depends only on its hash: the shard number, then further hash bits. Each call
+//! covers the whole range of positions from its cursor to the next. A key that exists throughout
+//! the scan is therefore returned, however the tables change or grow. All nodes of a cluster share
+//! the hash secret, so the next call may go to another node.
 //!
 //! ```text
 //!  63        48 47              40 39                    28 27                  0
@@ -13,29 +12,28 @@
 //! +------------+------------------+------------------------+---------------------+
 //! ```
 //!
-//! A cursor with the mark of another secret begins from the start again: nothing is missed.
+//! A cursor with the mark of another secret restarts the scan, so no key is missed.
 
 use super::hasher::KeyHash;
 use super::item::Item;
 use super::{SHARDS, Shard, Store};
 
-/// Of a cursor: its upper 16 bits are kept for what a later version may have to say.
+/// Bits of the position in a cursor. The cursor's upper 16 bits are reserved.
 const POSITION_BITS: u32 = 40;
 
-/// Those within one shard.
+/// Bits of the position within one shard.
 const SHARD_BITS: u32 = POSITION_BITS - SHARDS.trailing_zeros();
 
-/// A shard is looked through as a whole for each part of it. So there are few parts, even if a call
-/// then finds more keys than it was asked for.
+/// Maximum number of ranges per shard. Each range scans the whole shard, so there are few, even if
+/// a call then returns more keys than requested.
 const PARTS_MAX: usize = 8;
 
 /// Past the last position.
 const END: u64 = 1 << POSITION_BITS;
 
 impl Store {
-    /// Calls `each` with the items of keys of a database from the cursor on, about `count` of them,
-    /// and answers the next cursor: 0 behind the last one. `None` while items move to another
-    /// secret, and with it to other positions.
+    /// Calls `each` with about `count` items of a database, starting at `cursor`. Returns the next
+    /// cursor, which is 0 at the end, or `None` during rehashing, which changes positions.
     pub fn scan<'a>(
         &'a self,
         database: u8,
@@ -92,13 +90,13 @@ impl Store {
         item.database() == database && self.exists(item)
     }
 
-    /// All tables once, beginning wherever `chance` points.
+    /// Returns each shard once, starting at the one that the random value `chance` selects.
     fn shards_from(&self, chance: u64) -> impl Iterator<Item = &Shard> {
         let first = usize::try_from(chance % SHARDS as u64).expect("below SHARDS");
         self.shards[first..].iter().chain(&self.shards[..first])
     }
 
-    /// Returns all items in table order, starting wherever `chance` points.
+    /// Returns all items in table order, starting at the position that `chance` selects.
     pub fn some(&self, chance: u64) -> impl Iterator<Item = &Item> {
         let shards = self.shards_from(chance).filter(|shard| !shard.is_empty());
         shards.flat_map(move |shard| {
@@ -114,7 +112,8 @@ impl Store {
         self.hasher.hash_of(item)
     }
 
-    /// Any key of a database, as `chance` has it; `None` when it is empty.
+    /// Returns the key of a database that the random value `chance` selects, or `None` if it is
+    /// empty.
     #[must_use]
     pub fn any(&self, database: u8, chance: u64) -> Option<&Item> {
         if !self.has_items(database) {

@@ -1,5 +1,5 @@
-//! One of the small hash tables of a store. A lookup reads one cache line of it, and that line
-//! follows from the hash alone: it can be fetched while the next requests are decoded.
+//! One shard of the store: a small open-addressing hash table. A lookup reads one cache line, whose
+//! address depends only on the hash, so it can be prefetched while further requests are decoded.
 //!
 //! ```text
 //!  0              7          8                                64
@@ -8,10 +8,10 @@
 //! +--------------+----------+--------------------------------+
 //! ```
 //!
-//! The lowest bits of a hash choose the group, and the highest are the tag. An item whose group is
-//! full goes to a later one, and each group that it passes counts it. A search ends at a group that
-//! counts none, so a removal leaves no tombstone. An item stays in its *bucket* until the table is
-//! resized; the walk of a snapshot relies on that.
+//! The lowest bits of a hash select the group, and the highest are the tag. An item whose group is
+//! full goes to a later one, and increments the overflow count of each group that it passes. A
+//! search ends at a group with a zero count, so removals need no tombstones. An item stays in its
+//! *bucket* until the table is resized; snapshot walks rely on that.
 
 use super::hasher::KeyHash;
 use super::item::{Item, prefetch};
@@ -21,7 +21,7 @@ const GROUP_BUCKETS: usize = 7;
 /// The table grows when its groups have this many items on average.
 const GROUP_ITEMS_MAX: usize = 6;
 
-/// The tag of a bucket without an item, and of no hash.
+/// The tag of an empty bucket. No hash has this tag.
 const EMPTY: u8 = 0;
 
 #[derive(Default)]
@@ -63,7 +63,7 @@ fn tag_of(hash: KeyHash) -> u8 {
 /// Items by the hashes of their keys.
 #[derive(Default)]
 pub(super) struct Shard {
-    /// None, or a power of two.
+    /// The length is zero or a power of two.
     groups: Box<[Group]>,
     /// Invariant: at most `capacity()`.
     len: usize,
@@ -85,7 +85,7 @@ impl Shard {
         self.groups.len() * GROUP_ITEMS_MAX
     }
 
-    /// Bytes asked of the allocator, without the items.
+    /// Returns the allocated bytes, excluding the items.
     pub(super) fn bytes(&self) -> usize {
         size_of_val(&*self.groups)
     }
@@ -109,7 +109,7 @@ impl Shard {
         self.groups.into_iter().flat_map(|group| group.items.into_iter().flatten())
     }
 
-    /// The groups in which a hash is looked for, in order. The stride is odd, so each comes once.
+    /// Returns the probe sequence of a hash. The stride is odd, so each group occurs once.
     #[inline]
     fn probe(&self, hash: KeyHash) -> impl Iterator<Item = usize> + use<> {
         let (first, stride) = ((hash.0 & 0xffff_ffff) as usize, 2 * usize::from(tag_of(hash)) + 1);
@@ -117,7 +117,8 @@ impl Shard {
         (0..count).map(move |step| first.wrapping_add(step.wrapping_mul(stride)) & (count - 1))
     }
 
-    /// The group and the bucket in it of the first item with the tag of `hash` that `is_it`.
+    /// Returns the group and bucket of the first item with the tag of `hash` that satisfies
+    /// `is_it`.
     #[inline]
     fn locate(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<(usize, usize)> {
         for number in self.probe(hash) {
@@ -134,7 +135,7 @@ impl Shard {
         None
     }
 
-    /// Starts bringing the group of a hash near, and waits for nothing.
+    /// Prefetches the first group of a hash.
     #[inline]
     pub(super) fn prefetch(&self, hash: KeyHash) {
         if let Some(number) = self.probe(hash).next() {
@@ -142,7 +143,7 @@ impl Shard {
         }
     }
 
-    /// The first item that may have this hash and `is_it`.
+    /// Returns the first item that may have this hash and satisfies `is_it`.
     #[inline]
     pub(super) fn find(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<&Item> {
         let (group, bucket) = self.locate(hash, is_it)?;
@@ -160,7 +161,7 @@ impl Shard {
         self.groups[group].items[bucket].as_mut()
     }
 
-    /// The bucket of the item that [`find`](Shard::find) answers.
+    /// Returns the bucket of the item that [`find`](Shard::find) returns.
     pub(super) fn find_bucket(
         &self,
         hash: KeyHash,
@@ -180,7 +181,7 @@ impl Shard {
         })
     }
 
-    /// Takes out the item that `is_it`, whose key has this hash.
+    /// Removes the item with this hash that satisfies `is_it`.
     pub(super) fn remove(&mut self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<Item> {
         let (number, bucket) = self.locate(hash, is_it)?;
         for passed in self.probe(hash).take_while(|passed| *passed != number) {
@@ -193,7 +194,8 @@ impl Shard {
         group.items[bucket].take()
     }
 
-    /// Adds an item whose key has none. A table that is full grows, and hashes all its keys again.
+    /// Adds the item of a key that is not in the table. A full table grows and rehashes all its
+    /// keys.
     #[inline]
     pub(super) fn insert(&mut self, hash: KeyHash, item: Item, hash_of: impl Fn(&Item) -> KeyHash) {
         if self.len == self.capacity() {
@@ -216,7 +218,7 @@ impl Shard {
         unreachable!("a table has more buckets than items");
     }
 
-    /// Becomes the smallest table that holds `capacity` items.
+    /// Resizes to the smallest table that holds `capacity` items.
     #[cold]
     pub(super) fn resize(&mut self, capacity: usize, hash_of: impl Fn(&Item) -> KeyHash) {
         assert!(capacity >= self.len, "no item is given up");
@@ -224,7 +226,7 @@ impl Shard {
             0 => 0,
             _ => capacity.div_ceil(GROUP_ITEMS_MAX).next_power_of_two(),
         };
-        // Most keys are far away: their cache misses overlap.
+        // Most keys are not cached. Prefetch them so that their cache misses overlap.
         self.iter().for_each(Item::prefetch_key);
         let groups = (0..count).map(|_| Group::default()).collect();
         let former = std::mem::replace(self, Shard { groups, len: 0 });

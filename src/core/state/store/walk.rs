@@ -1,12 +1,13 @@
-//! Handing out the state of one index, a slice at a time, while later entries change the store.
+//! Walks the items as of the snapshot index (the *cut*), one slice at a time, while later entries
+//! change the store.
 //!
-//! A walk passes over all buckets of all shards once. An item's version says whether it belongs to
-//! the cut: what is newer is passed over. An item of the cut that is about to change or go before
-//! the walk has come to it is copied aside first: a *stray*. So every item of the cut is handed
-//! out exactly once, by a slice or as a stray, and nothing newer ever is.
+//! A walk visits every bucket of every shard once, and skips items whose version is after the cut.
+//! Before an unvisited item is changed or removed, its pre-image is copied aside as a *stray*.
+//! Every item of the cut is therefore written exactly once, in a slice or as a stray, and no newer
+//! item is.
 //!
-//! A table that grows moves its items to other buckets. If the walk stands in its middle, the rest
-//! of it becomes strays at that moment.
+//! Growing a shard moves its items to other buckets. If the walk is in the middle of that shard,
+//! its unvisited items become strays first.
 
 use std::collections::VecDeque;
 
@@ -15,43 +16,42 @@ use kvorum_protocol::keyspace::PLACES;
 
 use crate::core::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
 
-/// So many buckets are brought near at once, that their cache misses overlap.
+/// Number of buckets prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
 
-/// Strays are kept in pieces of so many bytes, unless one is larger.
+/// Size of the buffers for strays, unless an item is larger.
 const STRAY_PIECE_BYTES: usize = 128 << 10;
 
-/// A walk that goes on.
+/// A walk in progress.
 pub(super) struct Walk {
-    /// What has a higher version came after the cut.
+    /// The snapshot index. Higher versions are newer than the snapshot.
     cut: LogIndex,
-    /// Of each database: items of earlier versions were flushed before the cut.
+    /// Per database: items with earlier versions were flushed before the cut.
     flushed: [LogIndex; PLACES],
-    /// The shard that the walk stands in; `SHARDS` when it is through.
+    /// The current shard; `SHARDS` when the walk is complete.
     shard: usize,
-    /// The first bucket of that shard that it has not passed.
+    /// The next bucket to visit in that shard.
     bucket: usize,
-    /// Encoded items that had to be copied aside: how many, and their bytes. In pieces, so that
-    /// none ever has to be moved to make room for more.
+    /// Buffers of encoded strays, each with its item count. Separate buffers avoid reallocation.
     strays: VecDeque<(u32, Vec<u8>)>,
     /// Sum of the pieces' capacities.
     stray_bytes: usize,
 }
 
-/// What a slice of a walk has handed out.
+/// The result of one slice of a walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalkSlice {
     /// How many items were appended.
     pub items: u32,
-    /// The walk is through: what is left to be handed out are strays, if any.
+    /// All buckets have been visited. Only strays may remain.
     pub is_last: bool,
 }
 
 impl Store {
-    /// Begins to hand out the state of `cut`: the index of the last entry that changed the store.
+    /// Starts a walk of the state as of `cut`, the index of the last entry that changed the store.
     ///
     /// # Panics
-    /// When a walk goes on, or the store is not [settled](Store::is_settled).
+    /// When a walk is in progress, or the store is not [settled](Store::is_settled).
     pub fn begin_walk(&mut self, cut: LogIndex) {
         assert!(self.walk.is_none(), "one walk at a time");
         assert!(self.is_settled(), "items stand in two tables");
@@ -60,11 +60,11 @@ impl Store {
         self.walk = Some(Walk { cut, flushed, shard: 0, bucket: 0, strays, stray_bytes: 0 });
     }
 
-    /// Appends the next items to `out`, each as an [`EncodedItem`](super::EncodedItem): passes at
-    /// most `buckets_max` buckets, and stops behind the item that takes it past `bytes_max` bytes.
+    /// Appends the next items to `out`, each as an [`EncodedItem`](super::EncodedItem). Visits at
+    /// most `buckets_max` buckets, and stops once `bytes_max` bytes are reached.
     ///
     /// # Panics
-    /// When no walk goes on.
+    /// When no walk is in progress.
     pub fn walk(&mut self, buckets_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
         let walk = self.walk.as_mut().expect("a walk goes on");
         let (mut items, mut left) = (0, buckets_max);
@@ -77,7 +77,7 @@ impl Store {
             while walk.bucket < end && out.len() < out_end {
                 items += walk.pass(shard, out);
             }
-            // A shard without buckets takes its time, too.
+            // An empty shard costs time too.
             left -= (walk.bucket - start).max(1);
             if walk.bucket == shard.buckets() {
                 walk.next_shard();
@@ -92,12 +92,11 @@ impl Store {
         self.walk.as_ref().map_or(0, |walk| walk.stray_bytes)
     }
 
-    /// Takes some of the strays, of any shards and in no order: how many, and their encoding.
-    /// `None` when there are none left. To be called often: they grow with every change while the
-    /// walk goes on.
+    /// Takes one buffer of strays, in no particular order, and returns its item count and encoding,
+    /// or `None` if none are left. Call it often: writes keep adding strays during the walk.
     ///
     /// # Panics
-    /// When no walk goes on.
+    /// When no walk is in progress.
     pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
         let walk = self.walk.as_mut().expect("a walk goes on");
         let piece = walk.strays.pop_front()?;
@@ -105,8 +104,8 @@ impl Store {
         Some(piece)
     }
 
-    /// Ends the walk, through or not; does nothing when none goes on. Answers what was kept for it,
-    /// its strays, which may take long to drop.
+    /// Ends the walk, if any, complete or not. Returns its remaining strays, which may be slow to
+    /// drop.
     pub fn end_walk(&mut self) -> impl Send + use<> {
         let walk = self.walk.take();
         if let Some(secret) = self.next_secret.take() {
@@ -115,7 +114,8 @@ impl Store {
         walk
     }
 
-    /// An item with this key is about to be changed, removed or made.
+    /// Saves the pre-image of a key that is about to be written, if the walk has not visited it
+    /// yet.
     pub(super) fn keep_for_walk(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
         let walk = self.walk.as_mut().expect("a walk goes on");
         let number = shard_of(hash);
@@ -133,13 +133,13 @@ impl Store {
 }
 
 impl Walk {
-    /// Whether an item belongs to the state that is handed out.
+    /// Whether an item belongs to the snapshot.
     #[inline]
     fn wants(&self, item: &Item) -> bool {
         (self.flushed[usize::from(item.database())]..=self.cut).contains(&item.version())
     }
 
-    /// Passes a bucket; returns how many items it appended.
+    /// Visits one bucket, and returns the number of items appended.
     #[inline]
     fn pass(&mut self, shard: &Shard, out: &mut Vec<u8>) -> u32 {
         let item = shard.at(self.bucket).filter(|item| self.wants(item));
@@ -166,8 +166,7 @@ impl Walk {
         *items += 1;
     }
 
-    /// Makes strays of what the walk has not passed of the shard that it stands in, and goes on to
-    /// the next one.
+    /// Saves the unvisited items of the current shard as strays, and moves to the next shard.
     fn keep_rest(&mut self, shard: &Shard) {
         for bucket in self.bucket..shard.buckets() {
             if let Some(item) = shard.at(bucket) {
@@ -177,7 +176,7 @@ impl Walk {
         self.next_shard();
     }
 
-    /// A shard without room for one more may move its items, because one comes.
+    /// Prepares for the growth of shard `number`, which moves its items.
     pub(super) fn leave(&mut self, number: usize, shard: &Shard) {
         if number == self.shard {
             self.keep_rest(shard);

@@ -1,5 +1,5 @@
-//! Writing a key: its value, its deadline, the lease that it belongs to. An item is changed in
-//! place where nothing but its bytes differs.
+//! Writes a key's value, deadline or lease. An item is updated in place if its layout stays the
+//! same.
 
 use kvorum_protocol::keyspace::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -31,7 +31,7 @@ impl Store {
         value: &[u8],
     ) {
         if database == 0 && deadline.is_none() {
-            // Most often there is an item whose bytes can be replaced.
+            // The common case, in which the value can usually be overwritten in place.
             return self.set_hashed(hash, version, key, value);
         }
         self.note_use(hash);
@@ -46,8 +46,8 @@ impl Store {
         self.insert(hash, Item::new(version, &fields, key, value));
     }
 
-    /// Replaces the value and the deadline of a key. Answers false, and changes nothing, when the
-    /// key does not exist, has a lease, or gains or loses a deadline.
+    /// Replaces the value and the deadline of a key. Returns false, changing nothing, if the key
+    /// does not exist, has a lease, or gains or loses a deadline.
     fn replace(
         &mut self,
         hash: KeyHash,
@@ -57,7 +57,7 @@ impl Store {
         value: &[u8],
     ) -> bool {
         if database == LEASES {
-            // More follows from these than from keys.
+            // Lease items also need their indexes updated.
             return false;
         }
         let shard = &mut self.shards[shard_of(hash)];
@@ -103,7 +103,7 @@ impl Store {
         Fields { created, deadline, lease, database }
     }
 
-    /// Gives a key another deadline, or none; answers whether it exists.
+    /// Sets or clears a key's deadline, and returns whether the key exists.
     pub fn set_deadline(
         &mut self,
         version: LogIndex,
@@ -114,7 +114,7 @@ impl Store {
         self.refit(version, database, key, |fields| fields.deadline = deadline)
     }
 
-    /// Lets a key end with a lease, until it is changed again; answers whether it exists.
+    /// Attaches a key to a lease until its next write, and returns whether the key exists.
     pub fn attach(&mut self, version: LogIndex, database: u8, key: &[u8], lease: LogIndex) -> bool {
         self.refit(version, database, key, |fields| fields.lease = Some(lease))
     }
@@ -134,9 +134,9 @@ impl Store {
         true
     }
 
-    /// Replaces the bytes of a value from `at` on; it grows as far as it must, with zeros in
-    /// between. An absent key counts as an empty value. The deadline stays. Returns whether the
-    /// value is new or longer than before.
+    /// Overwrites a value from offset `at`, extending it with zeros as needed. An absent key counts
+    /// as an empty value. The deadline is kept. Returns whether the value is new or longer than
+    /// before.
     pub fn patch(
         &mut self,
         version: LogIndex,
@@ -164,7 +164,7 @@ impl Store {
     }
 }
 
-/// An item with the value of another, in which `bytes` stand from `at` on.
+/// Returns a copy of `before` with `bytes` written at offset `at`.
 fn longer(before: &Item, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> Item {
     if before.value().len() == at {
         return Item::of_parts(version, fields, before.key(), [before.value(), bytes]);
