@@ -26,7 +26,7 @@ const MARK_MS_MIN: u64 = 250;
 /// That time grows to this fraction of the time for which the log has been idle.
 const MARK_IDLE_PART: u64 = 8;
 
-/// What a leader remembers between ticks.
+/// The leader's lease timing state.
 #[derive(Debug, Default)]
 pub(in crate::core) struct LeaseClock {
     /// The log time up to which renewals were served or a pause is recorded; `None` before the

@@ -10,7 +10,7 @@ use kvorum_protocol::LogIndex;
 
 const HEADER_BYTES: usize = 16;
 
-/// What a note records.
+/// The type of a note.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {

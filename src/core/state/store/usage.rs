@@ -17,7 +17,7 @@ const USES_PER_TICK_MIN: usize = 16;
 /// The memory limit is divided by this to estimate the number of keys.
 const ITEM_BYTES: u64 = 128;
 
-/// What is measured of a key.
+/// The usage metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
     /// When it was last used.
