@@ -1,8 +1,8 @@
-//! What becomes of a group of records on the disk, step by step.
+//! Writes groups of records to the log, in separate steps.
 //!
 //! A group is [staged](GroupWriter::stage), [written](GroupWriter::write) and
-//! [synced](GroupWriter::sync); [`news`](GroupWriter::news) are for the core then. After each step
-//! comes [`tend`](GroupWriter::tend), for what the log needs beside its records.
+//! [synced](GroupWriter::sync); [`news`](GroupWriter::news) then returns the status for the core.
+//! Call [`tend`](GroupWriter::tend) after each step, for log maintenance.
 
 use std::time::{Duration, Instant};
 
@@ -13,19 +13,18 @@ use crate::config::Fsync;
 use crate::core::{NextSegment, Record};
 use crate::wal::{WalError, Writer};
 
-/// How the log stands.
+/// The status of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogNews {
-    /// Every record up to here counts as durable, by the configured meaning of the word.
+    /// Every record up to here is durable according to the fsync policy.
     pub durable: Lsn,
-    /// The last record that has its place in the log, though it may not be written yet: the room
-    /// below is what comes behind it.
+    /// The last record with a position in the log, possibly not yet written.
     pub staged: Lsn,
-    /// Bytes that the log takes with certainty from there on.
+    /// Guaranteed capacity after `staged`.
     pub room_bytes: u64,
-    /// Whether more may come.
+    /// The state of the next segment, which may add capacity.
     pub next_segment: NextSegment,
-    /// Bytes of all records since the process began, as they take room in the log.
+    /// On-disk size of all records appended since the process started.
     pub appended_bytes: u64,
     /// Bytes of all segments that hold records.
     pub log_bytes: u64,
@@ -35,9 +34,9 @@ pub struct LogNews {
 pub struct GroupWriter {
     writer: Writer,
     fsync: Fsync,
-    /// With an interval between syncs: since when something is written and not synced.
+    /// With a sync interval: the time of the oldest unsynced write.
     unsynced_since: Option<Instant>,
-    /// Something is staged that the disk had no room for.
+    /// Staged records are waiting for disk space.
     lacks_room: bool,
     /// A term or vote is staged or written, and not synced.
     has_vote: bool,
@@ -45,27 +44,27 @@ pub struct GroupWriter {
 }
 
 impl GroupWriter {
-    /// Goes on with a log.
+    /// Wraps an open log.
     #[must_use]
     pub fn new(writer: Writer, fsync: Fsync) -> GroupWriter {
         let (lacks_room, has_vote) = (false, false);
         GroupWriter { writer, fsync, unsynced_since: None, lacks_room, has_vote, syncs: 0 }
     }
 
-    /// Takes a group, which is to be written next.
+    /// Stages the next group.
     ///
     /// # Panics
-    /// When it does not follow what was staged before.
+    /// The group does not follow the previous one.
     pub fn stage(&mut self, group: &Group) {
         let is_vote = |(_, record): &_| matches!(record, Record::TermVote { .. });
         self.has_vote |= group.records.iter().any(is_vote);
         self.writer.stage_all(&group.records, group.committed);
     }
 
-    /// Writes what is staged, as far as there is room. What is written is to be synced next.
+    /// Writes as many staged records as fit. Call `sync` next.
     ///
     /// # Errors
-    /// Final.
+    /// A fatal log error.
     pub fn write(&mut self) -> Result<(), WalError> {
         self.lacks_room = match self.writer.write() {
             Ok(_) => false,
@@ -80,36 +79,36 @@ impl GroupWriter {
         Ok(())
     }
 
-    /// Whether there may be room now for what has lacked it, so that it is to be written again.
+    /// Whether a write that lacked space should be retried now.
     #[must_use]
     pub fn has_room_again(&self) -> bool {
         self.lacks_room && !self.writer.lacks_next_segment()
     }
 
-    /// Syncs what is written, if that is asked for; also what stands before a rest that lacks room.
+    /// Syncs the written records if the policy requires it, even while later ones wait for space.
     ///
-    /// Terms and votes are synced always. Whoever relaxes --fsync gives up writes, not the rule
-    /// that a term has one leader; and a node that has forgotten a term is not let in again.
+    /// Terms and votes are always synced. A relaxed `--fsync` may lose writes, but must not allow
+    /// two leaders in a term; and peers reject a node that has forgotten a term.
     ///
     /// # Errors
-    /// Final.
+    /// A fatal log error.
     pub fn sync(&mut self) -> Result<(), WalError> {
         if self.has_vote || self.fsync == Fsync::Always {
             self.writer.sync()?;
             self.syncs += 1;
-            // It may stand in the rest.
+            // The vote may be among the records that did not fit.
             self.has_vote &= self.lacks_room;
         }
         Ok(())
     }
 
-    /// What is to be done beside groups, and when again.
+    /// Runs log maintenance, and returns when it is next due.
     ///
     /// # Errors
-    /// Final.
+    /// A fatal log error.
     pub fn tend(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         let sync_at = self.sync_late(now)?;
-        // Behind the sync, because only what is durable is marked.
+        // After the sync, because only durable records are marked.
         let writer_at = self.writer.tend(now)?;
         let write_at = self.has_room_again().then_some(now);
         Ok([sync_at, writer_at, write_at].into_iter().flatten().min())
@@ -129,23 +128,23 @@ impl GroupWriter {
         Ok(None)
     }
 
-    /// Snapshots cover everything up to `index`, and nobody else needs it: the log may give it up.
+    /// Allows the log to drop entries up to `index`, which snapshots cover and no member needs.
     pub fn release(&mut self, index: LogIndex) {
         self.writer.release(index);
     }
 
-    /// A batch of this length waits for room, which the log makes if it can.
+    /// Tries to make space for a waiting batch of `batch_bytes`.
     pub fn make_room(&mut self, now: Instant, batch_bytes: usize) {
         self.writer.make_room(now, batch_bytes);
     }
 
-    /// How often it has synced records.
+    /// Returns the number of syncs of records.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
 
-    /// How the log stands.
+    /// Returns the status of the log.
     #[must_use]
     pub fn news(&self) -> LogNews {
         let durable = match self.fsync {

@@ -1,6 +1,6 @@
-//! What keys the table of the keys, on the disk: the file `hash-secret`. The log and the snapshots
-//! that clients may read do not have it together, and a cursor of `SCAN` has to go on behind a
-//! restart.
+//! Persists the key table's hash secret in the file `hash-secret`, so that a `SCAN` cursor survives
+//! a restart. Snapshots, which clients may read, omit the secret, and compaction may drop its log
+//! entry.
 
 use std::io;
 
@@ -13,8 +13,8 @@ const TMP_NAME: &str = "hash-secret.tmp";
 
 const SECRET_BYTES: usize = 16;
 
-/// The secret that the node has used last. When there is none, or its file is damaged, a `SCAN`
-/// that was under way has to begin again.
+/// Reads the last used secret. `None` if the file is missing or damaged; a running `SCAN` must then
+/// restart.
 pub fn read(disk: &dyn Disk) -> Option<HashSecret> {
     let bytes = disk.read(NAME).ok()?;
     let (secret, crc) = bytes.split_first_chunk::<SECRET_BYTES>()?;
@@ -22,10 +22,10 @@ pub fn read(disk: &dyn Disk) -> Option<HashSecret> {
     is_whole.then(|| HashSecret(u128::from_le_bytes(*secret)))
 }
 
-/// Makes the secret durable, unless it is.
+/// Makes the secret durable, unless it is already stored.
 ///
 /// # Errors
-/// The system refuses an operation.
+/// An I/O operation fails.
 pub fn keep(disk: &dyn Disk, secret: HashSecret) -> io::Result<()> {
     if read(disk) == Some(secret) {
         return Ok(());

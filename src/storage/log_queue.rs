@@ -1,9 +1,8 @@
-//! The way of records from the core to whoever writes them.
+//! Queues records between the core and the log writer.
 //!
-//! The core is asked for the records of a turn when the disk is free to take them: while it is at
-//! work the batch grows, and is as large as the disk is slow. In a cluster that is not all: the
-//! others must get their entries even when this node's own disk is stuck. So after a while the core
-//! is asked nevertheless, and the records wait here.
+//! The core's batch is sealed when the disk is idle, so batches grow with the disk's latency. In a
+//! cluster, followers must get entries even if this node's disk is stuck. So the batch is also
+//! sealed after a time limit, and its records wait here.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,27 +12,25 @@ use kvorum_protocol::{LogIndex, Lsn, Term};
 use super::LogNews;
 use crate::core::{Instant, Node, Now, Output, Record};
 
-/// For how long a batch may grow while the disk is at work and other members wait for it. Several
-/// times what a good disk takes for a sync, so that batches are not cut for nothing; little beside
-/// a heartbeat.
+/// How long a batch may grow while the disk is busy and other members wait for it. Several sync
+/// times of a good disk, so that batches are not split needlessly, but well below a heartbeat.
 const GROWTH_MAX: Duration = Duration::from_millis(1);
 
-/// What a group of a server holds at most, unless a single record is larger. A disk that is slow
-/// with large groups looks as if it were stuck, and a leader with such a disk hands over.
+/// The server's maximum group size, unless a single record is larger. Larger groups could make a
+/// slow disk appear stuck, and the leader would transfer leadership.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
 /// Records that are written together.
 #[derive(Debug)]
 pub struct Group {
-    /// With consecutive positions.
+    /// The records, with consecutive LSNs.
     pub records: Vec<(Lsn, Record)>,
-    /// Entries up to here are decided, in the log that ends with this group. It is noted in records
-    /// as a hint.
+    /// The commit index, valid for the log that ends with this group. Records store it as a hint.
     pub committed: LogIndex,
 }
 
-/// How the log ends at one of its records. Whatever is durable up to that record, a restart finds
-/// this or what came later, never an earlier state.
+/// The log's term and last index as of one record. Once that record is durable, a restart recovers
+/// this state or a later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogTail {
     /// The highest term that the node has entered.
@@ -45,26 +42,26 @@ pub struct LogTail {
 /// Records on their way to the disk. One group is written at a time.
 #[derive(Debug)]
 pub struct LogQueue {
-    /// In no group yet, with consecutive positions.
+    /// Records not yet in a group, with consecutive LSNs.
     waiting: Vec<(Lsn, Record)>,
     /// The last record of the last group.
     grouped: Lsn,
-    /// The last entry of the log that ends there.
+    /// The last log index as of `grouped`.
     grouped_end: LogIndex,
     /// The last record that is known to be durable.
     durable: Lsn,
-    /// When the core was last asked for its records.
+    /// When the last batch was sealed.
     sealed_at: Instant,
-    /// How the log ends at each record that is not durable yet, with the position of the record.
+    /// The log tail at each record that is not yet durable.
     tails: VecDeque<(Lsn, LogTail)>,
-    /// How it ends at the last of them.
+    /// The log tail at the newest record.
     newest: LogTail,
     group_bytes_max: usize,
 }
 
 impl LogQueue {
-    /// The queue of a node that has just begun: all that it knows is durable. Groups have at most
-    /// so many bytes of batches, or one record: [`GROUP_BYTES_MAX`].
+    /// Creates the queue of a freshly started node, whose whole log is durable. A group holds at
+    /// most `group_bytes_max` of batches, or one record; see [`GROUP_BYTES_MAX`].
     #[must_use]
     pub fn new(node: &Node, group_bytes_max: usize) -> LogQueue {
         let status = node.status();
@@ -84,15 +81,15 @@ impl LogQueue {
         }
     }
 
-    /// When the core should be asked for its records although a group is being written.
+    /// Returns when to seal the batch even if a group is still being written.
     #[must_use]
     pub fn growth_ends(&self, node: &Node) -> Instant {
         let others_wait = node.has_records() && !node.is_alone();
         if others_wait { self.sealed_at.after(GROWTH_MAX) } else { Instant::NEVER }
     }
 
-    /// Asks the core for its records, unless it has none, or their batch should still grow. True
-    /// when it was asked: `out` is to be delivered then.
+    /// Seals the core's batch, unless it is empty or should still grow. If this returns true, the
+    /// caller must deliver `out`.
     pub fn seal(&mut self, now: &Now, node: &mut Node, out: &mut Output) -> bool {
         let is_due = !self.is_writing() || self.growth_ends(node) <= now.monotonic;
         if !is_due || !node.has_records() {
@@ -103,7 +100,7 @@ impl LogQueue {
         true
     }
 
-    /// Takes records, and leaves their room behind.
+    /// Moves `records` into the queue. The vector keeps its capacity.
     pub fn push(&mut self, records: &mut Vec<(Lsn, Record)>) {
         for (lsn, record) in records.iter() {
             if let Record::TermVote { term, .. } = record {
@@ -115,8 +112,8 @@ impl LogQueue {
         self.waiting.append(records);
     }
 
-    /// What is to be written now: nothing while a group is, or when nothing waits. Entries up to
-    /// `committed` are decided.
+    /// Returns the next group to write, or `None` if one is in flight or the queue is empty.
+    /// `committed` is the commit index.
     pub fn next_group(&mut self, committed: LogIndex) -> Option<Group> {
         if self.is_writing() || self.waiting.is_empty() {
             return None;
@@ -126,16 +123,16 @@ impl LogQueue {
         let end = records.iter().rev().find_map(|(_, record)| end_of(record));
         self.grouped_end = end.unwrap_or(self.grouped_end);
         let committed = match self.waiting.iter().any(|(_, record)| takes_back(record)) {
-            // What is decided at these indexes is not what the log holds there until then.
+            // Until the queued truncation is written, the log holds other entries at the committed
+            // indexes.
             true => LogIndex(0),
-            // The rest may be in records that still wait, or on its way from the leader.
+            // Later committed entries may still be queued, or in transit from the leader.
             false => committed.min(self.grouped_end),
         };
         Some(Group { records, committed })
     }
 
-    /// Tells the core what the log has to say. Answers how the log ends where it is durable, if
-    /// that is new.
+    /// Passes the log's status to the core. Returns the durable tail if it has advanced.
     pub fn take_news(&mut self, news: &LogNews, node: &mut Node) -> Option<LogTail> {
         node.durable(news.durable);
         node.set_log_room(news.staged, news.room_bytes, news.next_segment);
@@ -151,14 +148,14 @@ impl LogQueue {
         self.durable < self.grouped
     }
 
-    /// Whether anything is on its way.
+    /// Whether any record is queued or being written.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.is_writing() || !self.waiting.is_empty()
     }
 }
 
-/// Takes the first of the records that wait: as many as should be written at once.
+/// Takes the first waiting records, up to `bytes_max` but at least one.
 fn take_group(waiting: &mut Vec<(Lsn, Record)>, bytes_max: usize) -> Vec<(Lsn, Record)> {
     let mut bytes = 0;
     let fitting = waiting.iter().take_while(|(_, record)| {
@@ -174,7 +171,7 @@ fn takes_back(record: &Record) -> bool {
     matches!(record, Record::Truncate { .. } | Record::Install { .. })
 }
 
-/// The last entry of the log that ends with this record, if the record says so.
+/// Returns the last log index after this record, if the record sets it.
 fn end_of(record: &Record) -> Option<LogIndex> {
     match record {
         Record::Batch(batch) => Some(batch.header().last_index()),

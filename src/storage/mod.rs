@@ -1,13 +1,12 @@
-//! What a node does with its disk, step by step, and without a thread, a socket or a clock of its
-//! own. The server takes these steps on its threads (`net`); the simulator of the tests takes the
-//! same ones in virtual time, on disks that fail.
+//! A node's storage logic, as steps without threads, sockets or clocks. The server runs the steps
+//! on its threads (`net`); the simulator runs them in virtual time, on failing disks.
 //!
-//! - [`LogQueue`]: when the core is asked for its records, and how they are grouped;
-//!   [`GroupWriter`]: what becomes of a group on the disk; [`Pacing`]: how many writers a leader
-//!   puts into one; [`Backoff`]: how often it waits for them in vain.
-//! - [`Snapshots`]: when the state is written as a whole, and what may go then; [`SnapshotWork`]:
-//!   what is done on the disk for that.
-//! - [`hash_secret`]: what orders the keys, on the disk.
+//! - [`LogQueue`]: takes records from the core, and groups them.
+//! - [`GroupWriter`]: writes and syncs a group.
+//! - [`Pacing`]: group commit, with [`Backoff`] when waiting for writers does not pay.
+//! - [`Snapshots`]: schedules snapshots and log compaction.
+//! - [`SnapshotWork`]: the disk I/O for snapshots.
+//! - [`hash_secret`]: persists the secret that determines the key order.
 
 mod backoff;
 mod group_writer;

@@ -1,29 +1,29 @@
-//! When a leader's batch goes to a disk that is free.
+//! Group commit: decides when the leader submits its batch to an idle disk.
 //!
 //! Most clients send their next write when the last one is answered. A leader that seals whatever
-//! it has splits them into two cohorts by chance, each of which waits for the sync of the other.
-//! What is better depends on who is slower:
+//! it has splits them into two arbitrary cohorts, each of which waits for the other's sync. The
+//! better policy depends on the bottleneck:
 //!
 //! - **The disk:** the batch *gathers* the writers that were just answered, so that all share one
-//!   sync. It waits for the time of two syncs at most, and ever more rarely if they do not come.
-//!   A lone client with one write at a time never waits.
-//! - **The loop:** the writers are *halved*, so that the disk writes one half while the loop serves
-//!   the other.
+//!   sync. It waits for at most two sync times, and backs off if they do not return. A single
+//!   client with one write at a time never waits.
+//! - **The reactor:** the writers are *halved*, so that the disk writes one half while the reactor
+//!   serves the other.
 //!
-//! Only speed depends on this: to the core it is a turn that takes longer, or ends sooner.
+//! This affects only performance: the core just sees a longer or shorter turn.
 
 use std::time::Duration;
 
 use super::Backoff;
 use crate::core::{Instant, Writers};
 
-/// No batch waits longer behind the last answer, however slow the disk is.
+/// The longest wait after the last reply, however slow the disk is.
 const PATIENCE_MAX: Duration = Duration::from_millis(1);
 
-/// A larger batch takes the disk more for its bytes than for its sync: it waits for nobody.
+/// A larger batch does not wait: its size costs more disk time than its sync.
 const GATHERED_BYTES_MAX: usize = 128 << 10;
 
-/// One of so many writers is not waited for.
+/// A batch does not wait for the last 1/N of the cohort.
 const STRAGGLER_IN: usize = 32;
 
 /// With fewer writes a second sync costs as much as the overlap gains, unless they are *heavy*, as
@@ -31,24 +31,24 @@ const STRAGGLER_IN: usize = 32;
 const HALVED_WRITES_MIN: usize = 128;
 const HALVED_HEAVY_WRITES_MIN: usize = 32;
 
-/// Writes are heavy when applying them takes more than this part of the time of their answers. The
-/// rest is the kernel's, for sending.
+/// Writes are heavy when applying them takes more than 1/N of the time to apply and answer them.
+/// The kernel spends the rest on sending.
 const HEAVY_ONE_IN: u32 = 6;
 
-/// What a leader has learned of its writers and its disk.
+/// The leader's estimates of its writers and its disk.
 #[derive(Debug, Default)]
 pub struct Pacing {
     /// The most writes that have waited at once since the last batch.
     cohort: usize,
-    /// What the disk takes for a group.
+    /// Disk time per group.
     sync_time: Average,
-    /// What the loop takes to apply and answer one write.
+    /// Reactor time to apply and answer one write.
     answer_time: Average,
-    /// The part of that for applying.
+    /// The part of `answer_time` spent on applying.
     apply_time: Average,
-    /// Until when the batch gathers. `Some` exactly while it does.
+    /// The gathering deadline. `Some` exactly while a batch gathers.
     until: Option<Instant>,
-    /// Whether batches have waited in vain.
+    /// Backs off when gathering times out.
     backoff: Backoff,
 }
 
@@ -64,13 +64,13 @@ impl Average {
 }
 
 impl Pacing {
-    /// The disk has taken so long for a group.
+    /// Records the disk time of a group.
     pub fn note_sync(&mut self, took: Duration) {
         self.sync_time.add(took);
     }
 
-    /// Of `waiting` writes, `answered` were applied from the first of `times` to the second, and
-    /// answered until the third.
+    /// Records that `answered` of `waiting` writes completed. `times` are the start, the end of
+    /// applying, and the end of sending.
     pub fn note_answers(&mut self, waiting: usize, answered: usize, times: [Instant; 3]) {
         let ([began, applied, ended], answered) = (times, count(answered).max(1));
         self.cohort = self.cohort.max(waiting);
@@ -79,15 +79,15 @@ impl Pacing {
         self.until = self.until.map(|_| ended.after(self.patience()));
     }
 
-    /// A batch was sealed while so many writes wait.
+    /// Records that a batch was sealed with `waiting` writes pending.
     pub fn note_seal(&mut self, waiting: usize) {
         (self.cohort, self.until) = (waiting, None);
     }
 
-    /// Half of the writers, if they are to be halved.
+    /// Returns half the cohort's size, if the writers should be halved.
     #[must_use]
     pub fn half(&self) -> Option<usize> {
-        // To read the writes takes about as long again as to answer them.
+        // Reading the writes takes about as long as answering them.
         let is_loop_slower = || 2 * self.answer_time.0 * count(self.cohort) > self.sync_time.0;
         let are_heavy = self.apply_time.0 * HEAVY_ONE_IN > self.answer_time.0;
         let writes_min = if are_heavy { HALVED_HEAVY_WRITES_MIN } else { HALVED_WRITES_MIN };
@@ -118,7 +118,7 @@ impl Pacing {
         self.until.is_some()
     }
 
-    /// When a batch that gathers has waited long enough.
+    /// Returns the gathering deadline, if a batch is gathering.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.until

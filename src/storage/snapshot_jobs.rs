@@ -1,6 +1,5 @@
-//! What is done on the disk for snapshots: writing the node's own, and keeping those that a leader
-//! sends. All of it may take long, so [`Snapshots`](super::Snapshots) only says what is to be done,
-//! and hears what has become of it.
+//! Disk I/O for snapshots: writing local ones, and storing those from the leader. It can be slow,
+//! so [`Snapshots`](super::Snapshots) only issues jobs and receives their results.
 
 use std::io;
 use std::sync::Arc;
@@ -16,104 +15,103 @@ use crate::core::state::store::HashSecret;
 use crate::disk::Disk;
 use crate::snapshot::{self, Arrivals, SnapshotError, SnapshotInfo, SnapshotWriter};
 
-/// What is left free beside a snapshot. Little: it is the snapshot that lets the log shrink.
+/// Disk space to leave free for the log. Small, because only a snapshot lets the log shrink.
 const LOG_SPACE_BYTES: u64 = 16 << 20;
 
-/// A snapshot of a leader is loaded beside the serving: one core is left to that.
+/// Threads that load the leader's snapshot. Only one, because the node keeps serving.
 const THREADS: usize = 1;
 
-/// What is to be done, in the order in which it was said.
+/// A disk job. Jobs run in submission order.
 pub enum SnapshotJob {
-    /// Begin a snapshot. What there is of another one is forgotten.
+    /// Begin a snapshot, and discard any unfinished one.
     Begin {
-        /// What it begins with.
+        /// The snapshot's header.
         head: Box<SnapshotHead>,
-        /// About how long it gets.
+        /// Its estimated size.
         bytes: u64,
-        /// What orders the keys.
+        /// The hash secret, which determines the key order.
         secret: HashSecret,
     },
     /// Sessions: their number, and their bytes.
     Sessions(u32, Vec<u8>),
     /// Items in any order: their number, and their bytes.
     Items(u32, Vec<u8>),
-    /// All has come: make it durable.
+    /// Finish the snapshot, and make it durable.
     Finish,
-    /// Forget the snapshot that is being written.
+    /// Discard the snapshot that is being written.
     GiveUp,
-    /// A part of a leader's snapshot.
+    /// Store a chunk of the leader's snapshot.
     Part(NodeId, SnapshotChunk),
-    /// Build the state of a leader's snapshot that has arrived, with its keys in this order.
+    /// Load a received snapshot, with this hash secret.
     Load(SnapshotInfo, HashSecret),
-    /// A snapshot that is not needed any more.
+    /// Delete an obsolete snapshot.
     Remove(SnapshotInfo),
-    /// Something that is not needed any more, and takes long to drop.
+    /// Drop a large value off the reactor thread.
     Drop(Box<dyn Send>),
 }
 
-/// What has become of it.
+/// The result of a job.
 pub enum SnapshotDone {
     /// Sessions or items are written.
     Took,
     /// The node's own snapshot is durable.
     Written(SnapshotInfo),
-    /// It is not, and what follows of it is ignored.
+    /// The local snapshot has failed. Its remaining jobs are ignored.
     Failed {
         /// The last entry that it was to cover.
         index: LogIndex,
-        /// Why.
+        /// The cause.
         error: SnapshotError,
     },
-    /// A leader's snapshot is on the disk up to there.
+    /// The leader's snapshot is stored up to `offset`.
     Kept {
         /// The last entry that it covers.
         index: LogIndex,
-        /// Which file.
+        /// The id of the snapshot file.
         file: u64,
-        /// How many bytes of it there are.
+        /// Bytes stored so far.
         offset: u64,
     },
-    /// A leader's snapshot is durable and sound, and this is how it begins.
+    /// The leader's snapshot is durable and verified. Includes its header.
     Arrived(SnapshotInfo, Box<SnapshotHead>),
-    /// What the snapshot of this index holds, or why it cannot be read now.
+    /// The contents of the snapshot at this index, or the read error.
     Loaded(LogIndex, Result<Box<(SnapshotHead, State)>, SnapshotError>),
-    /// Nothing is left of a leader's snapshot. It comes again.
+    /// The leader's snapshot was discarded. The leader sends it again.
     Lost {
-        /// Who has sent it.
+        /// The sender.
         from: NodeId,
-        /// Why.
+        /// The cause.
         error: SnapshotError,
     },
 }
 
-/// Does the jobs, one after the other.
+/// Executes snapshot jobs sequentially.
 pub struct SnapshotWork {
     disk: Arc<dyn Disk>,
     cluster: ClusterId,
     sessions: SessionBounds,
-    /// What the node's own snapshot goes to, and its index.
+    /// The index and writer of the local snapshot in progress.
     writer: Option<(LogIndex, SnapshotWriter)>,
     arrivals: Arrivals,
 }
 
 impl SnapshotWork {
-    /// For the snapshots of this cluster, on this disk.
+    /// Creates the executor for this cluster and disk.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, cluster: ClusterId, sessions: SessionBounds) -> SnapshotWork {
         let arrivals = Arrivals::new(Arc::clone(&disk));
         SnapshotWork { disk, cluster, sessions, writer: None, arrivals }
     }
 
-    /// Does a job, and tells what has become of it.
+    /// Executes a job, and passes its results to `tell`.
     pub fn handle(&mut self, job: SnapshotJob, tell: &mut dyn FnMut(SnapshotDone)) {
         match job {
             SnapshotJob::Begin { head, bytes, secret } => {
-                // The log may be given up behind the snapshot, and with it the entry that told the
-                // secret.
+                // Compaction after this snapshot may drop the log entry that holds the secret.
                 if let Err(error) = hash_secret::keep(&*self.disk, secret) {
                     log::warn!("can not keep the order of the keys for SCAN: {error}");
                 }
-                // Both would be written under the same name.
+                // Drop the old writer first: both use the same file name.
                 self.writer = None;
                 let index = head.end.index;
                 match self.begin(&head, bytes) {
@@ -161,8 +159,9 @@ impl SnapshotWork {
         SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)
     }
 
-    /// A snapshot that fills the disk would stop the writes, before it fails itself: the log needs
-    /// its next segment. The file system may not tell, and others may take what is free now.
+    /// Checks for free space. A snapshot that fills the disk would block writes before it fails,
+    /// since the log needs its next segment. Best effort: the file system may not report its space,
+    /// and other processes may take it.
     fn check_space(&self, bytes: u64) -> Result<(), SnapshotError> {
         let needed = bytes + LOG_SPACE_BYTES;
         match self.disk.free_bytes() {
@@ -180,7 +179,7 @@ impl SnapshotWork {
         tell: &mut dyn FnMut(SnapshotDone),
         write: impl FnOnce(&mut SnapshotWriter) -> Result<(), SnapshotError>,
     ) {
-        // Without a writer it is what is left of a snapshot that has failed.
+        // Without a writer, the chunk belongs to a failed snapshot.
         if let Some((index, writer)) = &mut self.writer
             && let Err(error) = write(writer)
         {
@@ -191,7 +190,7 @@ impl SnapshotWork {
         tell(SnapshotDone::Took);
     }
 
-    // A leader's
+    // The leader's snapshot
 
     fn keep(
         &mut self,
@@ -202,7 +201,7 @@ impl SnapshotWork {
         if self.arrivals.is_beginning(part) {
             let mib = part.total_bytes >> 20;
             log::info!("node {from} sends its snapshot of index {}, {mib} MiB", part.index);
-            // What has come of another one makes room for it.
+            // Free the space of any partly received snapshot.
             self.arrivals.give_up();
             self.check_space(part.total_bytes)?;
         }

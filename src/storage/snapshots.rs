@@ -1,10 +1,10 @@
-//! When snapshots are taken, step by step in the turns of a node, and what may go afterwards: older
-//! snapshots, and the log that the newest ones cover.
+//! Schedules snapshots, takes them incrementally, and then drops older snapshots and the log that
+//! they cover.
 //!
-//! A snapshot begins when the log has grown as much as the keys weigh, or when somebody asks for
-//! one. Then each turn copies a slice, of the sessions at first and then of the table, for
-//! [`SnapshotWork`](super::SnapshotWork) to write. While requests come, that takes a fixed share of
-//! the time; while nobody asks anything, all of it.
+//! A snapshot begins on request, or when the log has grown by the size of the data set. Each turn
+//! then copies a slice, first of the sessions and then of the key table, for
+//! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
+//! load, and all of it when the node is idle.
 
 mod loading;
 
@@ -23,46 +23,46 @@ use crate::core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use crate::snapshot::SnapshotInfo;
 use loading::Loading;
 
-/// Chunks on their way to the disk.
+/// The most chunks in flight to the disk.
 const CHUNKS_MAX: usize = 4;
 
-/// While requests come, the pause after a slice is this many times as long as the slice.
+/// Under load, the pause after a slice is this multiple of the slice's duration.
 const PAUSE_FACTOR: u32 = 5;
 
-/// After a failure it is tried again.
+/// Delay before retrying a failed snapshot.
 const RETRY_PAUSE: Duration = Duration::from_secs(20);
 
-/// How often to look whether members have come so far that the log may go.
+/// Interval of the check whether members have caught up enough to compact the log.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When to take a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Trigger {
-    /// How much the log has to grow, in percent of what the keys weigh.
+    /// Log growth, in percent of the data set's size.
     pub log_percent: u64,
-    /// How much it has to grow at least.
+    /// Minimum log growth.
     pub log_bytes_min: u64,
 }
 
-/// The `log_bytes_min` for a disk with so much room.
+/// Returns the `log_bytes_min` for a disk with `free_bytes` of free space.
 #[must_use]
 pub fn log_bytes_min(free_bytes: u64) -> u64 {
     let share = free_bytes / 16;
     share.clamp(LOG_BYTES_BETWEEN_SNAPSHOTS_MIN, LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY)
 }
 
-/// How much is done at once, and kept. The default is for servers.
+/// Slice, chunk and retention sizes. The default is for servers.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotSizes {
-    /// Places in the table of sessions that a slice looks at.
+    /// Session table slots scanned per slice.
     pub slice_sessions: usize,
-    /// The same in the table of keys.
+    /// Key table buckets scanned per slice.
     pub slice_buckets: usize,
-    /// About how many bytes it copies: some ten microseconds, so that nobody's request waits long.
+    /// Approximate bytes copied per slice: tens of microseconds, which keeps request latency low.
     pub slice_bytes: usize,
-    /// How much is written at once.
+    /// Bytes per disk write.
     pub chunk_bytes: usize,
-    /// An older snapshot and the log behind it are not kept when they take more.
+    /// An older snapshot is kept only if it and the log after it fit in this size.
     pub older_bytes_max: u64,
 }
 
@@ -78,107 +78,106 @@ impl Default for SnapshotSizes {
     }
 }
 
-/// What there is at the start.
+/// Snapshot settings, and the state found at startup.
 pub struct SnapshotsConfig {
     /// When snapshots are taken.
     pub trigger: Trigger,
-    /// How.
+    /// Slice, chunk and retention sizes.
     pub sizes: SnapshotSizes,
-    /// Those that are there, newest first.
+    /// Existing snapshots, newest first.
     pub kept: Vec<SnapshotInfo>,
-    /// Bytes of the log behind the newest one.
+    /// Bytes of log after the newest snapshot.
     pub log_bytes: u64,
 }
 
-/// How far the making of a snapshot is.
+/// The progress of the current snapshot.
 enum Phase {
-    /// None is being made.
+    /// No snapshot is in progress.
     Idle,
     /// The sessions or the table are being walked.
     Walking(Walking),
-    /// All of the snapshot of this index was handed over, and is made durable.
+    /// The snapshot at this index is fully submitted, and is being synced.
     Finishing(LogIndex),
 }
 
 /// A walk of the state.
 struct Walking {
-    /// Where it was cut.
+    /// The snapshot's log index.
     index: LogIndex,
-    /// What has not been handed over yet.
+    /// Bytes not yet submitted.
     body: Vec<u8>,
     part: Part,
-    /// While requests come, the next slice is not due before this.
+    /// Under load, the next slice waits until this time.
     slice_at: Instant,
 }
 
-/// What is being walked, and what of it has not been handed over.
+/// The part being walked, with the count of its records not yet submitted.
 #[derive(Clone, Copy)]
 enum Part {
     /// The sessions, and their number.
     Sessions(u32),
     /// The table, and the number of its items.
     Table(u32),
-    /// All was walked.
+    /// The walk is complete.
     Nothing,
 }
 
-/// What has become of a node's own snapshots since its process began, and its log.
+/// Statistics on local snapshots and the log, since the process started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SnapshotCounts {
-    /// Those that were finished.
+    /// Completed snapshots.
     pub finished: u64,
-    /// Attempts that came to nothing.
+    /// Failed attempts.
     pub failed: u64,
-    /// How long the last one took.
+    /// Duration of the last snapshot.
     pub took: Duration,
-    /// Its length.
+    /// Size of the last snapshot.
     pub bytes: u64,
     /// Length of the whole log.
     pub log_bytes: u64,
-    /// What was written to it.
+    /// Bytes appended to the log.
     pub appended_bytes: u64,
 }
 
 /// The snapshots of a node.
 pub struct Snapshots {
-    /// To be done, and not handed over yet.
+    /// Jobs not yet submitted.
     jobs: Vec<SnapshotJob>,
     trigger: Trigger,
     sizes: SnapshotSizes,
     phase: Phase,
     loading: Loading,
-    /// Those on the disk, newest first.
+    /// Snapshots on disk, newest first.
     kept: Vec<SnapshotInfo>,
     /// Chunks that are not written yet.
     chunks: usize,
-    /// Who waits for the snapshot that is being made, and who came too late for it.
+    /// Clients that wait for the current snapshot, and for the next one.
     waiting: Vec<ReplyTo>,
     wanted: Vec<ReplyTo>,
-    /// Whether one is wanted for which nobody waits.
+    /// Whether a background snapshot is requested.
     is_wanted: bool,
     /// When the last one was finished, in seconds since 1970, and whether the last attempt failed.
     saved_at_s: u64,
     has_failed: bool,
     counts: SnapshotCounts,
     begun_at: Instant,
-    /// What the process found of the log behind the newest snapshot when it began, unless a newer
-    /// one covers it.
+    /// Bytes of log after the newest snapshot at startup; 0 once a newer snapshot covers them.
     recovered_bytes: u64,
-    /// What it has written to the log since, and how much of that the newest snapshot covers.
+    /// Bytes appended since startup, and how many of them the newest snapshot covers.
     appended_bytes: u64,
     covered_bytes: u64,
-    /// How much the snapshot that is being made will cover.
+    /// The appended bytes that the current snapshot will cover.
     begun_at_bytes: u64,
     /// Length of the whole log, covered or not.
     log_bytes: u64,
     retry_at: Instant,
     compact_at: Instant,
-    /// Up to where the log was given up.
+    /// The log is released up to this index.
     released: LogIndex,
 }
 
 impl Snapshots {
-    /// Goes on with what is there.
+    /// Resumes from the snapshots found at startup.
     #[must_use]
     pub fn new(config: SnapshotsConfig, now: &Now) -> Snapshots {
         let SnapshotsConfig { trigger, sizes, kept, log_bytes } = config;
@@ -212,7 +211,7 @@ impl Snapshots {
         self.kept.first().map_or(LogIndex(0), |newest| newest.index)
     }
 
-    /// What a node tells about its snapshots.
+    /// Returns the snapshot status for clients.
     pub fn facts(&self) -> SnapshotFacts {
         SnapshotFacts {
             index: self.newest(),
@@ -222,19 +221,18 @@ impl Snapshots {
         }
     }
 
-    /// What has become of them.
+    /// Returns the statistics.
     pub fn counts(&self) -> SnapshotCounts {
         let (log_bytes, appended_bytes) = (self.log_bytes, self.appended_bytes);
         SnapshotCounts { log_bytes, appended_bytes, ..self.counts }
     }
 
-    /// Whether one is being made.
+    /// Whether a snapshot is in progress.
     pub fn is_taking(&self) -> bool {
         !matches!(self.phase, Phase::Idle)
     }
 
-    /// Whether the one that is being made is of this index. What is heard may be of one that was
-    /// given up meanwhile.
+    /// Whether the current snapshot has this index. A result may belong to an aborted one.
     fn is_making(&self, index: LogIndex) -> bool {
         match &self.phase {
             Phase::Idle => false,
@@ -243,23 +241,23 @@ impl Snapshots {
         }
     }
 
-    /// What is to be done on the disk now, in this order.
+    /// Takes the pending disk jobs, which must run in order.
     pub fn take_jobs(&mut self) -> impl Iterator<Item = SnapshotJob> + '_ {
         self.jobs.drain(..)
     }
 
-    /// How much the log thread has written since the process began, and how long the log is.
+    /// Records the bytes appended since startup, and the log's length.
     pub fn note_log(&mut self, appended_bytes: u64, log_bytes: u64) {
         (self.appended_bytes, self.log_bytes) = (appended_bytes, log_bytes);
     }
 
-    /// Somebody wants a snapshot of at least the present state, and is told its index when it is
+    /// Requests a snapshot of at least the current state. `to` receives its index once it is
     /// durable.
     pub fn demand(&mut self, to: ReplyTo) {
         self.wanted.push(to);
     }
 
-    /// The same, and nobody is told.
+    /// Requests a background snapshot, without a reply.
     pub fn save(&mut self) {
         self.is_wanted = true;
     }
@@ -268,17 +266,17 @@ impl Snapshots {
         self.is_wanted || !self.wanted.is_empty()
     }
 
-    /// A part of a leader's snapshot has come.
+    /// Queues a chunk of the leader's snapshot for writing.
     pub fn keep_part(&mut self, from: NodeId, chunk: SnapshotChunk) {
         self.jobs.push(SnapshotJob::Part(from, chunk));
     }
 
-    /// Whether the next turn should come without a sleep, to go on with the table.
+    /// Whether the walk can continue, so that the next turn must not sleep.
     pub fn has_work(&self) -> bool {
         matches!(self.phase, Phase::Walking(_)) && self.chunks < CHUNKS_MAX
     }
 
-    /// When there is something to do without any news.
+    /// Returns the next timer deadline.
     pub fn deadline(&self) -> Instant {
         let is_wanted = matches!(self.phase, Phase::Idle) && self.is_asked_for();
         let retry =
@@ -288,9 +286,9 @@ impl Snapshots {
         retry.min(compact).min(self.loading.deadline())
     }
 
-    /// A turn's share of all this. `is_idle`: nobody has asked anything in this turn. `clock` reads
-    /// the monotonic clock, to tell how long a slice takes. Answers up to where the log may be
-    /// given up, if that is new.
+    /// Does one turn's snapshot work. `is_idle` means that the turn had no requests. `clock` reads
+    /// the monotonic clock, to time a slice. Returns the index up to which the log can be released,
+    /// if it has advanced.
     pub fn step(
         &mut self,
         now: &Now,
@@ -307,7 +305,7 @@ impl Snapshots {
         self.compact(now, node)
     }
 
-    /// Something was done: to be told to the core before it speaks.
+    /// Processes a job's result. Call it before draining the core's output.
     pub fn take_done(
         &mut self,
         now: &Now,
@@ -363,13 +361,13 @@ impl Snapshots {
         }
     }
 
-    /// The state of this moment, or of one not long ago, is on the disk.
+    /// Records that the current or a recent state is on disk.
     fn succeed(&mut self, now: &Now) {
         (self.saved_at_s, self.has_failed) = (now.wall_ms / 1000, false);
     }
 
-    /// A new snapshot is durable. Of the older ones one stays, if it is small: with the log behind
-    /// it, it is what a node can start from should the newest one be damaged.
+    /// Registers a durable snapshot. Keeps one older snapshot if it is small, as a fallback in case
+    /// the newest is damaged.
     fn add(&mut self, snapshot: SnapshotInfo, node: &Node) {
         self.kept.retain(|kept| kept.index != snapshot.index);
         self.kept.push(snapshot);
@@ -461,7 +459,7 @@ impl Snapshots {
         }
     }
 
-    /// No snapshot comes of the one that is being made, if any. Who waits for it does so still.
+    /// Aborts the current snapshot, if any. Its clients keep waiting.
     fn give_up(&mut self, node: &mut Node) {
         if self.is_taking() {
             self.jobs.push(SnapshotJob::GiveUp);
@@ -472,15 +470,15 @@ impl Snapshots {
         self.phase = Phase::Idle;
     }
 
-    /// A leader's snapshot takes the place of the state. Nothing has failed: the next one of its
-    /// own need not wait, and is for all who wait now.
+    /// Aborts the current snapshot because the leader's replaces the state. This is not a failure:
+    /// the next one can start at once, and serves all waiting clients.
     fn begin_again(&mut self, now: &Now, node: &mut Node) {
         self.give_up(node);
         self.wanted.append(&mut self.waiting);
         self.retry_at = now.monotonic;
     }
 
-    /// The snapshot that is being made has failed. Who waits for one is told so.
+    /// Fails the current snapshot, and sends an error to all waiting clients.
     fn fail(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
         self.give_up(node);
         self.has_failed = true;
@@ -498,7 +496,7 @@ impl Snapshots {
             return None;
         }
         self.compact_at = now.monotonic.after(COMPACTION_INTERVAL);
-        // A member may be heard and yet take nothing, for as long as its disk is full.
+        // Bound the log: a member with a full disk is reachable but makes no progress.
         let has_room =
             self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
         let upto = node.compact(oldest, has_room);
@@ -511,7 +509,7 @@ impl Snapshots {
 }
 
 impl Walking {
-    /// Copies the next slice. Answers what is to be written, when enough has come together.
+    /// Copies the next slice. Returns a write job when a chunk is full or a part ends.
     fn slice(&mut self, sizes: &SnapshotSizes, node: &mut Node) -> Option<SnapshotJob> {
         let body = &mut self.body;
         match self.part {
@@ -542,13 +540,13 @@ impl Walking {
 }
 
 impl SnapshotSizes {
-    /// Room for a chunk.
+    /// Allocates a chunk buffer.
     fn body(&self) -> Vec<u8> {
         Vec::with_capacity(self.chunk_bytes + self.slice_bytes)
     }
 }
 
-/// Hands over the items that were changed before the walk came to them; answers in how many chunks.
+/// Submits the items that changed before the walk reached them. Returns the number of chunks.
 fn send_strays(jobs: &mut Vec<SnapshotJob>, node: &mut Node) -> usize {
     let mut chunks = 0;
     while let Some((items, strays)) = node.take_strays() {

@@ -1,5 +1,5 @@
-//! Finds who watches a key, however many there are: the first bytes of the key tell which lengths
-//! the prefixes have that begin so, and each length is a look-up.
+//! Finds the watches of a key, independent of their total number. The key's first bytes select the
+//! prefix lengths in use, and each length costs one hash lookup.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -7,19 +7,19 @@ use std::hash::BuildHasher as _;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-/// What is watched.
+/// A watched key or prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// The number of the database.
     pub database: u8,
-    /// Only the key itself, and none that is longer.
+    /// Matches only the exact key.
     pub is_whole_key: bool,
-    /// What the keys begin with.
+    /// The key prefix.
     pub prefix: Box<[u8]>,
 }
 
 impl Target {
-    /// Whether a key of a database is among them.
+    /// Whether the target matches a key.
     #[inline]
     pub fn contains(&self, database: u8, key: &[u8]) -> bool {
         let is_long = key.len() > self.prefix.len();
@@ -29,7 +29,7 @@ impl Target {
     }
 }
 
-/// A target and who watches it.
+/// A target and its watches.
 #[derive(Debug)]
 struct Spot<Id> {
     target: Target,
@@ -44,7 +44,7 @@ struct Length {
     spots: usize,
 }
 
-/// The first bytes of a prefix that is not shorter.
+/// The first four bytes of a prefix.
 type Head = u32;
 
 #[inline]
@@ -52,14 +52,14 @@ fn head_of(key: &[u8]) -> Option<Head> {
     key.first_chunk().copied().map(Head::from_le_bytes)
 }
 
-/// Who watches, by the targets.
+/// Watches by target.
 #[derive(Default)]
 pub struct Index<Id> {
     spots: HashTable<Spot<Id>>,
     hasher: RandomState,
-    /// Of the prefixes that are shorter than a head, ascending.
+    /// Lengths of the prefixes that are shorter than a head, ascending.
     short: Vec<Length>,
-    /// Of the others, by their heads. None is empty.
+    /// Lengths of the other prefixes, by head. No list is empty.
     long: HashMap<Head, Vec<Length>, RandomState>,
     /// How many spots are whole keys.
     whole_keys: usize,
@@ -71,7 +71,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         self.hasher.hash_one((database, is_whole_key, prefix))
     }
 
-    /// Adds a watch, and answers its place among those of its target.
+    /// Adds a watch, and returns its position among the watches of its target.
     pub fn insert(&mut self, target: &Target, watch: Id) -> usize {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
         if let Some(spot) = self.spots.find_mut(hash, |spot| spot.target == *target) {
@@ -87,7 +87,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         0
     }
 
-    /// Removes the watch at this place of a target; answers which one has come there instead.
+    /// Removes the watch at `place`. Returns the watch that was swapped into that position.
     pub fn remove(&mut self, target: &Target, place: usize) -> Option<Id> {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
         let Ok(mut found) = self.spots.find_entry(hash, |spot| spot.target == *target) else {
@@ -103,7 +103,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         moved
     }
 
-    /// Removes a watch whose place among those of its target nobody remembers.
+    /// Removes a watch whose position is unknown, by linear search.
     pub fn remove_anywhere(&mut self, target: &Target, watch: Id) {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
         let spot = self.spots.find(hash, |spot| spot.target == *target);
@@ -111,7 +111,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         self.remove(target, place.expect("it is in the index"));
     }
 
-    /// A spot comes, or goes.
+    /// Updates the length counts when a spot is added (`comes`) or removed.
     fn count(&mut self, target: &Target, comes: bool) {
         let change = |count: usize| if comes { count + 1 } else { count - 1 };
         if target.is_whole_key {
@@ -141,7 +141,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         }
     }
 
-    /// Whether anybody watches this key.
+    /// Whether any watch matches this key.
     #[inline]
     pub fn has(&self, database: u8, key: &[u8]) -> bool {
         let has_head = || head_of(key).is_some_and(|head| self.long.contains_key(&head));

@@ -1,6 +1,7 @@
-//! When watchers are told that they have heard everything up to an entry: when they have caught up,
-//! and then about once a second while there are new entries. So who comes back later need not begin
-//! at an old one, although his keys have not changed for long.
+//! Schedules progress notifications (*marks*), which confirm that a watch has seen everything up to
+//! an entry. One is sent when a watch catches up, and then about once a second while there are new
+//! entries. So a reconnecting client can resume from a recent version even if its keys have not
+//! changed.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use kvorum_protocol::LogIndex;
 
 use crate::core::Instant;
 
-/// Between two rounds.
+/// The interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A round of many is told in slices: 2000 marks a second take about 3 % of a processor.
+/// A large round is sent in slices: 2000 marks per second take about 3 % of a core.
 const SLICE_MARKS: usize = 100;
 const SLICE_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -19,31 +20,31 @@ const SLICE_INTERVAL: Duration = Duration::from_millis(50);
 const BUSY_ENTRIES: u64 = 500;
 const BUSY_SLICE_MARKS: usize = 20;
 
-/// The rounds in which marks are told.
+/// The state of the notification rounds.
 #[derive(Default)]
 pub struct Marks {
-    /// Who has just caught up.
+    /// Watches that have just caught up.
     owed: Vec<usize>,
-    /// Everybody has a mark for this entry, or a later one.
+    /// Every watch has a mark for this entry or a later one.
     told: LogIndex,
     /// The last entry when the round began.
     begun: LogIndex,
-    /// Who comes next in it; 0 between two rounds.
+    /// The next watch in this round; 0 between rounds.
     next: usize,
     /// The last entry at the last slice.
     sliced: LogIndex,
-    /// When it goes on, or the next one begins.
+    /// When the next slice or round is due.
     at: Instant,
 }
 
 impl Marks {
-    /// This watch has caught up.
+    /// Schedules a mark for a watch that has caught up.
     pub fn owe(&mut self, id: usize) {
         self.owed.push(id);
     }
 
-    /// Tells those whose turn it is: calls `tell` for each, which answers whether it needed a mark.
-    /// All of them have a number below `end`.
+    /// Calls `tell` for each watch that is due; it returns whether it sent a mark. All watch ids
+    /// are below `end`.
     pub fn tell(
         &mut self,
         now: Instant,
@@ -57,7 +58,7 @@ impl Marks {
                 tell(id);
             }
         } else if !self.owed.is_empty() {
-            // They are told in a round of all.
+            // Defer these marks to a full round.
             self.owed.clear();
             self.told = LogIndex(0);
         }
@@ -85,7 +86,7 @@ impl Marks {
         }
     }
 
-    /// When there is something to tell although nothing happens.
+    /// Returns when the next mark is due.
     pub fn deadline(&self, live: LogIndex) -> Instant {
         if self.told == live { Instant::NEVER } else { self.at }
     }

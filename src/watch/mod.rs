@@ -1,9 +1,8 @@
-//! Who watches keys, and how they are told what becomes of them: without a socket or a clock, so
-//! that the simulator of the tests tells its clients in the same way as the server.
+//! Key watches. Uses no sockets or clocks, so that the simulator runs the same code as the server.
 //!
-//! Once a turn, when everything of it is applied, [`Watchers`] read the new entries of the node's
-//! history, each once for all who are up to date. An [`Index`] finds by the key whom an entry
-//! concerns, and `marks` tell from time to time that nothing is missing.
+//! Once per turn, after applying, [`Watchers`] reads each new entry of the node's history once for
+//! all live watches. An [`Index`] finds the watches that match a key, and `marks` schedules
+//! periodic progress notifications.
 
 mod index;
 mod marks;
@@ -14,25 +13,25 @@ use kvorum_protocol::Response;
 pub use index::{Index, Target};
 pub use watchers::{TooMany, Watchers};
 
-/// Whether a connection can be told more.
+/// The backpressure state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ear {
-    /// It can.
+    /// It accepts more events.
     Open,
-    /// Enough was told in this turn.
+    /// This turn's budget is spent.
     NextTurn,
-    /// Its client has to read first; then [`Watchers::resume`] is due.
+    /// Its buffer is full. Call [`Watchers::resume`] once the client has read.
     Full,
 }
 
-/// The connections of those who watch.
+/// The connections that receive watch events.
 pub trait Listeners {
-    /// Whether a connection can be told more now. One that has gone can: nobody hears it.
+    /// Returns a connection's backpressure state. A closed one accepts events and discards them.
     fn ear(&mut self, connection: u64) -> Ear;
 
-    /// Whether enough was told in this turn.
+    /// Whether this turn's budget is spent.
     fn is_spent(&self) -> bool;
 
-    /// Answers the request of a connection that came under `tag` once more.
+    /// Sends another response to the request `tag` of a connection.
     fn answer(&mut self, connection: u64, tag: u32, response: &Response<'_>);
 }

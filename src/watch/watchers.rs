@@ -1,9 +1,9 @@
-//! Who watches keys, each at his own pace.
+//! Delivers key events to watches, each at its own pace.
 //!
-//! A watch that is up to date is found by the key that has changed. One that began at an old
-//! version, or whose client reads slowly, reads the history by itself, a slice a turn, until it is
-//! up to date: so a slow client costs no memory. When the history no longer reaches back to where
-//! it is, it is told so, and ends.
+//! A live (up-to-date) watch is looked up by the changed key. A watch that starts at an old
+//! version, or whose client is slow, lags: it reads the history itself, one slice per turn, until
+//! it is live. So a slow client costs no memory. If the history has dropped its position, the watch
+//! is notified and ends.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -18,61 +18,60 @@ use crate::watch::index::{Index, Target};
 use crate::watch::marks::Marks;
 use crate::watch::{Ear, Listeners};
 
-/// How many entries those who are behind read in a turn, all together and each: 20 ns for one that
-/// does not concern them.
+/// Entries that lagging watches read per turn, in total and each. An irrelevant entry takes 20 ns.
 const TURN_ENTRIES: usize = 16_384;
 const SLICE_ENTRIES: usize = 4096;
 
-/// How many of them read in a turn.
+/// Lagging watches served per turn.
 const TURN_WATCHES: usize = 1024;
 
-/// What a watch takes beside its prefix, about: itself and its places in the tables.
+/// Approximate memory per watch, including table entries but not its prefix.
 const WATCH_BYTES: usize = 256;
 
-/// Why there is no room for another watch.
+/// The limit that prevents another watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TooMany {
-    /// The connection has as many as it may.
+    /// The connection's limit on the number of watches.
     OfConnection,
-    /// Those of all clients take as much as they may.
+    /// The node's memory limit for all watches.
     OfNode,
 }
 
-/// One request to be told what happens to keys.
+/// One watch request.
 struct Watch {
     connection: u64,
-    /// Its answers go under this one.
+    /// The request tag, which all its responses carry.
     tag: u32,
     target: Target,
     pace: Pace,
-    /// The last entry that it was told of while it was up to date.
+    /// The last entry delivered while the watch was live.
     heard: LogIndex,
-    /// Up to here it knows that it has heard everything.
+    /// The version of the last progress notification.
     marked: LogIndex,
-    /// Of the entry that is being told: the number of the last event that concerns it.
+    /// The position of its last matching event within the entry being delivered.
     last_event: usize,
 }
 
 impl Watch {
-    /// Answers the request once more.
+    /// Sends another response to the watch request.
     fn answer(&self, response: &Response<'_>, listeners: &mut impl Listeners) {
         listeners.answer(self.connection, self.tag, response);
     }
 }
 
-/// How far a watch is.
+/// Whether a watch is live or lagging.
 enum Pace {
-    /// With the audience, but it is told nothing up to `from`; at `place` among the watches of its
+    /// Live, but skips entries up to `from`. `place` is its position among the watches of its
     /// target.
     Live { from: LogIndex, place: usize },
-    /// Somewhere before. `is_deaf`: its client has to read first.
+    /// Lagging. `is_deaf` means paused until the client reads its output.
     Behind { at: Place, is_deaf: bool },
 }
 
-/// Where to read on.
+/// The position from which a lagging watch resumes.
 #[derive(Clone, Copy)]
 enum Place {
-    /// Behind this entry, if that is still kept.
+    /// After this entry, if the history still holds it.
     Entry(LogIndex),
     At(Position),
 }
@@ -80,58 +79,58 @@ enum Place {
 /// All watches of this node's clients.
 #[derive(Default)]
 pub struct Watchers {
-    /// Up to where those have heard who are up to date; of no meaning while nobody watches.
+    /// History position already sent to live watches. Meaningless while there are no watches.
     live: Option<Position>,
     watches: Slab<Watch>,
     of_connection: HashMap<u64, Vec<usize>, RandomState>,
-    /// Those that are up to date.
+    /// Live watches.
     index: Index<usize>,
-    /// Those that are behind, and whose clients can hear more.
+    /// Lagging watches that are not paused.
     behind: BTreeSet<usize>,
-    /// Whose turn it is among them.
+    /// The round-robin cursor in `behind`.
     next: usize,
     marks: Marks,
-    /// What all of them take, about.
+    /// Approximate memory of all watches.
     bytes: usize,
-    /// Room for those whom one event concerns.
+    /// Scratch buffer for the watches that match an event.
     found: Vec<usize>,
 }
 
 impl Watchers {
-    /// Whether nobody watches.
+    /// Whether there are no watches.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.watches.is_empty()
     }
 
-    /// How many watches there are.
+    /// Returns the number of watches.
     pub fn len(&self) -> usize {
         self.watches.len()
     }
 
-    /// What they take, about.
+    /// Returns their approximate memory use.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether a connection does.
+    /// Whether a connection has a watch.
     pub fn has(&self, connection: u64) -> bool {
         self.of_connection.contains_key(&connection)
     }
 
-    /// Somebody comes, who hears what is applied from now on. Answers up to where those have heard
-    /// who are up to date.
+    /// Prepares for a new watch, which sees entries applied from now on. Returns the last index
+    /// sent to live watches.
     pub fn open(&mut self, node: &Node) -> LogIndex {
         let live = self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.here());
         self.live = Some(live);
         live.told()
     }
 
-    /// Begins a watch of what entries behind `from` do: the last one that is applied, unless
-    /// the client knows better. Those who are up to date have heard up to `live`.
+    /// Starts a watch on the entries after `from`: the applied index, unless the client chose a
+    /// version (`is_chosen`). `live` is the last index sent to live watches.
     ///
     /// # Errors
-    /// There are too many.
+    /// A watch limit is reached.
     pub fn begin(
         &mut self,
         connection: u64,
@@ -170,7 +169,7 @@ impl Watchers {
         ended.into_iter().for_each(|id| self.remove(id));
     }
 
-    /// A connection has ended, and all its watches have.
+    /// Ends all watches of a closed connection.
     pub fn forget(&mut self, connection: u64) {
         for id in self.of_connection.remove(&connection).unwrap_or_default() {
             self.take(id);
@@ -195,8 +194,7 @@ impl Watchers {
         watch
     }
 
-    /// A watch is no longer where it was: neither among those that are up to date nor among those
-    /// that are behind.
+    /// Removes a watch from the live index or the lagging set.
     fn leave(&mut self, id: usize) {
         let Pace::Live { place, .. } = self.watches[id].pace else {
             self.behind.remove(&id);
@@ -210,14 +208,14 @@ impl Watchers {
         }
     }
 
-    /// A watch is up to date, or waits for what comes behind `from`.
+    /// Makes a watch live for entries after `from`.
     fn go_live(&mut self, id: usize, from: LogIndex) {
         self.leave(id);
         let watch = &mut self.watches[id];
         watch.pace = Pace::Live { from, place: self.index.insert(&watch.target, id) };
     }
 
-    /// A watch reads on by itself from here.
+    /// Makes a watch lag, so that it reads the history from `at`.
     fn fall_behind(&mut self, id: usize, at: Place, is_deaf: bool) {
         self.leave(id);
         self.watches[id].pace = Pace::Behind { at, is_deaf };
@@ -226,7 +224,7 @@ impl Watchers {
         }
     }
 
-    /// The same for all that are up to date, were to hear the entry `version`, and are chosen.
+    /// Calls `fall_behind` for each live watch that is due to see `version` and matches `is_one`.
     fn all_fall_behind(&mut self, version: LogIndex, at: Place, is_one: impl Fn(&Target) -> bool) {
         let is_concerned = |watch: &Watch| {
             matches!(watch.pace, Pace::Live { from, .. } if from < version) && is_one(&watch.target)
@@ -247,12 +245,12 @@ impl Watchers {
         }
     }
 
-    /// What comes behind `told` is not kept any more, and the last applied entry is at `applied`.
+    /// Handles the loss of the history after `told`. `applied` is the last applied index.
     fn lose(&mut self, told: LogIndex, applied: LogIndex) {
         self.all_fall_behind(applied, Place::Entry(told), |_| true);
     }
 
-    /// A client can hear more.
+    /// Resumes a connection's paused watches after its client has read.
     pub fn resume(&mut self, connection: u64) {
         for id in self.of_connection.get(&connection).into_iter().flatten() {
             if let Pace::Behind { is_deaf, .. } = &mut self.watches[*id].pace {
@@ -262,7 +260,7 @@ impl Watchers {
         }
     }
 
-    /// Tells everybody what the entries did that were applied since the last call.
+    /// Sends the events of the entries applied since the last call.
     pub fn listen(&mut self, now: Instant, node: &Node, listeners: &mut impl Listeners) {
         let Some(mut live) = self.live.filter(|_| !self.is_empty()) else { return };
         let (mut events, mut gaps) = (Vec::new(), Vec::new());
@@ -279,7 +277,7 @@ impl Watchers {
                 self.skip(version, database, key, &before);
             }
             match step {
-                // Who can not be told now, reads on from `before` by himself.
+                // A watch under backpressure resumes from `before` later.
                 Step::Entry => self.hear(&events, &before, listeners),
                 Step::End => break,
                 Step::Lost => {
@@ -293,7 +291,7 @@ impl Watchers {
         self.mark(now, live.told(), node.has_told_ends(), listeners);
     }
 
-    /// Tells those who are up to date what one entry did.
+    /// Sends one entry's events to the live watches.
     #[inline]
     fn hear(&mut self, events: &[Event<'_>], before: &Position, listeners: &mut impl Listeners) {
         match events {
@@ -304,7 +302,7 @@ impl Watchers {
             _ => {}
         }
         for event in events.iter().filter(|event| event.what == What::Replaced) {
-            // They find out by themselves, a slice a turn, that this is the end.
+            // These watches find the replacement in the history and end, a slice per turn.
             let is_one = |target: &Target| target.database == event.database;
             self.all_fall_behind(event.version, Place::At(*before), is_one);
         }
@@ -317,7 +315,7 @@ impl Watchers {
         }
     }
 
-    /// Tells one thing that an entry did; `is_last`: for whom it is the last one.
+    /// Sends one event. `is_last` returns whether it is a watch's last event of the entry.
     fn tell(
         &mut self,
         event: &Event<'_>,
@@ -333,7 +331,7 @@ impl Watchers {
             if matches!(watch.pace, Pace::Live { from, .. } if from >= event.version) {
                 continue;
             }
-            // Who has heard the beginning of an entry hears its end.
+            // Backpressure applies only between entries, so that an entry is never split.
             if watch.heard != event.version {
                 match listeners.ear(watch.connection) {
                     Ear::Open => watch.heard = event.version,
@@ -349,7 +347,7 @@ impl Watchers {
         self.found = found;
     }
 
-    /// Lets those who are behind read on, up to `live`, where the others are.
+    /// Advances lagging watches toward `live`.
     fn catch_up(&mut self, node: &Node, live: LogIndex, listeners: &mut impl Listeners) {
         let mut entries_left = TURN_ENTRIES;
         let turn = self.behind.range(self.next..).chain(self.behind.range(..self.next));
@@ -363,7 +361,7 @@ impl Watchers {
         }
     }
 
-    /// Lets one of them read a slice.
+    /// Advances one lagging watch by a slice.
     fn read_on(
         &mut self,
         id: usize,
@@ -422,14 +420,14 @@ impl Watchers {
         self.fall_behind(id, Place::At(position), false);
     }
 
-    /// Tells a watch that it has ended, and that a new one can begin behind `from`.
+    /// Ends a watch, and notifies the client that a new one can start after `from`.
     fn part(&mut self, id: usize, from: LogIndex, listeners: &mut impl Listeners) {
         self.watches[id].answer(&Response::Behind { from }, listeners);
         self.remove(id);
     }
 
-    /// Tells those who are up to date, from time to time, that they have heard everything up to
-    /// `live`; if that is true: a key may have ended that the log has not removed.
+    /// Periodically sends progress notifications for `live` to live watches. Holds them back while
+    /// an expired key is not yet removed through the log.
     fn mark(
         &mut self,
         now: Instant,
@@ -450,7 +448,7 @@ impl Watchers {
         });
     }
 
-    /// When there is something to tell although nothing happens.
+    /// Returns the next timer deadline.
     #[inline]
     #[must_use]
     pub fn deadline(&self) -> Instant {

@@ -1,5 +1,5 @@
-//! The way of an installed snapshot into memory. The node has given up its old state for it, so a
-//! load that fails is repeated until it succeeds, or until a newer snapshot takes its place.
+//! Loads an installed snapshot into memory. The node has already dropped its old state, so a failed
+//! load is retried until it succeeds or a newer snapshot replaces it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::storage::SnapshotJob;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The snapshot that the node waits for, and when to load it: never while that is being done.
+/// The snapshot to load, and the time of the next attempt: `NEVER` while one is running.
 #[derive(Default)]
 pub(super) struct Loading(Option<(SnapshotInfo, Instant)>);
 
@@ -35,7 +35,8 @@ impl Loading {
         Some(SnapshotJob::Load(snapshot.clone(), node.store().secret()))
     }
 
-    /// The snapshot of `index` was loaded, or not. Answers its state if a newer one has come since.
+    /// Processes the result of loading snapshot `index`. Returns the state if a newer snapshot has
+    /// superseded it.
     pub(super) fn take_done(
         &mut self,
         now: &Now,
