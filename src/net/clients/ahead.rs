@@ -1,25 +1,26 @@
-//! RESP commands that are decoded before their turn: the cache misses of their keys overlap.
+//! Decodes pipelined RESP commands ahead of execution, so that the cache misses of their keys
+//! overlap.
 
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
 
 use super::turn::Turn;
 use crate::core::state::store::KeyHash;
 
-/// How many at once.
+/// The most commands decoded ahead.
 const COMMANDS_MAX: usize = 16;
 
-/// A longer command is decoded in its turn. So there is never much room to give back, and little is
-/// decoded in vain before a pause.
+/// A longer command is not decoded ahead. This bounds the retained memory, and the work wasted by a
+/// pause.
 const COMMAND_BYTES_MAX: usize = 16 << 10;
 
-/// Commands that follow each other in the input of the connection that is served. All connections
-/// share the room, which has no meaning from call to call.
+/// Consecutive commands of the connection being served. All connections share this buffer, so its
+/// contents do not last between calls.
 #[derive(Debug, Default)]
 pub struct Ahead {
     commands: Vec<Next>,
-    /// Those of `commands` before this one had their turn.
+    /// The next command to execute.
     next: usize,
-    /// Those from this one on are of earlier input.
+    /// Commands from this index on are stale.
     end: usize,
 }
 
@@ -35,12 +36,12 @@ pub struct Next {
 }
 
 impl Ahead {
-    /// Forgets what had no turn.
+    /// Discards the remaining commands.
     pub fn clear(&mut self) {
         (self.next, self.end) = (0, 0);
     }
 
-    /// The command whose turn it is.
+    /// Takes the next command.
     #[inline]
     pub fn take(&mut self) -> Option<&Next> {
         if self.next == self.end {
@@ -50,8 +51,8 @@ impl Ahead {
         Some(&self.commands[self.next - 1])
     }
 
-    /// Decodes the commands at the front of `input`, if all before them had their turn, and
-    /// announces the keys of plain GETs to the store.
+    /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys of
+    /// plain GETs.
     #[inline]
     pub fn look(&mut self, turn: &Turn<'_>, input: &[u8]) {
         if self.next < self.end {
@@ -65,7 +66,7 @@ impl Ahead {
             let rest = &input[offset..];
             let rest = &rest[..rest.len().min(COMMAND_BYTES_MAX)];
             let decoded = Decoder::default().decode(rest, &limits, &mut next.args);
-            // What is no whole command is looked at in its turn.
+            // Leave incomplete or invalid input to the main decoder.
             let Ok(Decoded::Command { consumed }) = decoded else { break };
             let args = next.args.of(rest);
             let is_get = args.len() == 2 && args.get(0).eq_ignore_ascii_case(b"GET");

@@ -24,7 +24,7 @@ const LOOKAHEAD: usize = 16;
 pub struct BinarySide {
     /// Requests in the core whose answer is due.
     waiting: usize,
-    /// Why the stream has ended: the last thing to be said, behind all answers.
+    /// The error that ended the stream. It is sent after all pending replies.
     farewell: Option<FrameError>,
 }
 
@@ -79,10 +79,10 @@ impl BinarySide {
         }
     }
 
-    /// Carries out one request.
+    /// Executes one request.
     ///
     /// # Errors
-    /// Until when it has to wait.
+    /// The pause after which it must be retried.
     #[inline]
     fn carry_out(
         &mut self,
@@ -126,8 +126,8 @@ impl BinarySide {
                 if turn.node.has_order_for(read) {
                     return Err(Pause::Backlog);
                 }
-                // It takes seconds where there are millions of keys, and a program shares its
-                // connections among threads that list nothing.
+                // Refuse instead of pausing: sorting millions of keys takes seconds, and other
+                // client threads may share this connection.
                 turn.server.latencies.refuse_with(ErrorCode::Busy);
                 let message = "the keys are being put in order; ask again soon";
                 let response = Response::Error { code: ErrorCode::Busy, message };
@@ -140,8 +140,8 @@ impl BinarySide {
         Ok(())
     }
 
-    /// The answer to a waiting request has come, from the state at `applied` or an earlier one;
-    /// that to a GET may have its value in `item`.
+    /// Completes a waiting request. The response comes from the state at `applied` or earlier, and
+    /// `item` may hold a GET's value.
     #[inline]
     pub fn complete(
         &mut self,
@@ -173,7 +173,7 @@ impl BinarySide {
     }
 }
 
-/// Prints a response, or sends its value from where that is.
+/// Encodes a response, or sends a large value directly from the store.
 #[inline]
 fn reply(
     out: &mut Replies<'_>,

@@ -1,7 +1,6 @@
-//! One client connection: its socket, its buffers and its protocol. `securing` has how TLS comes
-//! upon it, `receiving` how input comes in, `sending` how its replies leave and how it ends,
-//! `telling` what it is told unasked, `unread` what becomes of a client that does not read, and
-//! `users` who it is.
+//! One client connection: its socket, buffers and protocol. The submodules handle TLS (`securing`),
+//! input (`receiving`), output and closing (`sending`), pushes (`telling`), stalled clients
+//! (`unread`) and authentication (`users`).
 
 mod receiving;
 mod securing;
@@ -31,43 +30,43 @@ use crate::tls::{SESSION_BYTES, Stream};
 use receiving::Filled;
 use securing::Security;
 
-/// Room that an inbox may keep beyond twice what it holds.
+/// Capacity that an inbox may keep beyond twice its length.
 const INBOX_SLACK_BYTES: usize = 16 << 10;
 
 /// Longer replies are sent at once, while they are in the cache.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
-/// How long a request may stay unfinished, plus a second for each portion of it. A client that
-/// sends a byte now and then must not hold a connection for ever.
+/// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_A_SECOND` received.
+/// A client that trickles bytes must not hold a connection forever.
 const UNFINISHED_MAX: Duration = Duration::from_secs(60);
 const UNFINISHED_BYTES_A_SECOND: usize = 16 << 10;
 
 /// How long a closed connection waits for its client to close, too.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
-/// What the first bytes said.
+/// The detected protocol.
 #[derive(Debug)]
 enum Protocol {
-    /// Nothing, so far; `pinged`: nothing but a `PING\r\n`.
+    /// Not yet known. `pinged` means that only a `PING\r\n` has arrived.
     Unknown {
         pinged: bool,
     },
     Binary(BinarySide),
     Text(TextSide),
     Resp(Box<RespSide>),
-    /// Nothing any more: its client was told that it is given up.
+    /// The connection is abandoned, and its final error is queued.
     GivenUp,
 }
 
-/// How far a connection is on its way out.
+/// The closing state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
     /// It is served.
     No,
-    /// What it has sent is all that will be served; it is closed when that is answered and sent.
+    /// It takes no more requests, and closes once its pending replies are sent.
     AfterReplies,
-    /// Everything is sent and said to be the end; it waits for the client's end, so that unread
-    /// input does not make the kernel reset the connection and take the last replies back.
+    /// The write side is shut down. It waits for the client to close, because unread input would
+    /// make the kernel reset the connection and discard the last replies.
     Lingering,
 }
 
@@ -76,15 +75,15 @@ enum Ending {
 pub enum Next {
     /// Wait for its socket, or for an answer of the core.
     Wait,
-    /// The same, and [look](Connection::look) from time to time whether its client does anything.
+    /// Like `Wait`, but also [check](Connection::look) periodically whether the client has stalled.
     AwaitClient,
     /// [Deliver](Connection::deliver) its replies in this turn, together with those of others.
     Deliver,
     /// Serve it again next turn, it has more.
     Again,
-    /// Serve it again when the log has room.
+    /// Serve it again when the log has capacity.
     AwaitBacklog,
-    /// Forget it.
+    /// Close it.
     Drop,
 }
 
@@ -95,15 +94,14 @@ pub struct Connection {
     security: Security,
     protocol: Protocol,
     client: ClientState,
-    /// Input that is not done with: the start of a request, or requests that wait for a pause to
-    /// end.
+    /// Unconsumed input: an incomplete request, or requests that wait for a pause to end.
     inbox: Vec<u8>,
-    /// What has come behind that while its client did not read.
+    /// Input after `inbox`, buffered while the client does not read.
     held: Held,
     outbox: Outbox,
     /// Bytes received and sent that the server has not counted yet.
     traffic_bytes: (usize, usize),
-    /// The socket may hold input: set by the kernel's edge, cleared when a read says otherwise.
+    /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
     /// The kernel has announced the end of input: no shortcut may skip the read that sees it.
     end_announced: bool,
@@ -117,24 +115,24 @@ pub struct Connection {
     ending: Ending,
     /// When an unfinished request, or the wait for the client's end, began.
     pub unfinished_since: Option<Instant>,
-    /// How often the reactor has looked since its client has last done something.
+    /// The number of stall checks since the client last made progress.
     looks: u8,
-    /// It is not served because all clients together have too much unread.
+    /// It is paused because a total output limit or a memory quota is exceeded.
     awaits_room: bool,
     /// Whether it is in the reactor's queue.
     pub queued: bool,
     /// Whether it is in the reactor's list of those with fresh replies.
     pub dirty: bool,
-    /// Whether it is to be told more when its client has read.
+    /// Whether its watches are paused until the client reads.
     pub is_behind: bool,
     /// Bytes of buffers that the reactor has counted for it.
     pub counted_bytes: usize,
-    /// The same for what its client does not read.
+    /// Unread bytes that the reactor has counted for it.
     pub counted_unread_bytes: usize,
-    /// Why it is not served, if it is not: it is only here to be told so, when its first bytes or
-    /// their absence have told in which words.
+    /// The reason for rejecting it, if any. The error is sent once the first bytes, or their
+    /// absence, determine its format.
     pub refused: Option<&'static str>,
-    /// Whether there was no place for it when it came, so that it does not take one.
+    /// Whether it was rejected on arrival, and so does not count toward the connection limit.
     pub is_surplus: bool,
 }
 
@@ -170,26 +168,26 @@ impl Connection {
         }
     }
 
-    /// A connection that came to the port for RESP.
+    /// Creates a connection on the RESP-only port.
     pub fn of_resp(stream: TcpStream, client: ClientState) -> Connection {
         let resp = RespSide::new(client.peer, stream.local_addr().ok());
         let protocol = Protocol::Resp(Box::new(resp));
         Connection { protocol, ..Connection::new(stream, client) }
     }
 
-    /// Its name.
+    /// Returns the connection id.
     #[inline]
     pub fn id(&self) -> u64 {
         self.client.id
     }
 
-    /// What all protocols keep of it.
+    /// Returns the protocol-independent state.
     pub fn client(&self) -> &ClientState {
         &self.client
     }
 
-    /// Whether a request, or the end, has been unfinished for too long. A large request has time
-    /// in proportion.
+    /// Whether an incomplete request, a handshake or the close has timed out. A large request gets
+    /// proportionally more time.
     pub fn is_overdue(&self, now: Instant) -> bool {
         let Some(since) = self.unfinished_since else { return false };
         let patience = match self.ending {
@@ -209,7 +207,7 @@ impl Connection {
         self.stream.socket_mut()
     }
 
-    /// The kernel says that something has changed.
+    /// Records a readiness event.
     pub fn on_event(&mut self, readable: bool, ended: bool, writable: bool) {
         self.readable |= readable;
         self.end_announced |= ended;
@@ -228,11 +226,11 @@ impl Connection {
         self.inbox.capacity() + self.held.len() + self.outbox.capacity() + session_bytes
     }
 
-    /// Reads once, serves what is there, sends what that produced.
+    /// Reads once, serves the buffered requests, and sends their replies.
     ///
-    /// `shared` is the read buffer of all connections: input is parsed in place there, and only
-    /// the unfinished rest is kept by the connection. `ahead` is what was
-    /// [read ahead](Connection::read_ahead).
+    /// `shared` is the read buffer of all connections: input is parsed in place, and the connection
+    /// keeps only the unconsumed rest. `ahead` is the input that was [read
+    /// ahead](Connection::read_ahead).
     pub fn serve(
         &mut self,
         turn: &mut Turn<'_>,
@@ -339,7 +337,7 @@ impl Connection {
         served
     }
 
-    /// Looks at the first bytes; answers how many of them are done with.
+    /// Detects the protocol. Returns the bytes consumed.
     fn choose_protocol(
         &mut self,
         turn: &mut Turn<'_>,
@@ -395,8 +393,7 @@ impl Connection {
             _ if waits_for_input && self.input_ended => self.ending = Ending::AfterReplies,
             _ => {}
         }
-        // Half a request at the end of input is nothing to wait for, and no reason to cut the
-        // replies off that are still on their way.
+        // A partial request at end of input needs no timeout, which would cut off pending replies.
         let unfinished = waits_for_input && self.ending == Ending::No && !self.inbox.is_empty();
         self.unfinished_since = unfinished.then(|| self.unfinished_since.unwrap_or(now));
         let is_drained = waits_for_input && !self.readable && self.ending == Ending::No;
@@ -414,7 +411,7 @@ impl Connection {
         }
         let resumes = match self.pause {
             Pause::NeedMore { .. } => self.readable || !self.held.is_empty(),
-            // What becomes of it when its client does not read, is seen then.
+            // The next `serve` handles a client that does not read.
             Pause::Output | Pause::Share => true,
             Pause::Answers => self.may_resume(),
             Pause::Backlog => {
@@ -426,7 +423,7 @@ impl Connection {
         if resumes { Next::Again } else { self.rest() }
     }
 
-    /// Requests were served: whatever is unfinished now has begun just now.
+    /// Restarts the incomplete-request timeout if input was consumed.
     fn note_progress(&mut self, consumed: usize) {
         if consumed > 0 {
             self.unfinished_since = None;
@@ -454,8 +451,8 @@ impl Connection {
         }
     }
 
-    /// The answer to one of its waiting requests, from the state at `applied` or an earlier one;
-    /// that to a GET may have its value in `item`.
+    /// Completes a waiting request. The response comes from the state at `applied` or earlier, and
+    /// `item` may hold a GET's value.
     #[inline]
     pub fn complete(
         &mut self,
@@ -476,7 +473,7 @@ impl Connection {
         }
         self.traffic_bytes.1 += out.sent_bytes();
         if let Response::Error { code: ErrorCode::LeaderChanged, .. } = response {
-            // Its last write may be gone, and then its index is not to be waited for.
+            // Its last write may be lost, so reads must not wait for that index.
             self.client.last_write = LogIndex(0);
         }
         if self.is_settled() {
@@ -484,12 +481,12 @@ impl Connection {
         }
     }
 
-    /// The log has taken something: its next request may be tried again.
+    /// Allows a backlogged request to be retried.
     pub fn end_backlog(&mut self) {
         self.awaits_backlog = false;
     }
 
-    /// Sends the answers that [`complete`](Connection::complete) has brought.
+    /// Sends the replies that [`complete`](Connection::complete) has queued.
     pub fn deliver(&mut self, pool: &mut OutboxPool) -> Next {
         if let Some(next) = self.send(pool) {
             return next;

@@ -1,5 +1,4 @@
-//! What RESP connections may change of a running node: who is connected, who has to wait, and the
-//! settings and figures of this process.
+//! Runtime control by RESP commands: killing and pausing clients, settings, and statistics.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use super::turn::{Pause, Turn};
 use crate::core::Instant;
 use crate::net::logs;
 
-/// What `CLIENT PAUSE` has said.
+/// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
 struct Break {
     until: Instant,
@@ -39,17 +38,17 @@ pub struct Baseline {
 pub struct Control {
     /// Commands that took long.
     pub slow_log: SlowLog,
-    /// What `INFO stats` does not count any more.
+    /// The counters that `INFO stats` subtracts.
     pub baseline: Baseline,
     /// Connections to be closed in this turn.
     pub killed: Vec<u64>,
-    /// The most connections that there can be room for.
+    /// The highest connection limit that can be set.
     pub connections_room: usize,
     pause: Option<Break>,
 }
 
 impl Control {
-    /// Nothing is changed yet.
+    /// Creates the initial state.
     pub fn new(connections_room: usize) -> Control {
         Control {
             slow_log: SlowLog::default(),
@@ -67,10 +66,10 @@ impl Control {
     }
 }
 
-/// Does what the command of a connection has ordered.
+/// Applies a command's effect on the server.
 ///
 /// # Errors
-/// [`Pause::Close`] when that is the end of the connection itself.
+/// [`Pause::Close`] if the command kills its own connection.
 pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: Order) -> Result<(), Pause> {
     match order {
         Order::Kill(numbers) => {

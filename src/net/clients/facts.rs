@@ -1,5 +1,4 @@
-//! What this node tells about itself, gathered when a client asks: for STATUS, and for INFO, HELLO,
-//! ROLE and CLIENT LIST.
+//! Collects the node's status on demand, for STATUS, INFO, HELLO, ROLE and CLIENT LIST.
 
 use kvorum_protocol::NodeId;
 use kvorum_protocol::facts::{
@@ -19,9 +18,8 @@ use crate::config::{self, Relaxed};
 use crate::net::logs;
 use crate::net::process::ProcessUse;
 
-/// Calls `tell` with the facts as they are now. `login`: whether the password in the command is
-/// right. Those of the process, which cost two files to
-/// read, only if it wants them.
+/// Calls `tell` with the current status. `login` is whether the command's password is correct.
+/// Process statistics cost two file reads, so they are included only if `wants_process`.
 pub fn with_facts<R>(
     client: &ClientState,
     addresses: [&str; 2],
@@ -80,11 +78,11 @@ fn log_level() -> LogLevel {
     }
 }
 
-/// Calls `tell` with this node's place in the cluster as it is now.
+/// Calls `tell` with this node's current cluster status.
 pub fn with_cluster<R>(turn: &Turn<'_>, tell: impl FnOnce(&ClusterFacts<'_>) -> R) -> R {
     let status = turn.node.status();
     let node = turn.node.config();
-    // A leader is known for as long as it is heard, which is far less than a second.
+    // A known leader was in contact well within the last second.
     let leader = status.leader.and_then(|node_id| {
         let address = client_address(turn, node_id)?;
         Some(LeaderFacts { node_id, address, connected: true, silent_s: 0 })
@@ -112,19 +110,19 @@ pub fn with_cluster<R>(turn: &Turn<'_>, tell: impl FnOnce(&ClusterFacts<'_>) -> 
 
 /// Where clients reach a member.
 pub fn client_address<'t>(turn: &'t Turn<'_>, id: NodeId) -> Option<&'t str> {
-    // This node knows its real port, which the list of a lone node does not.
+    // Use the actual port, which a single node's member list lacks.
     if id == turn.node.config().id {
         return Some(&turn.server.address);
     }
     turn.node.members().get(id).map(|member| member.client.as_str())
 }
 
-/// Which promises the configuration gives up.
+/// Returns the guarantees that the configuration relaxes.
 fn relaxed(turn: &Turn<'_>) -> Vec<Relaxed> {
     turn.server.config.relaxed(turn.node.voters().len())
 }
 
-/// Who copies from this node; nobody unless it leads.
+/// Returns this node's replicas; empty unless it is the leader.
 fn replicas<'t>(turn: &'t Turn<'_>) -> Vec<ReplicaFacts<'t>> {
     let replicas = turn.node.progress().filter_map(|member| {
         let silent = member.heard_at.map(|heard_at| turn.now.monotonic.since(heard_at));

@@ -1,20 +1,20 @@
-//! Input that a connection holds for later, while its client does not read its replies.
+//! Input that a connection buffers while its client does not read its replies.
 
 use std::collections::VecDeque;
 
-/// A chunk takes no more than this, so that neither growing nor using up what is held moves much.
+/// The chunk size limit, which keeps copies small when the queue grows or drains.
 const CHUNK_BYTES_MAX: usize = 128 << 10;
 
-/// Bytes in the order in which they came. Memory follows their number.
+/// A byte queue whose memory is proportional to its length.
 #[derive(Debug, Default)]
 pub struct Held {
-    /// None is empty.
+    /// No chunk is empty.
     chunks: VecDeque<Vec<u8>>,
     bytes: usize,
 }
 
 impl Held {
-    /// Adds what came last.
+    /// Appends bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len();
         match self.chunks.back_mut() {
@@ -26,7 +26,7 @@ impl Held {
         }
     }
 
-    /// Moves the oldest to the end of `inbox`: at least something, and until it holds `at_least`.
+    /// Moves the oldest chunks to `inbox` until it holds `at_least` bytes. Moves at least one.
     pub fn take(&mut self, inbox: &mut Vec<u8>, at_least: usize) {
         while let Some(chunk) = self.chunks.pop_front() {
             self.bytes -= chunk.len();

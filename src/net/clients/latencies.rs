@@ -1,24 +1,24 @@
-//! How long requests take, measured without a clock of its own.
+//! Measures request latency without extra clock reads.
 //!
-//! A turn reads the clock when it begins. What it admits gets that time as a stamp, which comes
-//! back with the answer, in a later turn with a later time. Answers of one turn mostly have the
-//! same stamp, so they are only counted, and put into a bucket together.
+//! A turn reads the clock at its start. Requests that it admits carry that time as a stamp, which
+//! returns with the reply in a later turn. The replies of one turn mostly share a stamp, so they
+//! are counted and added to a bucket together.
 //!
-//! What is answered in its own turn counts as the whole turn. That is too long for the first ones,
-//! and makes up for what none of them tells: how long it was there before the turn began. Who comes
-//! at any time waits, on average, for half a turn, and is served after half of the next one.
+//! A request answered in its own turn is charged the whole turn. This makes up for the unmeasured
+//! time before the turn began: on average, a request waits for half a turn, and is served halfway
+//! through the next.
 
 use kvorum_protocol::{Command, ErrorCode, Op, Read, Response};
 
 use crate::core::Instant;
 use crate::net::histogram::{Histogram, micros};
 
-/// Which requests are measured together.
+/// A class of requests with its own histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// One that changes nothing.
+    /// A read.
     Read = 0,
-    /// One that stands in the log.
+    /// A write, which goes through the log.
     Write = 1,
     /// A script or a function.
     Script = 2,
@@ -48,7 +48,7 @@ impl Group {
         }
     }
 
-    /// Its label.
+    /// Returns the metric label.
     pub fn word(self) -> &'static str {
         match self {
             Group::Read => "read",
@@ -59,12 +59,12 @@ impl Group {
     }
 }
 
-/// A stamp is a time in microseconds, and the group in these bits below it. It comes around every
-/// 18 minutes; who waits longer counts as less.
+/// A stamp is a time in microseconds, with the group in these low bits. It wraps every 18 minutes,
+/// so longer waits are undercounted.
 const GROUP_BITS: u32 = 2;
 const GROUP_MASK: u32 = (1 << GROUP_BITS) - 1;
 
-/// Why requests were refused: the codes of errors, and one more.
+/// The number of refusal reasons: the error codes, plus `not_leader`.
 pub const REASONS: usize = ErrorCode::ALL.len() + 1;
 
 /// The label of a reason.
@@ -72,7 +72,7 @@ pub fn reason(at: usize) -> String {
     ErrorCode::ALL.get(at).map_or("not_leader".into(), |code| code.word().to_ascii_lowercase())
 }
 
-/// What was measured since the process began.
+/// Latencies and refusal counts since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct Latencies {
     /// By group.
@@ -81,22 +81,22 @@ pub struct Latencies {
     pub turns: Histogram,
     /// By [`reason`].
     pub refused: [u64; REASONS],
-    /// The time of this turn, shifted as in a stamp.
+    /// The current time, shifted as in a stamp.
     now: u32,
-    /// When it began, if its end is not measured yet.
+    /// The start of the current turn; `None` once it is recorded.
     began_at: Option<Instant>,
-    /// The last stamp of an answer, and how many had it in a row.
+    /// The last reply's stamp, and the number of consecutive replies with it.
     run: (u32, u64),
-    /// What this turn has answered at once.
+    /// Requests answered immediately in this turn.
     at_once: [u64; Group::ALL.len()],
-    /// What it has let wait.
+    /// Requests of this turn that wait for their reply.
     admitted: u64,
-    /// How many requests there had been when it began.
+    /// The request counter at the start of the turn.
     requests_before: u64,
 }
 
 impl Latencies {
-    /// A request is refused for a [`reason_of`]; `None`: it is not.
+    /// Counts a refusal, if [`reason_of`] returned one.
     #[inline]
     pub fn refuse(&mut self, reason: Option<usize>) {
         if let Some(reason) = reason {
@@ -104,13 +104,13 @@ impl Latencies {
         }
     }
 
-    /// A request is refused with a code before it becomes one for the node.
+    /// Counts a request that is refused before it reaches the core.
     #[cold]
     pub fn refuse_with(&mut self, code: ErrorCode) {
         self.refuse(reason_of_code(code));
     }
 
-    /// A turn begins.
+    /// Starts measuring a turn.
     pub fn begin_turn(&mut self, now: Instant, requests_total: u64) {
         self.end_turn(now, requests_total);
         self.began_at = Some(now);
@@ -118,7 +118,7 @@ impl Latencies {
         self.go_on(now);
     }
 
-    /// It is later now, in the same turn: for the answers that come from here on.
+    /// Advances the time within a turn, for the replies that follow.
     pub fn go_on(&mut self, now: Instant) {
         self.end_run();
         #[allow(clippy::cast_possible_truncation, reason = "it comes around")]
@@ -126,13 +126,13 @@ impl Latencies {
         self.now = micros << GROUP_BITS;
     }
 
-    /// The turn is over, if it was not before.
+    /// Records the turn, unless it is already recorded.
     pub fn end_turn(&mut self, now: Instant, requests_total: u64) {
         let Some(began_at) = self.began_at.take() else { return };
         let took_us = micros(now.since(began_at));
         self.turns.add(took_us, 1);
         let mut at_once = std::mem::take(&mut self.at_once);
-        // What no protocol had to ask the core for.
+        // The remaining requests did not involve the core.
         let known = at_once.iter().sum::<u64>() + std::mem::take(&mut self.admitted);
         let all = requests_total - self.requests_before;
         at_once[Group::Other as usize] += all.saturating_sub(known);
@@ -143,25 +143,25 @@ impl Latencies {
         }
     }
 
-    /// The stamp of a request that comes now.
+    /// Returns the stamp for a new request.
     #[inline]
     pub fn stamp(&self, group: Group) -> u32 {
         self.now | group as u32
     }
 
-    /// It waits for its answer.
+    /// Counts a request that waits for its reply.
     #[inline]
     pub fn wait(&mut self) {
         self.admitted += 1;
     }
 
-    /// It was answered at once.
+    /// Counts a request that was answered immediately.
     #[inline]
     pub fn answer(&mut self, group: Group) {
         self.at_once[group as usize] += 1;
     }
 
-    /// The answer has come to a request with this stamp.
+    /// Records the reply to a request with this stamp.
     #[inline]
     pub fn complete(&mut self, stamp: u32) {
         if stamp != self.run.0 {
@@ -180,7 +180,7 @@ impl Latencies {
     }
 }
 
-/// Where an answer that says no is counted.
+/// Returns the refusal reason of a response, if it is an error or a redirect.
 #[inline]
 pub fn reason_of(response: &Response<'_>) -> Option<usize> {
     match response {

@@ -1,16 +1,15 @@
-//! The clients of this node.
+//! Client connections and request execution.
 //!
-//! A [`connection`] owns a socket and its buffers. Its first bytes tell the protocol ([`opening`]);
-//! then `text`, `binary` or `resp` turns bytes into requests. [`requests`] carries them out,
-//! the same for all three, and says what becomes of each: answered at once, waits under its tag, or
-//! has to come again. The protocol prints the answers: `binary` as they come, the others in the
-//! order of their requests, which `slots` keeps. They leave through the `outbox`, large values by
-//! the shorter way that `replies` knows; what a client sends while it does not read is `held`.
+//! A [`connection`] owns a socket and its buffers. Its first bytes determine the protocol
+//! ([`opening`]); then `text`, `binary` or `resp` decodes requests. [`requests`] executes them for
+//! all three: each is answered at once, waits under its tag, or must be retried. The protocol
+//! encodes the replies: `binary` in completion order, the others in request order, which `slots`
+//! maintains. Replies leave through the `outbox`, except that `replies` sends large values
+//! directly. `held` buffers the input of a client that does not read.
 //!
-//! Who a client is, and what it may do, the [`users`] say. Who wants to hear what happens to keys
-//! is the [`Audience`]; `observers` look at the requests themselves. How long those take is
-//! measured in [`latencies`]; that and the facts about the node are a [`Report`] for whoever looks
-//! in from outside.
+//! [`users`] handles authentication and permissions. [`Audience`] holds the watchers, subscribers
+//! and tracking clients. `observers` inspect the requests themselves, and [`latencies`] times them.
+//! A [`Report`] combines the latencies and the node's status for the monitoring endpoints.
 
 mod ahead;
 mod audience;

@@ -1,4 +1,4 @@
-//! What the first bytes of a connection say of its protocol.
+//! Detects a connection's protocol from its first bytes.
 
 use kvorum_protocol::binary::PREFACE;
 use kvorum_protocol::text::{self, LineError};
@@ -7,29 +7,29 @@ use kvorum_protocol::{ErrorCode, Limits};
 /// How TLS begins: with a handshake record of major version 3 (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
 
-/// What load balancers ask a Redis server in plain lines, without or after a PING.
+/// Inline commands that load balancers send to probe a Redis server, alone or after a PING.
 const PROBES: [&[u8]; 3] = [b"PING", b"INFO", b"ROLE"];
 
-/// No line of a probe is longer. A longer one need not have arrived to be text.
+/// The longest probe line. A longer line counts as text before it is complete.
 const PROBE_BYTES_MAX: usize = 256;
 
-/// Why there is no place for a client.
+/// The error for a connection beyond the node's limit.
 pub const TOO_MANY_CONNECTIONS: &str = "too many connections (--connections-max); try again later";
 
-/// The same for a client whose neighbours have all the places that there are for one address.
+/// The error for a connection beyond the per-address limit.
 pub const TOO_MANY_FROM_ADDRESS: &str =
     "too many connections from this address (--connections-per-address-max); try again later";
 
-/// The same for a client whose user has all that there are for one user.
+/// The error for a connection beyond the per-user limit.
 pub const TOO_MANY_OF_USER: &str =
     "too many connections of this user (--connections-per-user-max); try again later";
 
-/// What a connection speaks, as far as that can be told.
+/// The result of protocol detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// More has to come.
+    /// More input is needed.
     Unclear,
-    /// `PING\r\n`, as load balancers send it to Redis: `+PONG`, and what is behind it tells.
+    /// A load balancer's `PING\r\n`. Reply `+PONG`, and detect from the input after it.
     Ping,
     Binary,
     Text,
@@ -45,8 +45,7 @@ pub fn begins_tls(first: &[u8]) -> Option<bool> {
     }
 }
 
-/// Looks at the first bytes, of which there is at least one; `pinged`: those behind a
-/// [`Opening::Ping`].
+/// Detects the protocol from non-empty input. `pinged` means that it follows an [`Opening::Ping`].
 pub fn opening(input: &[u8], pinged: bool, limits: &Limits) -> Opening {
     match input[0] {
         first if first == PREFACE[0] => return Opening::Binary,
@@ -64,7 +63,7 @@ pub fn opening(input: &[u8], pinged: bool, limits: &Limits) -> Opening {
     let Some(end) = memchr::memchr(b'\n', window) else {
         return if window.len() < PROBE_BYTES_MAX { Opening::Unclear } else { Opening::Text };
     };
-    // A person with netcat ends lines without it, and those who have it speak both.
+    // No CR means text, as typed into netcat. A line with CRLF may be either protocol.
     let Some(line) = window[..end].strip_suffix(b"\r") else { return Opening::Text };
     if line.eq_ignore_ascii_case(PROBES[0]) {
         return Opening::Ping;
@@ -80,9 +79,9 @@ pub fn opening(input: &[u8], pinged: bool, limits: &Limits) -> Opening {
     if is_resp { Opening::Resp } else { Opening::Text }
 }
 
-/// What a client is told that is not served: in RESP if its first bytes are that, and else the line
-/// that the client library and people know. Clients of Redis retry on certain words for
-/// [`ErrorCode::Busy`].
+/// Formats a connection-level error: in RESP if the first bytes look like RESP, otherwise as a text
+/// line, which the client library also parses. [`ErrorCode::Busy`] uses Redis's wording, on which
+/// Redis clients retry.
 pub fn refusal(first: &[u8], code: ErrorCode, why: &str) -> String {
     let is_line = || memchr::memmem::find(first, b"\r\n").is_some() && first[0] != PREFACE[0];
     let word = code.word();

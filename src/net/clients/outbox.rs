@@ -12,14 +12,14 @@ use super::replies::Replies;
 /// An outbox larger than this is given back to the allocator when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
 
-/// Empty outboxes that are kept for the next connections with something to say.
+/// The most empty buffers in the pool.
 const SPARES_MAX: usize = 64;
 
-/// Room of a fresh outbox: the replies of one pipelined turn.
+/// Initial buffer capacity: the replies of one pipelined turn.
 const FRESH_BYTES: usize = 16 << 10;
 
-/// A buffer with so many bytes is full, and the next reply begins another: what a client does not
-/// read can be a lot, and must not be moved when it grows.
+/// A buffer of this size is full, and the next reply starts another. This avoids reallocating the
+/// large backlog of a slow client.
 const FULL_BYTES: usize = 1 << 20;
 
 /// Shorter parts are copied together before they are sent, to save system calls.
@@ -45,12 +45,11 @@ impl Part {
     }
 }
 
-/// Empty outboxes, lent to the connections that have something to say: an idle connection owns
-/// no buffer.
+/// A pool of empty output buffers, so that an idle connection owns none.
 #[derive(Debug, Default)]
 pub struct OutboxPool {
     spare: Vec<Vec<u8>>,
-    /// Made when the first value is lent.
+    /// Created for the first zero-copy send.
     pipe: Option<Pipe>,
 }
 
@@ -67,12 +66,12 @@ pub struct Outbox {
     sent: usize,
 }
 
-/// What came of sending.
+/// The result of sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// Everything is with the kernel.
+    /// The kernel has taken everything.
     All,
-    /// The kernel takes no more now; it will say when.
+    /// The socket would block.
     Blocked,
     /// The budget of this turn is used up.
     Budget,
@@ -91,7 +90,7 @@ impl Outbox {
         &mut self.bytes
     }
 
-    /// The same, with the socket that takes what is sent, if it does so now and without TLS.
+    /// Like `buffer`, but allows direct sends. Pass `socket` if it is writable and without TLS.
     #[inline]
     pub fn replies<'a>(
         &'a mut self,
@@ -156,7 +155,7 @@ impl Outbox {
         self.full_bytes + self.bytes.capacity()
     }
 
-    /// Gives up all replies but those in the first buffer: one of them may be sent in part.
+    /// Drops all replies except the first buffer, which may be partly sent.
     pub fn give_up(&mut self) {
         match self.full.pop_front() {
             Some(Part::Own(first)) => self.bytes = first,
@@ -167,10 +166,10 @@ impl Outbox {
         self.full_bytes = 0;
     }
 
-    /// Sends what there is, at most `budget` bytes.
+    /// Sends at most `budget` bytes.
     ///
     /// # Errors
-    /// What the kernel says of the socket: the connection is over.
+    /// A socket error, which ends the connection.
     #[inline]
     pub fn send(&mut self, socket: &mut impl Write, budget: usize) -> io::Result<Sent> {
         let mut left = budget;
@@ -207,9 +206,8 @@ impl Outbox {
         }
     }
 
-    /// Gives up the room of what is sent. A client that reads at its own pace may never find the
-    /// outbox empty, and without this it would grow by everything that was ever sent. Each byte is
-    /// moved at most once for each byte that was sent.
+    /// Drops the sent prefix. A slow reader may never empty the outbox, which would otherwise grow
+    /// without bound. Moves at most one byte per byte sent.
     fn forget_sent(&mut self) {
         if self.full.is_empty() && self.sent >= self.len() {
             self.bytes.drain(..self.sent);

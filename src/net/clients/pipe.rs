@@ -1,4 +1,4 @@
-//! The way of [lent](crate::loan) pages into a socket: `splice(2)` takes them from a pipe alone.
+//! Sends [zero-copy](crate::loan) pages to a socket. `splice(2)` requires a pipe in between.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _};
 use std::os::fd::AsFd as _;
@@ -8,10 +8,10 @@ use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 
 use crate::loan::Lent;
 
-/// The most that the kernel allows everybody, unless it is told otherwise.
+/// The kernel's default limit for unprivileged processes.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// One for all connections. Invariant: empty between two calls.
+/// The pipe that all connections share. Invariant: empty between calls.
 #[derive(Debug)]
 pub struct Pipe {
     reader: PipeReader,
@@ -19,19 +19,19 @@ pub struct Pipe {
 }
 
 impl Pipe {
-    /// An empty one.
+    /// Creates an empty pipe.
     ///
     /// # Errors
     /// The process has no descriptors left.
     pub fn new() -> io::Result<Pipe> {
         let (reader, writer) = io::pipe()?;
-        // A smaller one takes more calls.
+        // A smaller pipe only costs more calls.
         let _ = fcntl_setpipe_size(&writer, PIPE_BYTES);
         Ok(Pipe { reader, writer })
     }
 
-    /// Sends the pages of a value, behind which more is to come. Answers how many bytes the socket
-    /// has taken. What is wrong with it is found again when the others are sent.
+    /// Sends a value's pages, with more data to follow. Returns the bytes sent. A socket error
+    /// recurs when the rest is sent.
     pub fn send(&mut self, lent: &Lent<'_>, socket: &TcpStream) -> usize {
         let mut sent = 0;
         while sent < lent.pages.len()

@@ -1,4 +1,4 @@
-//! How many requests came in the last second or so, told from the turns: no timer wakes the loop.
+//! The request rate over the last second or two. Turns update it, so it needs no timer.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ const PERIOD: Duration = Duration::from_secs(1);
 pub struct Rate {
     /// When the last period began, and the counter then.
     last: (Instant, u64),
-    /// The same of the period that goes on.
+    /// When the current period began, and the counter then.
     current: (Instant, u64),
 }
 
 impl Rate {
-    /// A turn begins, with the counter at `total`.
+    /// Records the counter at the start of a turn.
     #[inline]
     pub fn note(&mut self, now: Instant, total: u64) {
         let age = now.since(self.current.0);
         if age >= PERIOD {
-            // After a whole period without a turn, what came before it is over.
+            // After a whole idle period, discard the older sample.
             self.last = if age >= 2 * PERIOD { (now, total) } else { self.current };
             self.current = (now, total);
         }
     }
 
-    /// By how much it has grown in a second, on average over the last one or two.
+    /// Returns the growth per second, averaged over the last one or two seconds.
     pub fn per_second(&self, now: Instant, total: u64) -> u64 {
         let span_ms = now.since(self.last.0).max(PERIOD).as_millis();
         (total - self.last.1) * 1000 / u64::try_from(span_ms).unwrap_or(u64::MAX)

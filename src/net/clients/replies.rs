@@ -1,7 +1,6 @@
-//! The replies that a connection is given at one time. Most are printed into its outbox, and
-//! leave together. A large value goes from the store straight to the socket: to copy it among the
-//! other replies first costs nearly as much as sending it. One that is [lent](crate::loan) is not
-//! copied by the kernel either.
+//! Writes replies to a connection. Most are encoded into its outbox and sent together. A large
+//! value goes from the store straight to the socket, because copying it costs nearly as much as
+//! sending it. A [zero-copy](crate::loan) value is not copied by the kernel either.
 
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
@@ -16,10 +15,10 @@ use crate::loan::Lent;
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const SENT_ALONE_BYTES_MIN: usize = 64 << 10;
 
-/// The same when no request stands behind this one, so that something is sent now in any case.
+/// The threshold for the last request in the input, whose reply needs a system call anyway.
 const SENT_LAST_BYTES_MIN: usize = 4 << 10;
 
-/// After so much the other connections have their turn.
+/// Direct sends stop after this many bytes, so that other connections are served.
 const SENT_BYTES_MAX: usize = 1 << 20;
 
 /// Appends to the end of an outbox.
@@ -27,18 +26,18 @@ pub struct Replies<'a> {
     outbox: &'a mut Vec<u8>,
     /// How much of `outbox` the socket has taken.
     sent: &'a mut usize,
-    /// `None` when the socket takes no more in this turn, or nothing as it is.
+    /// `None` if direct sends are not possible, or no longer in this turn.
     socket: Option<&'a TcpStream>,
     pipe: &'a mut Option<Pipe>,
-    /// What the socket has taken in this turn.
+    /// Bytes sent directly in this turn.
     sent_bytes: usize,
-    /// Whether no request is there behind the one that is answered.
+    /// Whether the current request is the last one in the input.
     pub is_last: bool,
 }
 
 impl<'a> Replies<'a> {
-    /// Appends to `outbox`, of which the first `sent` bytes are sent. With `socket`, which then is
-    /// without TLS, nothing else is to be sent before these.
+    /// Appends to `outbox`, whose first `sent` bytes are sent. Pass `socket` only without TLS, and
+    /// only if no other output precedes `outbox`.
     pub fn new(
         outbox: &'a mut Vec<u8>,
         sent: &'a mut usize,
@@ -48,12 +47,12 @@ impl<'a> Replies<'a> {
         Replies { outbox, sent, socket, pipe, sent_bytes: 0, is_last: false }
     }
 
-    /// How many bytes the socket has taken from here.
+    /// Returns the bytes sent directly.
     pub fn sent_bytes(&self) -> usize {
         self.sent_bytes
     }
 
-    /// Whether a value of this length is to be [sent](Replies::send) from where it is.
+    /// Whether a value of this length should be [sent](Replies::send) directly from the store.
     #[inline]
     pub fn sends(&self, value_bytes: usize) -> bool {
         value_bytes >= SENT_LAST_BYTES_MIN
@@ -61,8 +60,8 @@ impl<'a> Replies<'a> {
             && self.socket.is_some()
     }
 
-    /// Sends the outbox with the value of `item` and `end` behind it. What the socket does not take
-    /// is appended.
+    /// Sends the outbox, then the value of `item`, then `end`. Buffers what the socket does not
+    /// take.
     pub fn send(&mut self, item: &Item, end: &[u8]) {
         let mut rest = item.value();
         if let Some(lent) = item.lend() {
@@ -74,7 +73,7 @@ impl<'a> Replies<'a> {
         self.send_copy(rest, end, SendFlags::empty());
     }
 
-    /// Answers how many bytes of the pages the socket has taken.
+    /// Splices the pages into the socket. Returns the bytes sent.
     fn offer_pages(&mut self, lent: &Lent<'_>) -> usize {
         if self.pipe.is_none() {
             *self.pipe = Pipe::new().ok();
@@ -91,14 +90,14 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Answers how many bytes behind the outbox the socket has taken.
+    /// Sends the outbox, `value` and `end`. Returns the bytes sent beyond the outbox.
     fn offer(&mut self, value: &[u8], end: &[u8], flags: SendFlags) -> usize {
         let Some(socket) = self.socket else { return 0 };
         let unsent = &self.outbox[*self.sent..];
         let unsent_bytes = unsent.len();
         let parts = [unsent, value, end].map(IoSlice::new);
-        // Not writev, whose way leads through the file system. What is wrong with the socket is
-        // found again when the outbox is sent.
+        // Unlike writev, sendmsg bypasses the VFS layer. A socket error recurs when the outbox is
+        // flushed.
         let flags = flags | SendFlags::NOSIGNAL;
         let taken =
             sendmsg(socket, &parts, &mut SendAncillaryBuffer::default(), flags).unwrap_or(0);

@@ -1,5 +1,5 @@
-//! All that the windows of a node show, as it was at one moment: the [facts](super::facts) that
-//! clients can ask for, and a few more, in one piece that another thread can keep.
+//! A point-in-time copy of everything that the monitoring endpoints show: the client-visible
+//! [status](super::facts) and a little more, owned so that another thread can keep it.
 
 use std::time::Duration;
 
@@ -12,28 +12,28 @@ use super::latencies::Latencies;
 use super::turn::Turn;
 use crate::net::process::ProcessUse;
 
-/// A node, at one moment. No keys, no values, no addresses of clients.
+/// A node's status at one moment. Contains no keys, values or client addresses.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// This node.
     pub id: NodeId,
-    /// What it does.
+    /// Its Raft role.
     pub role: NodeRole,
     /// The current term.
     pub term: u64,
-    /// Who leads, when that is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// Indexes: committed, applied, last, durable.
+    /// The commit index.
     pub committed: u64,
-    /// The last entry in the state.
+    /// The last applied index.
     pub applied: u64,
-    /// The last one of the log.
+    /// The last log index.
     pub last: u64,
-    /// The last one that is durable here.
+    /// The last locally durable index.
     pub durable: u64,
-    /// Everybody, this node included.
+    /// All members, including this node.
     pub members: Vec<MemberReport>,
-    /// The promises that are given up, for a person, by their word.
+    /// The relaxed guarantees: label and description.
     pub relaxed: Vec<(&'static str, String)>,
     /// Counters since the process began, and sizes.
     pub stats: StatsFacts,
@@ -43,48 +43,48 @@ pub struct Report {
     pub memory: [(&'static str, u64); 6],
     /// `--memory-max`.
     pub memory_max: Option<u64>,
-    /// Whether keys make room for others when that is reached.
+    /// Whether keys are evicted at the memory limit.
     pub evicts: bool,
-    /// Whether other machines reach the client port, and nobody has to log in there.
+    /// Whether remote clients are served without authentication.
     pub is_open: bool,
     /// Watches of keys.
     pub watches: u64,
-    /// How many connections are served at once.
+    /// The connection limit.
     pub connections_max: u64,
-    /// How often one was not read for a while, since its address or user was too fast.
+    /// How often a connection was paused by a rate limit.
     pub slowed_total: u64,
 }
 
 /// A member, as a node knows it.
 #[derive(Clone, Debug)]
 pub struct MemberReport {
-    /// Who.
+    /// Its node id.
     pub id: NodeId,
     /// Whether it has a vote.
     pub is_voter: bool,
     /// Where clients reach it.
     pub address: String,
-    /// Where it answers over HTTP, on the same host.
+    /// Its HTTP port, on the same host.
     pub http_port: Option<u16>,
-    /// What its leader knows of it; `None` at any other node, and of the leader itself.
+    /// Its replication progress. `None` unless this node is the leader, and for the leader itself.
     pub copy: Option<CopyReport>,
     /// How much its clock is ahead of this machine's, in milliseconds.
     pub clock_ahead_ms: Option<i64>,
 }
 
-/// What a leader knows of a member that copies from it.
+/// The leader's view of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyReport {
     /// The last entry that it holds durably.
     pub durable: u64,
-    /// How long it was not heard; `None`: never in this term.
+    /// Time since its last message; `None` if there was none in this term.
     pub silent: Option<Duration>,
-    /// Whether that is less than the time after which a follower would be missed.
+    /// Whether `silent` is below the election timeout.
     pub is_here: bool,
 }
 
 impl Report {
-    /// As things are in this turn.
+    /// Captures the current status.
     pub fn new(turn: &Turn<'_>) -> Report {
         let (node, server) = (&turn.node, &turn.server);
         let state = node.state();

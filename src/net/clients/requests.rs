@@ -1,6 +1,6 @@
-//! Carrying out requests, the same for every protocol: this is the one place that asks the core. A
-//! protocol decodes a request, hands it to [`ClientState::carry_out`], prints the answer, and keeps
-//! its own order of replies.
+//! Request execution, shared by all protocols: the only place where they call the core. A protocol
+//! decodes a request, passes it to [`ClientState::carry_out`], encodes the response, and orders its
+//! own replies.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,80 +26,78 @@ use crate::core::{
     WriteOutcome,
 };
 
-/// What a client is told whose login has failed: not why, so that nobody learns who exists.
+/// The error for a failed login. It omits the cause, to hide which users exist.
 const NO_LOGIN: &str = "there is no such user with this password, or it is switched off";
 
-/// What became of a request at once.
+/// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is answered, and the answer is printed.
+    /// The reply is encoded.
     Answered,
     /// Its answer comes later, under its tag.
     Waiting,
-    /// Nothing: the core has too much waiting, and has to be asked again.
+    /// Not executed: the core is at capacity. Retry later.
     Later,
-    /// Nothing: a password is looked at, and the same request has to come again when the connection
-    /// is woken.
+    /// Not executed: a password is being hashed. Retry when the connection is woken.
     Password,
 }
 
-/// What a single request may say of itself.
+/// Per-request options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Terms {
     /// W or R.
     pub level: Option<Quorum>,
     /// How long it may wait.
     pub timeout: Option<Duration>,
-    /// The state that a read sees must have applied this.
+    /// A read waits until this index is applied.
     pub min_version: LogIndex,
     /// The hash of the key of a read, if that is known already.
     pub hash: Option<KeyHash>,
-    /// The user has the right to it: that was looked at.
+    /// The request is already authorized.
     pub is_judged: bool,
-    /// It is a command about the node itself, and not for the core.
+    /// The command concerns the node itself, and bypasses the core.
     pub asks_node: bool,
 }
 
-/// What a connection remembers of its client, whichever protocol that speaks.
+/// Per-connection client state, shared by all protocols.
 #[derive(Debug)]
 pub struct ClientState {
-    /// The connection's name: a generation and a slot. It comes again only after 2^32 connections.
+    /// The connection id: a generation and a slot. It repeats only after 2^32 connections.
     pub id: u64,
     /// Its number, counted from 1.
     pub number: u64,
-    /// Where the client is.
+    /// The client's address.
     pub peer: SocketAddr,
-    /// When it came.
+    /// When it connected.
     pub since: Instant,
     /// When its input was last served.
     pub served_at: Instant,
-    /// Its last write: what its reads wait for.
+    /// The index of its last write, which its reads wait for.
     pub last_write: LogIndex,
-    /// The largest value among its writes that are not applied, as far as that was looked at.
+    /// The largest value among its unapplied writes, as of the last check.
     value_bytes_under_way: usize,
-    /// What the reads that wait may bring all at once, in bytes, about. Back at 0 when nothing
-    /// waits.
+    /// Estimated reply bytes of its waiting reads. Reset when nothing waits.
     pub waiting_bytes: usize,
-    /// Why its last request was refused that was: for whoever looks at each of them.
+    /// Error code of the last rejected request, read by the request observers.
     pub refusal: Option<ErrorCode>,
-    /// Until when its next request may wait for the core to take it.
+    /// The deadline for the core to admit the next request.
     later_until: Option<Instant>,
     /// W, where the connection has set it.
     pub write_quorum: Option<Quorum>,
     /// R, where the connection has set it.
     pub read_quorum: Option<Quorum>,
-    /// Who it is.
+    /// Its identity and permissions.
     pub access: Access,
-    /// Its part in what its address uses; `None`: that has no limits.
+    /// Its share of its address's quota. `None` without per-address limits.
     pub address_share: Option<Share>,
-    /// What it has asked about passwords; mostly nothing.
+    /// Its pending password check, if any.
     pub lookup: Option<Box<Lookup>>,
     /// The form in which it receives snapshots.
     pub(super) snapshot_form: SnapshotForm,
 }
 
 impl ClientState {
-    /// A connection that has done nothing yet.
+    /// Creates the state of a new connection.
     pub fn new(
         id: u64,
         number: u64,
@@ -128,9 +126,9 @@ impl ClientState {
         }
     }
 
-    /// Whether the next request has to wait for the client to read, or for answers: `out` ends with
-    /// the replies of this turn, `owed` requests have none yet, and `ready_bytes` of replies wait
-    /// for one before them.
+    /// Returns the pause that the next request must wait for, if any. `out` ends with this turn's
+    /// replies, `owed` requests are unanswered, and `ready_bytes` of replies wait for an earlier
+    /// one.
     #[inline]
     pub fn must_pause(
         &self,
@@ -150,8 +148,8 @@ impl ClientState {
         is_much.then_some(Pause::Answers)
     }
 
-    /// Carries out a request: calls `print` with the answer and the item that a GET has found, or
-    /// lets it wait under `tag`.
+    /// Executes a request. Either calls `print` with the response and a GET's item, or lets the
+    /// request wait under `tag`.
     #[inline]
     pub fn carry_out(
         &mut self,
@@ -197,7 +195,7 @@ impl ClientState {
         let mut scratch = Vec::new();
         let named = in_name_of(self.user(), request, with_leases, &mut scratch);
         let request = named.as_ref().unwrap_or(request);
-        // Of another type, so that what others go through has one caller, and becomes a part of it.
+        // Use `dyn` here, so that the copy for unrestricted users keeps one caller and is inlined.
         let mut print = Some(print);
         let print: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
             &mut |response, item| print.take().expect("one answer")(response, item);
@@ -286,8 +284,7 @@ impl ClientState {
         Outcome::Answered
     }
 
-    /// For those who are shown what became of each request. Answers for which reason it is refused,
-    /// if it is.
+    /// Records an error code for the observers. Returns the refusal reason, if any.
     #[inline]
     fn note_refusal(&mut self, response: &Response<'_>) -> Option<usize> {
         if let Response::Error { code, .. } = response {
@@ -296,7 +293,7 @@ impl ClientState {
         reason_of(response)
     }
 
-    /// Admits a write that may have passwords, without them; see [`write`](ClientState::write).
+    /// Like [`write`](ClientState::write), but first replaces passwords with their hashes.
     #[cold]
     fn change_users<'t>(
         &mut self,
@@ -324,8 +321,8 @@ impl ClientState {
         outcome
     }
 
-    /// Tells who holds the last write of this connection, as [`carry_out`](ClientState::carry_out)
-    /// does.
+    /// Executes `WAIT` for this connection's last write. Replies like
+    /// [`carry_out`](ClientState::carry_out).
     pub fn wait(
         &self,
         turn: &mut Turn<'_>,
@@ -334,7 +331,7 @@ impl ClientState {
         print: impl FnOnce(&Response<'_>),
     ) -> Outcome {
         let wait = Wait {
-            // Whoever has written nothing asks who is there at all: nobody lacks the first entry.
+            // Without a write, wait for the first entry, which every replica has.
             index: self.last_write.max(LogIndex(1)),
             here: wait.here,
             others: wait.others,
@@ -348,16 +345,16 @@ impl ClientState {
         Outcome::Answered
     }
 
-    /// Where the answer of a request goes that comes now.
+    /// Returns the reply address for a new request.
     #[inline]
     pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
         ReplyTo { connection: self.id, tag, stamp: turn.server.latencies.stamp(group) }
     }
 
-    /// Admits a write, whose answer comes under `tag`, unless it has to be tried again later.
+    /// Admits a write, whose reply comes under `tag`, unless it must be retried later.
     ///
     /// # Errors
-    /// What a client is told whose write is refused: not applied.
+    /// The response to a refused write, which is not applied.
     #[inline]
     fn write<'t>(
         &mut self,
@@ -392,11 +389,10 @@ impl ClientState {
         })
     }
 
-    /// The core takes the next request later: the client waits as long for that as it would wait
-    /// for a quorum.
+    /// Lets a request that the core cannot admit yet wait, at most for the quorum timeout.
     ///
     /// # Errors
-    /// [`Refusal::Busy`] when it has waited so long.
+    /// [`Refusal::Busy`] after the timeout.
     fn later(&mut self, turn: &Turn<'_>, timeout: Option<Duration>) -> Result<(), Refusal> {
         let now = turn.now.monotonic;
         let timeout = timeout.unwrap_or(turn.node.config().quorum_timeout);
@@ -443,10 +439,10 @@ impl ClientState {
         Ok(outcome)
     }
 
-    /// Begins a change of the members, whose answer comes under `tag`.
+    /// Begins a membership change, whose reply comes under `tag`.
     ///
     /// # Errors
-    /// Why not; nothing has changed.
+    /// The change is refused, and has no effect.
     fn change_members(
         &mut self,
         turn: &mut Turn<'_>,
@@ -488,7 +484,7 @@ impl ClientState {
         self.read_quorum.unwrap_or(default) == Quorum::Count(1)
     }
 
-    /// Whether so much waits that nothing should be added to it.
+    /// Whether the waiting reads' estimated replies exceed the output limit.
     #[inline]
     pub fn waits_for_much(&self) -> bool {
         self.waiting_bytes > OUTBOX_BYTES_SOFT
@@ -510,7 +506,7 @@ impl ClientState {
     }
 }
 
-/// The answer to a request comes later.
+/// Counts a request whose reply comes later.
 #[inline]
 fn waits(turn: &mut Turn<'_>) -> Outcome {
     turn.server.latencies.wait();
@@ -535,7 +531,8 @@ fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
     }
 }
 
-/// A command needs a higher cluster version than some members are known to compute: which ones.
+/// Returns the error for a command that needs a newer cluster version, naming the members that lack
+/// it.
 #[cold]
 fn old_members<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
     let old = turn.node.oldest_members(version).map(|(id, known)| match known {
@@ -550,8 +547,7 @@ fn old_members<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
     Response::Error { code: ErrorCode::BadRequest, message: status::lend(turn, &words) }
 }
 
-/// What a change of the members is told that was refused; the words are put together in the
-/// scratch of the turn.
+/// Returns the response to a refused membership change, built in the turn's scratch buffer.
 fn no_change<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
     match refusal {
         ChangeRefusal::Refused(refusal) => refusal.response(turn.node.members()),

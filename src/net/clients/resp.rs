@@ -1,4 +1,5 @@
-//! Serving RESP: replies in order, commands that concern the node behind everything before them.
+//! Serves RESP. Replies are in request order, and commands about the node wait for all earlier
+//! ones.
 
 mod barrier;
 
@@ -22,23 +23,23 @@ use super::turn::{Pause, Served, Turn};
 use crate::config::Fsync;
 use crate::core::state::store::{Item, KeyHash};
 
-/// What the room for the keys of commands keeps.
+/// Capacity that the scratch buffer for key lists retains.
 pub(super) const KEPT_LIST_BYTES: usize = 1 << 20;
 
-/// Without a sync there is nothing true to say.
+/// `WAITAOF` cannot confirm durability unless every write is synced.
 const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is always";
 
 /// The RESP side of a connection.
 #[derive(Debug)]
 pub struct RespSide {
-    /// Nobody hears a reply without a version.
+    /// The RESP version is `None` when `CLIENT REPLY` suppresses the reply.
     slots: Slots<(Option<Version>, Shape)>,
     decoder: Decoder,
     state: ConnectionState,
-    /// Where the client is, and the node's end of the connection.
+    /// The peer and local addresses.
     addresses: [String; 2],
-    /// Bytes of the `OK` of `MULTI` and the `QUEUED`s behind it that went to the outbox when the
-    /// connection was last served.
+    /// Bytes of `MULTI`'s `OK` and the following `QUEUED` replies that the last `serve` put in the
+    /// outbox.
     queued_bytes: usize,
     catch_up: CatchUp,
 }
@@ -62,20 +63,20 @@ impl RespSide {
         self.slots.is_empty()
     }
 
-    /// Whether `unsent_bytes` of replies had better wait for the next one. A client that sends a
-    /// transaction at once waits for the answer to `EXEC`: to tell it `QUEUED` before that costs
-    /// both sides a second system call.
+    /// Whether to delay `unsent_bytes` of replies until the next one. A client that pipelines a
+    /// transaction waits for `EXEC`'s reply, so sending `QUEUED` first costs both sides a system
+    /// call.
     #[inline]
     pub fn holds_back(&self, unsent_bytes: usize) -> bool {
         unsent_bytes == self.queued_bytes && matches!(self.slots.oldest(), Some((_, Shape::Exec)))
     }
 
-    /// What the client has said of itself.
+    /// Returns the connection's RESP state.
     pub fn state(&self) -> &ConnectionState {
         &self.state
     }
 
-    /// Where the client is.
+    /// Returns the client's address.
     pub fn peer_address(&self) -> &str {
         &self.addresses[0]
     }
@@ -150,7 +151,7 @@ impl RespSide {
         Served { consumed, pause }
     }
 
-    /// What stands at the front of the input.
+    /// Decodes the command at the front of the input.
     #[inline]
     fn decode(
         &mut self,
@@ -164,8 +165,7 @@ impl RespSide {
         }
     }
 
-    /// Carries out one command, or says why it has to wait. `hash` is that of the key, if it is
-    /// known already.
+    /// Executes one command, or returns why it must wait. `hash` is the key's hash, if known.
     #[inline]
     fn command(
         &mut self,
@@ -175,7 +175,7 @@ impl RespSide {
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
-        // Who pauses the others has to be able to end that.
+        // `CLIENT` commands bypass a pause, so that `CLIENT UNPAUSE` can run.
         if turn.server.control.delays(turn.now.monotonic, false)
             && !args.get(0).eq_ignore_ascii_case(b"CLIENT")
         {
@@ -193,7 +193,7 @@ impl RespSide {
         if let Action::Request { request, .. } = &action
             && self.state.remembers_keys()
         {
-            // Before the state is looked at: what changes behind that is told.
+            // Track the keys before reading, so that every later change invalidates them.
             let trackers = &mut turn.audience.trackers;
             let behind = (!matches!(request, Request::Write(_))).then_some(client.last_write);
             each_read_key(request, &mut |key| trackers.remember(client.id, key, behind));
@@ -252,11 +252,10 @@ impl RespSide {
         done
     }
 
-    /// Shows a command that was carried out to all who look at commands; `printed` is its answer,
-    /// if it is printed already.
+    /// Reports an executed command to the observers. `printed` is its reply, if already encoded.
     #[cold]
     fn show(&self, client: &ClientState, turn: &mut Turn<'_>, args: Arguments<'_>, printed: &[u8]) {
-        // Shown when the transaction is carried out.
+        // Queued commands are reported at `EXEC`.
         if turn.server.reply == b"+QUEUED\r\n" {
             return;
         }
@@ -280,7 +279,7 @@ impl RespSide {
         server.observers.show(turn.now, server.requests_total, client, &carried);
     }
 
-    /// Keeps what a command took, and the command too if that was long, for `SLOWLOG`.
+    /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
     fn note_duration(&self, turn: &mut Turn<'_>, began: Instant, args: Arguments<'_>) {
         let took = began.elapsed();
         turn.server.observers.commands.time(self.state.command(), Work::Serve, took);
@@ -289,7 +288,7 @@ impl RespSide {
         turn.server.control.slow_log.note(took_us, turn.now.wall_ms / 1000, args, who);
     }
 
-    /// In which version the reply to the present command is printed, if it is.
+    /// Returns the RESP version for the current reply, or `None` if it is suppressed.
     #[inline]
     fn listener(&self) -> Option<Version> {
         self.state.hears().then_some(self.state.version())
@@ -307,7 +306,7 @@ impl RespSide {
     ) -> Result<(), Pause> {
         let version = self.listener();
         let tag = self.slots.next_tag();
-        // A client that has said READONLY takes what this node has, also from a follower.
+        // After `READONLY`, reads use this node's state, even on a follower.
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
         let level = is_local.then_some(Quorum::Count(1));
         let terms = Terms { level, hash, is_judged: true, ..Terms::default() };
@@ -322,7 +321,7 @@ impl RespSide {
         self.slots.settle(outcome, (version, shape))
     }
 
-    /// `EXEC` and `WATCH`, after which the connection remembers something else.
+    /// Executes `EXEC` or `WATCH`, which change the connection's state.
     fn transaction(
         &mut self,
         client: &mut ClientState,
@@ -344,7 +343,7 @@ impl RespSide {
             }
             slots.reply(out, |out| print_reply(state, version, shape, response, out));
         };
-        // Rights may be less than when the commands were queued.
+        // Authorize `EXEC` again: permissions may have changed since its commands were queued.
         let terms = Terms { is_judged: shape == Shape::Watch, ..Terms::default() };
         let outcome = client.carry_out(turn, tag, request, &terms, print);
         match (shape, outcome) {
@@ -363,7 +362,7 @@ impl RespSide {
         self.slots.settle(outcome, (version, shape))
     }
 
-    /// `WAIT` and `WAITAOF`. What comes behind them does not wait, but its replies do.
+    /// Executes `WAIT` or `WAITAOF`. Later commands still execute, but their replies wait.
     fn wait(
         &mut self,
         client: &mut ClientState,
@@ -388,17 +387,17 @@ impl RespSide {
         self.slots.settle(outcome, (version, shape))
     }
 
-    /// Tells the client something that it has not asked for now.
+    /// Appends a push.
     pub fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
         let RespSide { slots, state, .. } = self;
         match push {
-            // Behind what was read before the key has changed.
+            // Order it after the replies to reads that preceded the change.
             Push::Invalid { .. } => slots.reply(out, |out| state.push(push, out)),
             _ => state.push(push, out),
         }
     }
 
-    /// The answer to a waiting command has come; that to a GET may have its value in `item`.
+    /// Completes a waiting command. `item` may hold a GET's value.
     #[inline]
     pub fn complete(
         &mut self,
@@ -423,13 +422,13 @@ impl RespSide {
     }
 }
 
-/// Sends the reply to a GET from where the value is.
+/// Sends a GET's reply directly from the store.
 fn send_bulk(out: &mut Replies<'_>, item: &Item) {
     encode_bulk_head(out, item.value().len());
     out.send(item, BULK_END);
 }
 
-/// Prints a response; that to `WATCH` is for the connection itself, and that to `EXEC` for both.
+/// Encodes a response. Those to `WATCH` and `EXEC` also update the connection's state.
 #[inline]
 fn print_reply(
     state: &mut ConnectionState,
@@ -451,7 +450,7 @@ fn print_reply(
     }
 }
 
-/// Whether a command may take the node itself long: those on one key do not, and need no clock.
+/// Whether a command may be slow, and so is timed. Single-key reads need no clock.
 #[inline]
 fn took_long_maybe(action: &Action<'_>) -> bool {
     let Action::Request { request: Request::Read(read), .. } = action else { return false };

@@ -1,4 +1,4 @@
-//! TLS on the client ports: what connections need for it, and how much of a turn.
+//! TLS on the client ports: the configuration, and the handshake budget per turn.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,40 +8,40 @@ use std::time::Duration;
 use crate::core::Instant;
 use crate::tls::{Failure, Handshakes, ServerConfig, Session};
 
-/// How long a handshake may take. Until then a connection is nobody's, and still takes a place.
+/// The handshake timeout. Until then an anonymous connection occupies a slot.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// Clients that cannot come in try again and again: a line in so much time is enough.
+/// Minimum interval between log lines about failed handshakes, since such clients keep retrying.
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// TLS for clients.
 #[derive(Debug)]
 pub struct Security {
     config: Arc<ServerConfig>,
-    /// Whether nobody is served without it.
+    /// Whether plaintext clients are rejected.
     pub is_required: bool,
-    /// Those that may still go on in this turn.
+    /// The handshake budget of this turn.
     pub handshakes: Handshakes,
     told_at: Option<Instant>,
 }
 
 impl Security {
-    /// Serves clients with what `config` holds.
+    /// Creates the TLS state from `config`.
     pub fn new(config: Arc<ServerConfig>, is_required: bool) -> Security {
         Security { config, is_required, handshakes: Handshakes::default(), told_at: None }
     }
 
-    /// Connections that come from now on get this; those that are here go on.
+    /// Replaces the configuration for new connections. Existing ones are unaffected.
     pub fn set_config(&mut self, config: Arc<ServerConfig>) {
         self.config = config;
     }
 
-    /// TLS for a connection of which `received` was read.
+    /// Starts a TLS session whose first bytes, `received`, are already read.
     pub fn accept(&self, received: &[u8]) -> Result<Session, Failure> {
         Ok(Session::server(&self.config)?.after(received))
     }
 
-    /// A client has not come in.
+    /// Logs a failed handshake, rate-limited.
     pub fn note_failure(&mut self, peer: SocketAddr, error: &io::Error, now: Instant) {
         if self.told_at.is_none_or(|at| now.since(at) > SILENCE) {
             self.told_at = Some(now);

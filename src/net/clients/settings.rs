@@ -1,4 +1,4 @@
-//! What the server knows of itself beside the core: settings and counters.
+//! Server state outside the core: settings, counters and shared buffers.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,9 +36,9 @@ pub struct Server {
     pub config: Config,
     /// 40 hexadecimal digits, drawn at start.
     pub run_id: String,
-    /// How many connections are served at once.
+    /// The connection limit.
     pub connections_max: usize,
-    /// What there is of snapshots, and whether one is being made.
+    /// The snapshot status.
     pub snapshots: SnapshotFacts,
     /// Other machines can reach a client port.
     pub is_reachable: bool,
@@ -48,52 +48,52 @@ pub struct Server {
     pub connections_total: u64,
     /// Connections refused because there were too many.
     pub connections_rejected: u64,
-    /// How often a connection was not read for a while, since its address or user was too fast.
+    /// How often a connection was paused by a rate limit.
     pub slowed_total: u64,
     /// Requests served since the start.
     pub requests_total: u64,
-    /// How many of them came lately.
+    /// The recent request rate.
     pub request_rate: Rate,
-    /// Bytes that clients have sent since the start, without what TLS adds.
+    /// Bytes received from clients since the start, without TLS overhead.
     pub input_bytes_total: u64,
-    /// The same for what they were sent.
+    /// Bytes sent to clients since the start, without TLS overhead.
     pub output_bytes_total: u64,
-    /// The most that state and buffers have taken when a turn began.
+    /// Peak memory of the state and buffers, sampled at the start of each turn.
     pub memory_bytes_peak: usize,
-    /// How long they took.
+    /// Request and turn latencies.
     pub latencies: Latencies,
     /// Bytes of all connections' buffers.
     pub buffer_bytes: usize,
     /// How many of them are kept because clients do not read.
     pub unread_bytes: usize,
-    /// Room for the arguments of a RESP command; no meaning from call to call.
+    /// Scratch buffer for the arguments of a RESP command.
     pub args: Args,
-    /// Room for the RESP commands that are decoded before their turn.
+    /// Scratch buffer for RESP commands that are decoded ahead.
     pub ahead: Ahead,
-    /// Room for the key lists of RESP commands; no meaning from call to call.
+    /// Scratch buffer for the key lists of RESP commands.
     pub lists: Vec<u8>,
-    /// Room for the replies of RESP commands; no meaning from call to call.
+    /// Scratch buffer for the replies of RESP commands.
     pub reply: Vec<u8>,
     /// TLS for clients, where there is a certificate.
     pub security: Option<Security>,
-    /// The port for RESP alone, where there is one.
+    /// The RESP-only port, if any.
     pub resp_port: Option<u16>,
-    /// What the clients of each address use.
+    /// Per-address quotas.
     pub address_shares: Shares<IpAddr>,
-    /// What those of each user use that has logged in.
+    /// Per-user quotas of authenticated clients.
     pub user_shares: Shares<Box<str>>,
-    /// Who clients are, and what they may do.
+    /// Users and their permissions.
     pub users: Users,
-    /// What connections may change.
+    /// State that clients control at runtime.
     pub control: Control,
-    /// Who looks at what clients do.
+    /// Request observers.
     pub observers: Observers,
-    /// Whether the log says that `--memory-max` is reached.
+    /// Whether the `--memory-max` warning was logged.
     has_told_limit: bool,
 }
 
 impl Server {
-    /// A server that has served nobody yet.
+    /// Creates the state of a new server.
     pub fn new(
         config: Config,
         identity: Identity,
@@ -140,51 +140,51 @@ impl Server {
         }
     }
 
-    /// Counts a request that was carried out; answers whether anybody wants to see it.
+    /// Counts an executed request. Returns whether an observer needs to see it.
     #[inline]
     pub fn count_request(&mut self, command: CommandNumber) -> bool {
         self.requests_total += 1;
         self.observers.count(self.requests_total, command)
     }
 
-    /// A turn begins, with a state of `state_bytes`.
+    /// Starts a turn's statistics. `state_bytes` is the state's current size.
     pub fn begin_turn(&mut self, now: Instant, state_bytes: usize) {
         self.request_rate.note(now, self.requests_total);
         self.memory_bytes_peak = self.memory_bytes_peak.max(state_bytes + self.buffer_bytes);
         self.latencies.begin_turn(now, self.requests_total);
     }
 
-    /// There is nothing left to do in this turn.
+    /// Ends a turn's statistics.
     pub fn end_turn(&mut self, now: Instant) {
         self.latencies.end_turn(now, self.requests_total);
     }
 
-    /// Whether clients have so much unread that everybody has to read first, and that those who do
-    /// not have to go.
+    /// Whether total unread output exceeds its limit. All clients must then read before being
+    /// served, and stalled ones are evicted.
     #[inline]
     pub fn is_over_output_max(&self) -> bool {
         self.unread_bytes > self.output_bytes_max()
     }
 
-    /// Whether it is so much that those that read have to go, too.
+    /// Whether it exceeds twice the limit, so that clients that read are evicted too.
     #[inline]
     pub fn buffers_are_full(&self) -> bool {
         self.unread_bytes / 2 > self.output_bytes_max()
     }
 
-    /// What all clients together may have unread.
+    /// Returns the limit on total unread output.
     pub fn output_bytes_max(&self) -> usize {
         self.config.client_output_bytes_max
     }
 
-    /// How large the inbox of this client may grow, which takes `inbox_bytes` now.
+    /// Returns how large this client's inbox, now `inbox_bytes`, may grow.
     pub fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
         let others = self.buffer_bytes.saturating_sub(self.unread_bytes);
         let left = self.config.client_input_bytes_max.saturating_sub(others);
         inbox_bytes + client.memory_left().map_or(left, |own| own.min(left))
     }
 
-    /// Whether this client has to read all before it is served.
+    /// Whether this client must read all its replies before it is served.
     #[inline]
     pub fn has_no_room_for(&self, client: &ClientState) -> bool {
         self.is_over_output_max() || client.memory_left() == Some(0)
@@ -206,13 +206,13 @@ impl Server {
         self.unread_bytes -= std::mem::replace(&mut connection.counted_unread_bytes, unread);
     }
 
-    /// A connection is gone, and its buffers are.
+    /// Removes a closed connection's buffers from the totals.
     pub fn forget_buffers(&mut self, connection: &Connection) {
         self.buffer_bytes -= connection.counted_bytes;
         self.unread_bytes -= connection.counted_unread_bytes;
     }
 
-    /// Clients are told why each write is refused; whoever runs the node reads of it here, once.
+    /// Logs a warning the first time that `--memory-max` refuses a write.
     #[cold]
     pub fn note_refusal(&mut self, refusal: Refusal) {
         if refusal != Refusal::MemoryLimit || self.has_told_limit {
@@ -227,7 +227,7 @@ impl Server {
         );
     }
 
-    /// Whether whoever reaches this node from another machine may do what `default` may.
+    /// Whether remote clients get the permissions of `default` without authentication.
     pub fn is_open(&self) -> bool {
         self.is_reachable && self.users.serve_anybody()
     }

@@ -1,9 +1,8 @@
-//! What the clients of one address use together, and those of one user: for the limits of
-//! `--connections-per-address-max`, `--connections-per-user-max` and their like. Without any of
-//! them nothing is kept.
+//! Per-address and per-user quotas, such as `--connections-per-address-max` and
+//! `--connections-per-user-max`. Nothing is tracked unless a limit is set.
 //!
-//! Nobody is refused a request for them: whoever is over a limit is not read for a while, as with
-//! all other back-pressure.
+//! A quota never rejects a request. It applies backpressure: a client over its limit is not read
+//! for a while.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -16,19 +15,18 @@ use super::requests::ClientState;
 use crate::config::ShareLimits;
 use crate::core::Instant;
 
-/// How far somebody may be ahead of the rate: what was not used in the last second may be used at
-/// once.
+/// The burst allowance: the unused rate of the last second may be spent at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// With fewer than this nobody looks for those that are gone.
+/// The smallest table that is purged of idle entries.
 const TIDY_MIN: usize = 64;
 
-/// The addresses, or the users, that have connections.
+/// Quota usage by address or by user.
 #[derive(Debug)]
 pub struct Shares<K> {
     limits: ShareLimits,
     used: HashMap<K, Rc<Usage>>,
-    /// How many there are when those that are gone are forgotten.
+    /// The table size that triggers the next purge.
     tidy_at: usize,
 }
 
@@ -36,12 +34,11 @@ pub struct Shares<K> {
 struct Usage {
     limits: ShareLimits,
     buffer_bytes: Cell<usize>,
-    /// The requests so far are as many as the rate allows until then.
+    /// The time at which the rate limit has covered all requests so far.
     paid_until: Cell<Instant>,
 }
 
-/// The part that one connection has in what its address or its user uses. It counts as long as it
-/// is there.
+/// One connection's share of an address's or user's usage. Released on drop.
 #[derive(Debug)]
 pub struct Share {
     usage: Rc<Usage>,
@@ -49,19 +46,19 @@ pub struct Share {
 }
 
 impl<K: Eq + Hash> Shares<K> {
-    /// Nobody is connected.
+    /// Creates an empty table.
     pub fn new(limits: ShareLimits) -> Shares<K> {
         Shares { limits, used: HashMap::new(), tidy_at: TIDY_MIN }
     }
 
-    /// A connection of `whom` has come, `now`. `None`: nothing is limited.
+    /// Registers a connection of `whom`. Returns `None` if no limit is set.
     pub fn join(&mut self, whom: K, now: Instant) -> Option<Share> {
         let limits = self.limits;
         if limits == ShareLimits::default() {
             return None;
         }
         if self.used.len() >= self.tidy_at {
-            // A new connection must not be the way around the rate.
+            // Keep entries with rate debt, so that reconnecting does not evade the limit.
             self.used.retain(|_, usage| usage.connections() > 0 || usage.paid_until.get() > now);
             self.tidy_at = TIDY_MIN.max(2 * self.used.len());
         }
@@ -74,7 +71,7 @@ impl<K: Eq + Hash> Shares<K> {
 }
 
 impl Usage {
-    /// Each connection holds it once, and the table does.
+    /// Counts connections by references: each holds one, and so does the table.
     fn connections(self: &Rc<Usage>) -> usize {
         Rc::strong_count(self) - 1
     }
@@ -130,34 +127,33 @@ impl ClientState {
         [&self.address_share, &self.access.share].into_iter().flatten()
     }
 
-    /// Whether its address or its user has sent more requests than it may, and is not read for a
-    /// while.
+    /// Whether the client's address or user is over its rate limit.
     #[inline]
     pub fn is_too_fast(&self, now: Instant) -> bool {
         self.shares().any(|share| share.is_too_fast(now))
     }
 
-    /// `count` requests of it were served.
+    /// Charges `count` requests to the rate limits.
     #[inline]
     pub fn note_requests(&self, count: u64, now: Instant) {
         self.shares().for_each(|share| share.note_requests(count, now));
     }
 
-    /// How much more memory it may take; `None`: as much as there is.
+    /// Returns the remaining memory quota; `None` if unlimited.
     #[inline]
     pub fn memory_left(&self) -> Option<usize> {
         self.shares().filter_map(Share::memory_left).min()
     }
 
-    /// The buffers of its connection take `bytes` now.
+    /// Records the current size of the connection's buffers.
     #[inline]
     pub fn count_buffers(&self, bytes: usize) {
         self.shares().for_each(|share| share.count_buffers(bytes));
     }
 }
 
-/// What counts as one address: of IPv6 it is a network of 64 bits, all of which one machine can
-/// use.
+/// Returns the address for quota purposes: for IPv6 the /64 network, since one machine can use all
+/// of it.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

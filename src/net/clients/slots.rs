@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use super::requests::Outcome;
 use super::turn::Pause;
 
-/// How many slots an empty queue keeps room for.
+/// The capacity that an empty queue retains.
 const KEPT_SLOTS: usize = 256;
 
-/// The replies that one connection still owes, in order.
+/// A connection's pending replies, in request order.
 ///
-/// Most of the time a pipeline of writes is answered in order, and a reply goes straight to the
-/// output; only what overtakes is kept.
+/// Pipelined writes are usually answered in order, and their replies go straight to the output.
+/// Only replies that complete early are buffered.
 #[derive(Debug)]
 pub struct Slots<S> {
     /// Tag of `queue[0]`; tags wrap around.
@@ -24,14 +24,14 @@ pub struct Slots<S> {
 
 #[derive(Debug)]
 enum Slot<S> {
-    /// Its answer has not come; the shape says how it will be printed.
+    /// Waits for its response; the shape determines the encoding.
     Waiting(S),
-    /// Printed, but something before it is not answered yet.
+    /// Encoded, but an earlier request is still unanswered.
     Ready(Box<[u8]>),
 }
 
 impl<S: Copy> Slots<S> {
-    /// Nothing owed.
+    /// Creates an empty queue.
     pub fn new() -> Slots<S> {
         Slots { first_tag: 0, queue: VecDeque::new(), ready_bytes: 0 }
     }
@@ -44,10 +44,10 @@ impl<S: Copy> Slots<S> {
         self.first_tag.wrapping_add(self.queue.len() as u32)
     }
 
-    /// Keeps the place of a request that was carried out under [`next_tag`](Slots::next_tag).
+    /// Reserves a slot if the request executed under [`next_tag`](Slots::next_tag) is waiting.
     ///
     /// # Errors
-    /// Until when the request has to wait that has to come again.
+    /// The pause after which the request must be retried.
     #[inline]
     pub fn settle(&mut self, outcome: Outcome, shape: S) -> Result<(), Pause> {
         match outcome {
@@ -64,8 +64,8 @@ impl<S: Copy> Slots<S> {
         self.queue.push_back(Slot::Waiting(shape));
     }
 
-    /// A request was answered at once: `print` appends its reply to the output, now or as soon as
-    /// everything before it is there.
+    /// Adds an immediate reply, which `print` encodes. It reaches the output after all earlier
+    /// replies.
     #[inline]
     pub fn reply(&mut self, out: &mut Vec<u8>, print: impl FnOnce(&mut Vec<u8>)) {
         if self.queue.is_empty() {
@@ -77,7 +77,7 @@ impl<S: Copy> Slots<S> {
         self.queue.push_back(Slot::Ready(reply.into()));
     }
 
-    /// The answer of the request that waits under `tag` has come.
+    /// Completes the request that waits under `tag`.
     #[inline]
     pub fn complete(&mut self, tag: u32, out: &mut Vec<u8>, print: impl FnOnce(S, &mut Vec<u8>)) {
         let at = tag.wrapping_sub(self.first_tag) as usize;
@@ -110,13 +110,13 @@ impl<S: Copy> Slots<S> {
         self.first_tag = self.first_tag.wrapping_add(1);
     }
 
-    /// Whether no reply is owed before that under `tag`.
+    /// Whether `tag` is the oldest pending request.
     #[inline]
     pub fn is_oldest(&self, tag: u32) -> bool {
         tag == self.first_tag
     }
 
-    /// How the oldest reply that is owed will be printed.
+    /// Returns the shape of the oldest pending reply.
     #[inline]
     pub fn oldest(&self) -> Option<S> {
         match self.queue.front()? {
@@ -125,7 +125,7 @@ impl<S: Copy> Slots<S> {
         }
     }
 
-    /// The newest reply that is owed: `Some(None)` while there is no answer yet.
+    /// Returns the newest queued reply, or `Some(None)` if it is still waiting.
     pub fn newest(&self) -> Option<Option<&[u8]>> {
         self.queue.back().map(|slot| match slot {
             Slot::Waiting(_) => None,
@@ -133,13 +133,13 @@ impl<S: Copy> Slots<S> {
         })
     }
 
-    /// Bytes of the replies that wait for one before them.
+    /// Bytes of the replies that wait for an earlier one.
     #[inline]
     pub fn ready_bytes(&self) -> usize {
         self.ready_bytes
     }
 
-    /// How many replies are owed.
+    /// Returns the number of queued replies.
     #[inline]
     pub fn len(&self) -> usize {
         self.queue.len()

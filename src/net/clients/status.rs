@@ -1,5 +1,4 @@
-//! What a node tells of itself and of its place in the cluster: WHO_IS_LEADER, STATUS and MEMBERS;
-//! and to those who do not speak RESP, INFO and HOTKEYS.
+//! Status replies: WHO_IS_LEADER, STATUS and MEMBERS, and INFO and HOTKEYS for non-RESP clients.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -12,19 +11,19 @@ use super::requests::ClientState;
 use super::turn::Turn;
 use crate::net::peer::Peers;
 
-/// What WHO_IS_LEADER is told: the leader's client address, as far as this node knows it.
+/// Answers WHO_IS_LEADER with the leader's client address, if known.
 pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
     let leader = turn.node.status().leader;
     Response::Leader(leader.and_then(|leader| client_address(turn, leader)))
 }
 
-/// What STATUS is told; the line is put together in the scratch of the turn.
+/// Answers STATUS, using the turn's scratch buffer.
 pub fn status<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
     let line = line(turn);
     Response::Status(lend(turn, &line))
 }
 
-/// What MEMBERS is told; the line is put together in the scratch of the turn.
+/// Answers MEMBERS, using the turn's scratch buffer.
 pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
     let mut members = turn.node.members().members().to_vec();
     for member in &mut members {
@@ -37,14 +36,14 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
         leader: turn.node.status().leader,
         members: MemberList::new(members).expect("the list of the node, and a real address"),
         index: Some(turn.node.members_index()),
-        // The mark behind it says it.
+        // The mark after the line includes the cluster id.
         cluster: None,
     };
     let line = format!("{line} {}", mark(turn));
     Response::Members(lend(turn, &line))
 }
 
-/// What tells this cluster from others. Whom this node has not met is not in it.
+/// Returns the mark that identifies this cluster. It omits members that this node has not met.
 fn mark(turn: &Turn<'_>) -> ClusterMark {
     let mut incarnations = turn.server.incarnations.clone();
     incarnations.extend(turn.peers.map(Peers::incarnations).unwrap_or_default());
@@ -55,7 +54,7 @@ fn mark(turn: &Turn<'_>) -> ClusterMark {
 pub const ABOUT_NODE: [CommandNumber; 2] =
     [CommandNumber::of("info"), CommandNumber::of("hotkeys")];
 
-/// What one of them is told; the reply is put together in the scratch of the turn.
+/// Answers a command in `ABOUT_NODE`, using the turn's scratch buffer.
 #[cold]
 pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) -> Response<'t> {
     let mut reply = Vec::new();
@@ -118,7 +117,7 @@ fn line(turn: &Turn<'_>) -> String {
     line
 }
 
-/// How far a leader knows another member to be: `id:matched/durable`.
+/// A member's replication progress: `id:matched/durable`.
 struct Progress {
     id: NodeId,
     matched: u64,
@@ -131,7 +130,7 @@ impl Display for Progress {
     }
 }
 
-/// With commas between them.
+/// Joins items with commas.
 fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     let words: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     words.join(",")

@@ -11,7 +11,7 @@ use super::slots::Slots;
 use super::turn::{Pause, Served, Turn};
 use super::users::refused;
 
-/// For a browser, and for a load balancer that was told to ask in HTTP.
+/// The reply to an HTTP request, from a browser or a misconfigured load balancer.
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Connection: close\r\n\r\nThis is the client port of a kvorum server, not a web server.\n";
 
@@ -87,7 +87,7 @@ impl TextSide {
                 self.slots.reply(out, |out| out.extend_from_slice(words.as_bytes()));
                 return Served { consumed: input.len(), pause: Pause::Close };
             }
-            // A line that has to wait is looked at again; its end is then known to be near.
+            // A paused line is parsed again from its start.
             self.scanned = 0;
             let request = match line {
                 Ok(Line::Quit) => return Served { consumed: input.len(), pause: Pause::Close },
@@ -144,7 +144,7 @@ impl TextSide {
             return Some(pause);
         }
         match request {
-            // They show, or change, the node as the requests before them have left it.
+            // These depend on the effects of all earlier requests.
             Some(
                 Request::Status
                 | Request::Members
@@ -182,13 +182,13 @@ impl TextSide {
         self.slots.settle(outcome, shape)
     }
 
-    /// The answer to a waiting request has come.
+    /// Completes a waiting request.
     pub fn complete(&mut self, tag: u32, response: &Response<'_>, out: &mut Vec<u8>) {
         self.slots.complete(tag, out, |shape, out| text::encode(out, shape, response));
     }
 }
 
-/// What the sender of a file of Redis commands is told: in RESP, so that redis-cli shows it.
+/// Returns the error for a piped file of Redis commands, in RESP so that redis-cli shows it.
 fn refuse_redis_commands(resp_port: Option<u16>) -> String {
     let where_to = resp_port.map_or_else(
         || "start the server with --resp-listen HOST:PORT and send them there".into(),

@@ -1,4 +1,4 @@
-//! What a protocol is lent to serve a connection, and what it says when it stops.
+//! The context in which a protocol serves a connection, and the reasons for which it stops.
 
 use super::audience::Audience;
 use super::settings::Server;
@@ -16,37 +16,37 @@ pub const WAITING_MAX: usize = 16_384;
 /// Why serving a connection stopped before its input was used up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// The rest is the start of a request, and more of it has to come.
+    /// The remaining input is an incomplete request.
     NeedMore {
         /// Bytes, counted from the request's start.
         at_least: usize,
     },
     /// Its client does not read its replies.
     Output,
-    /// Its scripts have had their share of this turn.
+    /// The turn's budget of script steps is spent.
     Share,
     /// The core has too much waiting to take this request now.
     Backlog,
-    /// A password is looked at; the connection is woken when that is done.
+    /// A password is being hashed; the connection is woken afterwards.
     Password,
-    /// The next request has to see everything before it answered, or too many wait.
+    /// The next request needs all earlier replies first, or too many are pending.
     Answers,
-    /// The stream has ended: answer what is owed, then close.
+    /// Send the pending replies, then close.
     Close,
-    /// Close now, without another word.
+    /// Close now, without a reply.
     Abort,
 }
 
-/// What came of serving.
+/// The result of serving a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Served {
-    /// Bytes of input that are done with.
+    /// Input bytes consumed.
     pub consumed: usize,
     /// Why it stopped.
     pub pause: Pause,
 }
 
-/// What the node and the server lend to a connection while they serve it.
+/// The node and server state that a connection borrows while it is served.
 pub struct Turn<'a> {
     /// The clocks of this turn.
     pub now: &'a Now,
@@ -58,23 +58,23 @@ pub struct Turn<'a> {
     pub peers: Option<&'a Peers>,
     /// The other connections.
     pub clients: &'a Connections,
-    /// A connection whose outbox reaches to here is not served until it reads.
+    /// The outbox length beyond which the connection pauses until its client reads.
     pub outbox_end: usize,
-    /// When scripts have taken this many steps in all, the others have their turn.
+    /// The script step count at which this turn stops serving.
     pub script_steps_end: u64,
-    /// Who wants to hear what happens to keys.
+    /// Watchers, subscribers and tracking clients.
     pub audience: &'a mut Audience,
-    /// What clients want of this node's snapshots.
+    /// Clients' snapshot requests.
     pub wishes: &'a mut Vec<Wish>,
-    /// Room for answers and lists that are put together; no meaning from call to call.
+    /// Scratch buffer for building replies; its contents do not last between calls.
     pub scratch: &'a mut Vec<u8>,
 }
 
 impl Turn<'_> {
-    /// Has a snapshot taken, for which nobody waits.
+    /// Requests a background snapshot.
     pub fn save_snapshot(&mut self) {
         self.wishes.push(Wish::Save);
-        // Also for who asks before the turn is over.
+        // Make it visible to queries later in this turn.
         self.server.snapshots.in_progress = true;
     }
 }

@@ -1,28 +1,28 @@
-//! Which connections may have copies of which keys. Where there are too many, the oldest go.
+//! The tracking table: which connections may cache which keys. Evicts the oldest keys when full.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use kvorum_protocol::LogIndex;
 
-/// How many keys are remembered, as in Redis unless it is told otherwise.
+/// The most tracked keys, as in Redis's default.
 const KEYS_MAX: usize = 1_000_000;
 
-/// How many bytes they take, with the connections that have read them.
+/// The memory limit, including the readers.
 const BYTES_MAX: usize = 256 << 20;
 
-/// What a key takes beside its name, about.
+/// Approximate overhead per key.
 const KEY_BYTES_MIN: usize = 160;
 
-/// Places in `order` that may be without meaning, beyond as many as have one.
+/// Stale entries allowed in `order`, beyond one per live key.
 const ORDER_SLACK: usize = 1024;
 
-/// Keys, and who has read them since they have last changed.
+/// Keys, and their readers since the last change.
 #[derive(Default)]
 pub struct Copies {
     keys: HashMap<Arc<[u8]>, Readers>,
-    /// The numbers of the keys, ascending. A key that is gone, or has come anew, stays until its
-    /// turn comes.
+    /// Keys in insertion order, with their sequence numbers. The entry of a removed or re-added key
+    /// is dropped lazily.
     order: VecDeque<(u64, Arc<[u8]>)>,
     next_number: u64,
     bytes: usize,
@@ -38,7 +38,7 @@ struct Readers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reader {
     pub id: u64,
-    /// What it had written before is in its copy: entries up to this one.
+    /// Its cached value includes its own writes up to this index.
     pub behind: LogIndex,
 }
 
@@ -54,7 +54,7 @@ impl Copies {
         self.keys.len()
     }
 
-    /// A connection reads a key.
+    /// Records that a connection reads a key.
     pub fn add(&mut self, key: &[u8], reader: Reader) {
         if let Some(Readers { readers, .. }) = self.keys.get_mut(key) {
             match readers.binary_search_by_key(&reader.id, |other| other.id) {
@@ -80,7 +80,7 @@ impl Copies {
         }
     }
 
-    /// A key has changed; answers who had read it.
+    /// Removes a changed key, and returns its readers.
     #[inline]
     pub fn remove(&mut self, key: &[u8]) -> Vec<Reader> {
         let Some(readers) = self.keys.remove(key) else { return Vec::new() };

@@ -1,10 +1,10 @@
-//! Who wants to hear what happens to keys.
+//! Notifies clients of changes: watches, pub/sub and client-side caching.
 //!
-//! Once a turn, when everything of it is applied, those are told who watch keys ([`Watchers`]).
+//! [`Watchers`] receive their events once per turn, after everything is applied.
 //!
-//! Two kinds hear earlier, before anybody is answered whose entry was applied: `subscribers` of
-//! channels, and `trackers`, which have `copies` of values or follow prefixes. So when a write is
-//! answered, no client of the same node takes an old copy for a new one.
+//! Pub/sub `subscribers` and `trackers` (which cache the keys in `copies`, or follow prefixes) are
+//! notified earlier, before the replies to the applied entries. So by the time a write is answered,
+//! its invalidations are queued for all clients of the same node.
 
 mod copies;
 mod subscribers;
@@ -21,39 +21,40 @@ use crate::net::reactor::Voice;
 use crate::watch::Watchers;
 pub use crate::watch::{Target, TooMany};
 
-/// Everybody who listens.
+/// All watchers, subscribers and tracking clients.
 #[derive(Default)]
 pub struct Audience {
-    /// Who watches keys.
+    /// Key watches.
     pub watchers: Watchers,
-    /// Up to where those have heard who hear first. `Some` while there is anybody.
+    /// History position already sent to subscribers and tracking clients, which are notified before
+    /// replies. `None` without any.
     first: Option<Position>,
-    /// Who listens to channels.
+    /// Pub/sub subscribers.
     pub subscribers: Subscribers,
-    /// Who has copies of values.
+    /// Clients with client-side caching.
     pub trackers: Trackers,
 }
 
 impl Audience {
-    /// Somebody comes who watches keys: see [`Watchers::open`].
+    /// Prepares for a new watch; see [`Watchers::open`].
     pub fn open(&mut self, node: &Node) -> LogIndex {
         self.watchers.open(node)
     }
 
-    /// Whether nobody is there who hears first.
+    /// Whether there are no subscribers or tracking clients.
     #[inline]
     pub fn has_no_first(&self) -> bool {
         self.first.is_none()
     }
 
-    /// A subscriber or tracker comes, who hears what is applied from now on.
+    /// Prepares for a new subscriber or tracking client, which sees entries applied from now on.
     pub fn open_first(&mut self, node: &mut Node) {
         let first = self.first.get_or_insert_with(|| node.here());
         node.hold_history(Some(first));
     }
 
-    /// Tells subscribers and trackers what the entries did that were applied since the last call.
-    /// None of them is left behind: who does not read is closed.
+    /// Notifies subscribers and tracking clients of the entries applied since the last call. They
+    /// cannot lag: a client that does not read is closed.
     pub fn tell_first(&mut self, node: &mut Node, voice: &mut Voice<'_>) {
         let is_needed = !self.subscribers.is_empty() || !self.trackers.is_empty();
         let Some(mut first) = self.first.take().filter(|_| is_needed) else {
@@ -83,13 +84,13 @@ impl Audience {
         self.first = Some(first);
     }
 
-    /// When there is something to tell although nothing happens.
+    /// Returns the next timer deadline.
     #[inline]
     pub fn deadline(&self) -> Instant {
         self.watchers.deadline()
     }
 
-    /// A client may have read: if it is behind, it can hear more.
+    /// Resumes a connection's paused watches if its client has read enough.
     #[inline]
     pub fn has_read(&mut self, connection: &mut Connection) {
         if connection.is_behind && connection.can_be_told(false) {
@@ -103,7 +104,7 @@ impl Audience {
         self.watchers.has(connection)
     }
 
-    /// A connection has ended.
+    /// Removes a closed connection's watches, subscriptions and tracking.
     #[inline]
     pub fn forget(&mut self, connection: u64) {
         self.watchers.forget(connection);

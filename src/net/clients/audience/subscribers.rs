@@ -1,4 +1,4 @@
-//! Who listens to channels, and hears what is published there: messages, and what happens to keys.
+//! Pub/sub subscribers, which receive published messages and keyspace notifications.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Recipients {
     }
 }
 
-/// What one connection listens to.
+/// One connection's subscriptions.
 type Names = HashSet<(SubscriptionKind, Arc<[u8]>)>;
 
 /// The connections that have subscribed to something.
@@ -38,25 +38,25 @@ pub struct Subscribers {
     channels: Listeners,
     patterns: Listeners,
     shard_channels: Listeners,
-    /// The same by connection.
+    /// The subscriptions by connection.
     connections: HashMap<u64, Names>,
-    /// What all of it takes, about.
+    /// Approximate memory of all subscriptions.
     bytes: usize,
 }
 
 impl Subscribers {
-    /// Whether nobody is there.
+    /// Whether there are no subscribers.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
 
-    /// How many names or patterns somebody listens to.
+    /// Returns the number of channels or patterns with subscribers.
     pub fn count(&self, kind: SubscriptionKind) -> usize {
         self.of(kind).len()
     }
 
-    /// What connections may still subscribe to, in bytes.
+    /// Returns the memory left for subscriptions, in bytes.
     pub fn room_bytes(&self) -> usize {
         SUBSCRIPTION_BYTES_MAX.saturating_sub(self.bytes)
     }
@@ -77,7 +77,7 @@ impl Subscribers {
         }
     }
 
-    /// A connection listens to something new.
+    /// Adds a subscription that the connection does not have yet.
     pub fn add(&mut self, id: u64, kind: SubscriptionKind, name: Box<[u8]>) {
         let listeners = self.of_mut(kind);
         let name = match listeners.get_key_value(&*name) {
@@ -90,7 +90,7 @@ impl Subscribers {
         assert!(is_new, "a connection knows what it listens to");
     }
 
-    /// A connection does not listen to this any more, if it has.
+    /// Removes a subscription, if it exists.
     pub fn remove(&mut self, id: u64, kind: SubscriptionKind, name: Box<[u8]>) {
         let Some(names) = self.connections.get_mut(&id) else { return };
         let key = (kind, name.into());
@@ -113,14 +113,14 @@ impl Subscribers {
         }
     }
 
-    /// A connection listens to nothing any more.
+    /// Removes all subscriptions of a connection.
     pub fn forget(&mut self, id: u64) {
         for (kind, name) in self.connections.remove(&id).into_iter().flatten() {
             self.forget_name(id, kind, &name);
         }
     }
 
-    /// How often a message of this channel is sent to connections of this node.
+    /// Returns the number of local deliveries of a message on this channel.
     pub fn receivers(&self, channel: &[u8], is_sharded: bool) -> u32 {
         if self.is_empty() {
             return 0;
@@ -135,7 +135,7 @@ impl Subscribers {
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
-    /// Something has happened.
+    /// Delivers a published message or a keyspace notification from the history.
     #[inline]
     pub fn hear(&self, told: &Told<'_>, notices: Notices, voice: &mut Voice<'_>) {
         match *told {
@@ -172,7 +172,7 @@ impl Subscribers {
         }
     }
 
-    /// Publishes what has happened to a key, as Redis does.
+    /// Publishes a keyspace notification, as Redis does.
     fn notify(
         &self,
         database: u8,
@@ -191,7 +191,7 @@ impl Subscribers {
         }
     }
 
-    /// Messages were not heard, and nobody can tell them any more: who listens has to notice.
+    /// Closes all subscribers after messages were lost, so that they notice the gap.
     pub fn lose(&self, voice: &mut Voice<'_>) {
         self.connections.keys().for_each(|id| {
             voice.dismiss(*id, "messages were published that this node has skipped");

@@ -1,8 +1,8 @@
-//! Clients that keep copies of values, and are told when these are out of date.
+//! Client-side caching (`CLIENT TRACKING`): sends invalidations to clients that cache values.
 //!
-//! A client is told of a key once, and again when it has read it again. What it is told comes
-//! behind the answers to all that it had asked before: a read may have been answered from the state
-//! before the change, and held back since.
+//! A key is invalidated once, and again only after the client has reread it. An invalidation
+//! follows the replies to all earlier requests, because a queued reply may hold the value from
+//! before the change.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -14,34 +14,34 @@ use crate::core::Node;
 use crate::net::reactor::Voice;
 use crate::watch::{Index, Target};
 
-/// One of them.
+/// A tracking client.
 struct Tracker {
     tracking: Tracking,
-    /// The connection that is told instead.
+    /// The `REDIRECT` target's connection.
     redirect: Option<u64>,
 }
 
-/// A write of a connection that does not want to hear of its own.
+/// A write by a `NOLOOP` connection.
 struct OwnWrite {
     version: LogIndex,
-    /// In which it was admitted. In a later one the entry may be another one.
+    /// The term of its admission. In a later term, another entry may have its index.
     term: Term,
     connection: u64,
 }
 
-/// A tracker is told of the keys of all databases, as if they were one.
+/// Tracking ignores the database number.
 const ANY_DATABASE: u8 = 0;
 
 fn keys_with(prefix: &[u8]) -> Target {
     Target { database: ANY_DATABASE, is_whole_key: false, prefix: prefix.into() }
 }
 
-/// All of them.
+/// All tracking clients.
 #[derive(Default)]
 pub struct Trackers {
     trackers: HashMap<u64, Tracker>,
     copies: Copies,
-    /// Those that are told of all keys which begin so, by their connections.
+    /// The connections in `BCAST` mode, by prefix.
     prefixes: Index<u64>,
     /// In the order of their versions.
     own_writes: VecDeque<OwnWrite>,
@@ -50,26 +50,25 @@ pub struct Trackers {
 }
 
 impl Trackers {
-    /// Whether nobody is there.
+    /// Whether there are no tracking clients.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.trackers.is_empty()
     }
 
-    /// How many there are.
+    /// Returns the number of tracking clients.
     pub fn len(&self) -> usize {
         self.trackers.len()
     }
 
-    /// How many keys are remembered.
+    /// Returns the number of tracked keys.
     pub fn keys(&self) -> usize {
         self.copies.len()
     }
 
-    /// From now on a connection is told this, and the connection `redirect` instead of it, if there
-    /// is one.
+    /// Enables tracking for a connection. Invalidations go to `redirect`, if given.
     pub fn add(&mut self, id: u64, tracking: Tracking, redirect: Option<u64>) {
-        // It may have copies from before.
+        // Keep its tracked keys: it may still cache them.
         self.remove(id);
         if tracking.mode == TrackingMode::Broadcast {
             for prefix in &tracking.prefixes {
@@ -88,7 +87,7 @@ impl Trackers {
         }
     }
 
-    /// A connection is told nothing any more.
+    /// Disables tracking for a connection.
     pub fn forget(&mut self, id: u64) {
         self.remove(id);
         if self.trackers.is_empty() {
@@ -97,20 +96,20 @@ impl Trackers {
         }
     }
 
-    /// A connection reads a key, behind an entry that it has written; `None`: in the next one that
-    /// it writes.
+    /// Tracks a key that a connection reads after its write `behind`. `None` means that the read is
+    /// part of its next write.
     pub fn remember(&mut self, id: u64, key: &[u8], behind: Option<LogIndex>) {
         self.copies.add(key, Reader { id, behind: behind.unwrap_or(LogIndex(u64::MAX)) });
     }
 
-    /// A connection that skips its own changes makes one.
+    /// Records a write by a `NOLOOP` connection.
     pub fn note_own(&mut self, connection: u64, version: LogIndex, term: Term) {
-        // Entries of a leadership that is over may have been replaced.
+        // Entries from an earlier term may have been replaced.
         while self.own_writes.pop_back_if(|last| last.version >= version).is_some() {}
         self.own_writes.push_back(OwnWrite { version, term, connection });
     }
 
-    /// Something has happened to keys.
+    /// Sends the invalidations for an event.
     pub fn hear(&mut self, event: &Event<'_>, node: &Node, voice: &mut Voice<'_>) {
         if self.is_empty() {
             return;
@@ -118,7 +117,7 @@ impl Trackers {
         let key = match event.what {
             What::Set { key, .. } | What::Deleted(key) => key,
             What::Expired(key) | What::Evicted(key) => key,
-            // All databases at once are told as one.
+            // An entry that flushes several databases invalidates only once.
             What::Replaced if self.replaced == event.version => return,
             What::Replaced => {
                 self.replaced = event.version;
@@ -132,7 +131,7 @@ impl Trackers {
         let writer = own.map(|own| own.connection);
         for reader in self.copies.remove(key) {
             if writer == Some(reader.id) && reader.behind >= event.version {
-                // Its copy is of the changed value already.
+                // It already caches the new value.
                 self.copies.add(key, reader);
             } else {
                 self.tell(reader.id, Some(key), writer, voice);
@@ -141,14 +140,13 @@ impl Trackers {
         self.prefixes.each(ANY_DATABASE, key, |id| self.tell(id, Some(key), writer, voice));
     }
 
-    /// All keys may have changed.
+    /// Invalidates all keys.
     pub fn lose(&mut self, voice: &mut Voice<'_>) {
         self.copies = Copies::default();
         self.trackers.keys().for_each(|id| self.tell(*id, None, None, voice));
     }
 
-    /// Remembers no more keys than there is room for. Who has read one of the others is told that
-    /// it has changed.
+    /// Evicts tracked keys beyond the table's limits, and invalidates them at their readers.
     pub fn make_room(&mut self, voice: &mut Voice<'_>) {
         while let Some((key, readers)) = self.copies.take_surplus() {
             readers.iter().for_each(|reader| self.tell(reader.id, Some(&key), None, voice));

@@ -1,4 +1,4 @@
-//! How input comes in.
+//! Reading a connection's input.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -12,11 +12,11 @@ use crate::net::clients::settings::Server;
 use crate::net::clients::turn::Pause;
 use crate::tls::Stream;
 
-/// A connection that has read so much of one large request in a turn lets the others come first.
+/// Bytes of one large request that are read per turn, so that other connections are served.
 const LARGE_READ_BYTES: usize = 1 << 20;
 
-/// What is read behind a large request: enough to tell the length of the next one, and little to
-/// move to the front.
+/// Bytes read beyond a large request: enough for the next one's length, and cheap to move to the
+/// front.
 const BEHIND_BYTES: usize = 1 << 10;
 
 /// A longer request is not decoded twice.
@@ -35,7 +35,7 @@ pub(super) enum Filled<'a> {
 }
 
 impl Connection {
-    /// Whether whatever comes next begins a request, and is served at once.
+    /// Whether the next input starts a request that can be served at once.
     pub(super) fn awaits_request(&self) -> bool {
         let is_served =
             self.is_open() && self.refused.is_none() && self.security != Security::Handshake;
@@ -43,8 +43,8 @@ impl Connection {
         is_served && is_drained && matches!(self.pause, Pause::NeedMore { .. })
     }
 
-    /// Reads before its turn, if it awaits a request; answers how many bytes. They have to go to
-    /// [`serve`](Connection::serve) or [`keep`](Connection::keep).
+    /// Reads ahead if the connection awaits a request, and returns the byte count. The caller must
+    /// pass the bytes to [`serve`](Connection::serve) or [`keep`](Connection::keep).
     pub fn read_ahead(&mut self, buffer: &mut [u8]) -> usize {
         if !self.readable || !self.awaits_request() {
             return 0;
@@ -55,14 +55,14 @@ impl Connection {
         })
     }
 
-    /// Keeps what was read ahead and can not be served now.
+    /// Keeps input that was read ahead but cannot be served now.
     pub fn keep(&mut self, input: &[u8]) {
         if self.is_open() {
             self.held.push(input);
         }
     }
 
-    /// The key of the GET with which `input` begins, as far as a glance tells.
+    /// Returns the key if `input` begins with a short GET.
     pub fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut Server) -> Option<&'a [u8]> {
         let limits = server.limits();
         let input = &input[..input.len().min(GLANCE_BYTES)];
@@ -79,8 +79,8 @@ impl Connection {
         }
     }
 
-    /// Brings input near: from the socket, or what a pause has left over. The inbox does not grow
-    /// beyond `inbox_bytes_max`.
+    /// Fetches input from the socket, or the leftovers of a pause. The inbox does not grow beyond
+    /// `inbox_bytes_max`.
     pub(super) fn fill<'a>(
         &mut self,
         shared: &'a mut [u8],
@@ -107,9 +107,9 @@ impl Connection {
                 Filled::Shared(&shared[..had + count])
             });
         }
-        // One large request: straight to where it stays.
+        // Read a large request directly into the inbox.
         while self.readable && self.inbox.len() < at_least.min(had + LARGE_READ_BYTES) {
-            // Through a few spare bytes, a record of TLS would come in thousands of reads.
+            // With little spare capacity, one TLS record would take thousands of reads.
             if self.inbox.capacity() - self.inbox.len() < BEHIND_BYTES {
                 self.grow_inbox(at_least, inbox_bytes_max)?;
             }
@@ -124,8 +124,8 @@ impl Connection {
         if self.inbox.len() < at_least { Ok(Filled::Nothing) } else { Ok(Filled::Inbox) }
     }
 
-    /// Makes room for a request of `at_least` bytes, at best in one step. But memory follows what
-    /// has arrived, not what the client claims.
+    /// Grows the inbox for a request of `at_least` bytes, in one step if possible. Growth is
+    /// bounded by the bytes received, not by the length that the client claims.
     fn grow_inbox(&mut self, at_least: usize, inbox_bytes_max: usize) -> io::Result<()> {
         let held = self.inbox.len();
         if held >= inbox_bytes_max {
@@ -137,15 +137,15 @@ impl Connection {
         }
         let in_socket = rustix::io::ioctl_fionread(self.stream.socket())?;
         let arrived = held + usize::try_from(in_socket).expect("an int of the kernel");
-        // A line, or a command of many words, does not tell its length.
+        // Grow geometrically: lines and multi-bulk commands do not declare their total length.
         let wanted = (at_least + BEHIND_BYTES).max(held + held / 2);
         self.inbox
             .reserve_exact(wanted.min(2 * arrived + BEHIND_BYTES).min(inbox_bytes_max) - held);
         Ok(())
     }
 
-    /// Reads with `read`, which offers `space` bytes of room, and keeps the socket's flags. Zero
-    /// when there is nothing now, or nothing more at all.
+    /// Calls `read`, whose buffer has `space` bytes, and updates the readiness flags. Returns 0 if
+    /// the read would block, or at end of input.
     pub(super) fn read_into(
         &mut self,
         space: usize,
@@ -157,8 +157,8 @@ impl Connection {
                 self.input_ended = true;
                 Ok(0)
             }
-            // Many clients end TLS without the words for it. Whoever cuts the stream on its way
-            // cuts no request short: each says where it ends.
+            // Many clients omit the TLS `close_notify`. Truncation cannot shorten a request,
+            // because each is self-delimiting.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 self.readable = false;
                 self.input_ended = true;
@@ -166,8 +166,8 @@ impl Connection {
             }
             Ok(count) => {
                 self.traffic_bytes.0 += count;
-                // A short read has emptied the socket, which saves the read that would say so;
-                // but not the end of input, which the kernel does not announce twice.
+                // A short read has drained the socket, which saves another read. But keep reading
+                // after a hang-up event, which the kernel does not repeat.
                 if count < space && !self.end_announced && !self.stream.has_more() {
                     self.readable = false;
                 }

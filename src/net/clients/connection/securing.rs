@@ -1,5 +1,5 @@
-//! How TLS comes upon a connection. Its first two bytes tell; what is inside tells the protocol, as
-//! it does without TLS.
+//! TLS detection and the handshake. The first two bytes identify TLS; the protocol is then detected
+//! from the decrypted input.
 
 use std::io::{ErrorKind, Read as _};
 
@@ -17,19 +17,19 @@ use crate::tls::Session;
 const NO_TLS: &str = "TLS is not spoken here; closing";
 const ONLY_TLS: &str = "nothing but TLS is spoken here (--tls)";
 
-/// Where a connection stands between its first byte and the first one of its protocol.
+/// The TLS state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Security {
-    /// Nothing tells yet whether it begins with TLS.
+    /// Not yet known whether it uses TLS.
     Unknown,
-    /// The handshake of TLS goes on.
+    /// The handshake is in progress.
     Handshake,
-    /// There is TLS on it, or will be none.
+    /// TLS is established, or the connection is plaintext.
     Settled,
 }
 
 impl Connection {
-    /// Looks at the first bytes. `Some`: they are not for a protocol.
+    /// Checks the first bytes for TLS. Returns `None` if they should go to a protocol.
     #[cold]
     pub(super) fn look_for_tls(
         &mut self,
@@ -48,7 +48,7 @@ impl Connection {
                 Ok(session) => {
                     self.stream.secure(session);
                     self.security = Security::Handshake;
-                    // The session has what was read, and no event will tell of that.
+                    // The session holds the bytes already read, so no event will announce them.
                     self.readable = true;
                     Pause::NeedMore { at_least: 1 }
                 }
@@ -64,7 +64,7 @@ impl Connection {
                 Pause::Close
             }
             None if begins_tls => {
-                // It would wait for ever if nobody told it.
+                // Without a reply the TLS client would wait forever.
                 let words = refusal(b"", ErrorCode::BadRequest, NO_TLS);
                 self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
                 Pause::Close
@@ -74,8 +74,8 @@ impl Connection {
         Some(Served { consumed: first.len(), pause })
     }
 
-    /// Goes on with the handshake, as far as the turn allows. `None`: it is over, and what came
-    /// behind it is held.
+    /// Advances the handshake, within the turn's budget. Returns `None` when it is complete; input
+    /// that followed it is in `held`.
     #[cold]
     pub(super) fn shake_hands(&mut self, turn: &mut Turn<'_>, shared: &mut [u8]) -> Option<Next> {
         let now = turn.now.monotonic;
@@ -113,7 +113,7 @@ impl Connection {
         None
     }
 
-    /// A trusted certificate is as good as a password, if there is such a user.
+    /// Authenticates the user that a trusted certificate names, if that user exists.
     fn log_in_by_certificate(&mut self, turn: &mut Turn<'_>) {
         let Some(name) = self.stream.session().and_then(Session::user) else { return };
         let Some(access) = turn.server.users.admit(&name) else { return };
@@ -127,7 +127,7 @@ impl Connection {
         turn.server.observers.note_certificate(turn.now, &self.client, &name, outcome);
     }
 
-    /// The client was told why, and gets time to hear it.
+    /// Closes after a failed handshake, leaving the client time to read the alert.
     pub(super) fn give_up_tls(&mut self, now: Instant) -> Next {
         self.protocol = Protocol::GivenUp;
         self.ending = Ending::AfterReplies;

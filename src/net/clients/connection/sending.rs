@@ -1,4 +1,4 @@
-//! How replies leave, and how a connection ends.
+//! Sending replies, and closing a connection.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::Shutdown;
@@ -7,7 +7,7 @@ use super::{Connection, Ending, Next};
 use crate::core::Instant;
 use crate::net::clients::outbox::{OutboxPool, Sent};
 
-/// What one connection may send in a turn before the others have theirs.
+/// Bytes that one connection may send per turn.
 const SEND_BUDGET_BYTES: usize = 1 << 20;
 
 impl Connection {
@@ -18,7 +18,7 @@ impl Connection {
             let printed = self.outbox.len();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
             self.traffic_bytes.1 += printed - self.outbox.len();
-            // What TLS has made of it may still wait.
+            // TLS may still buffer encrypted output.
             let sent = match self.stream.flush() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Sent::Blocked),
                 flushed => flushed.and(sent),
@@ -37,7 +37,7 @@ impl Connection {
         None
     }
 
-    /// Brings a connection that takes no more requests to its end.
+    /// Advances the close of a connection that takes no more requests.
     pub(super) fn finish(&mut self, now: Instant, shared: &mut [u8]) -> Next {
         if self.ending == Ending::AfterReplies {
             if !self.is_settled() || self.unsent_bytes() > 0 {
@@ -58,7 +58,7 @@ impl Connection {
         }
         if self.readable {
             let space = shared.len();
-            // Nobody wants to know what it says any more, so TLS is left out.
+            // The input is discarded, so bypass TLS.
             if self.read_into(space, |stream| stream.socket().read(shared)).is_err() {
                 return Next::Drop;
             }
@@ -75,7 +75,7 @@ impl Connection {
         self.outbox.len() + self.stream.unsent_bytes()
     }
 
-    /// Takes no more requests; what is owed is still answered.
+    /// Stops taking requests. Pending replies are still sent.
     pub fn end(&mut self) {
         if self.ending == Ending::No {
             self.ending = Ending::AfterReplies;
@@ -88,7 +88,7 @@ impl Connection {
         self.ending == Ending::No
     }
 
-    /// Whether its client is still to get something.
+    /// Whether output may still be pending.
     pub fn is_owed(&self) -> bool {
         self.ending != Ending::Lingering
     }

@@ -1,4 +1,4 @@
-//! What a client is told that it has not asked for now.
+//! Pushes: output that is not the direct reply to a request.
 
 use kvorum_protocol::binary::encode_response;
 use kvorum_protocol::resp::Push;
@@ -9,20 +9,20 @@ use super::{Connection, Protocol};
 use crate::net::clients::frames::Fanout;
 use crate::net::clients::outbox::OutboxPool;
 
-/// With more unsent than this it is told no more: enough to keep a socket busy, and little enough
-/// for ten thousand clients that do not read.
+/// The unsent bytes above which watch events and monitor lines pause: enough to keep a socket busy,
+/// and affordable for ten thousand stalled clients.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 
 /// A message is copied into an outbox only while both together are shorter than this.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 impl Connection {
-    /// Tells its client something. Whole replies come before it.
+    /// Appends a push, after the complete replies in the outbox.
     pub fn tell(&mut self, pool: &mut OutboxPool, write: impl FnOnce(&mut Vec<u8>)) {
         write(self.outbox.buffer(pool));
     }
 
-    /// Tells a RESP client something, as its version has it.
+    /// Appends a push in the client's RESP version.
     pub fn push(&mut self, pool: &mut OutboxPool, push: &Push<'_>) {
         if self.is_open()
             && let Protocol::Resp(resp) = &mut self.protocol
@@ -50,14 +50,14 @@ impl Connection {
         }
     }
 
-    /// Answers a request once more that has more than one answer.
+    /// Sends another response to a streaming request, such as a watch.
     pub fn answer(&mut self, pool: &mut OutboxPool, tag: u32, response: &Response<'_>) {
         match &self.protocol {
             Protocol::Binary(_) => self.tell(pool, |out| encode_response(out, tag, response)),
             Protocol::Text(_) => {
                 self.tell(pool, |out| text::encode(out, Shape::Done, response));
                 if let Response::Behind { .. } = response {
-                    // Nothing else tells a reader of lines that this was the last one.
+                    // In the text protocol, only the close marks the end of the stream.
                     self.end();
                 }
             }
@@ -93,8 +93,7 @@ impl Connection {
         listens
     }
 
-    /// Whether its client reads so far that it can be told more; `is_over_output_max`: only if it
-    /// has read all.
+    /// Whether the client can take more pushes. If `is_over_output_max`, its buffer must be empty.
     pub fn can_be_told(&self, is_over_output_max: bool) -> bool {
         let unsent_max = if is_over_output_max { 0 } else { UNSENT_BYTES_MAX };
         self.unsent_bytes() <= unsent_max && self.is_open()

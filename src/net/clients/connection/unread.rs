@@ -1,9 +1,9 @@
-//! Clients that do not read what they have asked for, and those for which there is no place.
+//! Handles clients that do not read their replies, and rejected connections.
 //!
-//! While the socket takes replies, a connection with many of them is not served: its client gets
-//! them as fast as it reads. But it may be one that sends all its requests before it reads the
-//! first reply. Then it waits until we take them, and we would wait until it reads. So when the
-//! socket has taken nothing for a while, what comes is held, and served when its client reads.
+//! A connection with many unsent replies is paused, so the client gets them as fast as it reads.
+//! But a client that sends all its requests before reading any reply would deadlock with the
+//! server. So when the socket has accepted nothing for a while, input is buffered, and served once
+//! the client reads.
 
 use std::io::Read as _;
 
@@ -20,7 +20,7 @@ use crate::net::clients::outbox::OutboxPool;
 use crate::net::clients::settings::Server;
 use crate::net::clients::turn::{OUTBOX_BYTES_SOFT, Pause, Turn};
 
-/// The reactor has looked so often, and the client has done nothing.
+/// A client counts as stalled after this many checks without progress.
 const LOOKS_MAX: u8 = 2;
 
 impl Connection {
@@ -29,9 +29,8 @@ impl Connection {
         self.unsent_bytes() + self.held.len()
     }
 
-    /// Looks whether its client has done anything since the last look; `Some` while that is of
-    /// interest, and true when it has not for a while, or when there may be room for its replies
-    /// again: then serve it again.
+    /// Runs a periodic stall check. Returns `None` if none is needed. Returns true if the
+    /// connection must be served again: it has just stalled, or buffer space may be available.
     pub fn look(&mut self) -> Option<bool> {
         if std::mem::take(&mut self.awaits_room) {
             return Some(true);
@@ -43,43 +42,41 @@ impl Connection {
         Some(self.looks == LOOKS_MAX)
     }
 
-    /// Whether nothing happens before its client reads, or says its first word.
+    /// Whether the connection waits for the client to read, or to send its first bytes.
     fn awaits_client(&self) -> bool {
         self.unsent_bytes() > 0 || self.refused.is_some() && self.ending == Ending::No
     }
 
-    /// Whether its client does not read what it has asked for, as far as can be told.
+    /// Whether the client has stalled with unread replies.
     pub fn is_stuck(&self) -> bool {
         self.looks == LOOKS_MAX && self.unsent_bytes() > 0
     }
 
-    /// Whether it was told that what it has not read is gone.
+    /// Whether the connection is abandoned, and its unread replies are dropped.
     pub fn is_given_up(&self) -> bool {
         matches!(self.protocol, Protocol::GivenUp)
     }
 
-    /// What to do when there is nothing to do.
+    /// Returns the next step for an idle connection.
     pub(super) fn rest(&self) -> Next {
         if self.looks < LOOKS_MAX && self.awaits_client() { Next::AwaitClient } else { Next::Wait }
     }
 
-    /// With more unsent replies than this it is not served. As long as its client does not read,
-    /// replies may take as much room as the requests that wait: most are shorter.
+    /// Returns the unsent bytes above which the connection pauses. A stalled client's replies may
+    /// take as much memory as its buffered requests; most replies are shorter than their request.
     pub(super) fn outbox_bytes_max(&self) -> usize {
         if self.is_stuck() { self.held.len().max(OUTBOX_BYTES_SOFT) } else { OUTBOX_BYTES_SOFT }
     }
 
-    /// Whether its client has to read before it is served again. When all of them together have too
-    /// much unread, everybody has to read all.
+    /// Whether the client must read before it is served again. While the total output is over its
+    /// limit, every client must read all of its replies.
     pub(super) fn has_to_read(&self, server: &Server) -> bool {
         self.unsent_bytes() > self.outbox_bytes_max()
             || self.unsent_bytes() > 0 && server.has_no_room_for(&self.client)
     }
 
-    /// Its client does not read. If it goes on like that, it may be one that sends all its requests
-    /// before it reads the first reply, and waits for us to take them: so they are taken, and
-    /// served when it reads. Replies are made meanwhile as long as they take less room than the
-    /// requests.
+    /// Buffers the input of a stalled client, which may be blocked on sending a long pipeline. Its
+    /// requests are served while the replies take less memory than the buffered input.
     pub(super) fn hold(&mut self, turn: &Turn<'_>, shared: &mut [u8]) -> Next {
         if turn.server.has_no_room_for(&self.client) {
             self.awaits_room = true;
@@ -96,7 +93,7 @@ impl Connection {
         if self.readable || !self.has_to_read(turn.server) { Next::Again } else { self.rest() }
     }
 
-    /// Tells a client that there is no place for it.
+    /// Sends the error to a rejected connection, and closes it.
     pub(super) fn refuse(
         &mut self,
         why: &str,
@@ -104,7 +101,7 @@ impl Connection {
         shared: &mut [u8],
         pool: &mut OutboxPool,
     ) -> Next {
-        // What came right behind a handshake of TLS is there already.
+        // Input that followed a TLS handshake is already buffered.
         let mut first = Vec::new();
         self.held.take(&mut first, 1);
         let space = shared.len();
@@ -119,7 +116,7 @@ impl Connection {
             match served.pause {
                 Pause::Abort => return Next::Drop,
                 Pause::Close => self.ending = Ending::AfterReplies,
-                // Two bytes are there soon, or its time is over.
+                // TLS detection needs two bytes: wait for the second, or time out.
                 _ if served.consumed == 0 => self.held.push(&first),
                 _ => {}
             }
@@ -140,12 +137,12 @@ impl Connection {
         }
     }
 
-    /// Gives up what its client has not read, and tells it so behind what it may still read.
+    /// Drops the client's unread replies, and queues an error after the part that is kept.
     pub fn give_up(&mut self, now: Instant, message: &str, pool: &mut OutboxPool) {
         self.outbox.give_up();
         self.inbox = Vec::new();
         self.held = Held::default();
-        // Requests without an answer may have been carried out.
+        // Unanswered requests may have been executed.
         let response = Response::Error { code: ErrorCode::QuorumTimeout, message };
         let out = self.outbox.buffer(pool);
         match &self.protocol {
@@ -161,8 +158,8 @@ impl Connection {
         self.unfinished_since = Some(now);
     }
 
-    /// Waits until its client has read the last replies. One that is given up may have to send all
-    /// before it reads.
+    /// Waits for the client to read the last replies. Discards the input of an abandoned client,
+    /// which may not read until it has sent everything.
     pub(super) fn await_reader(&mut self, shared: &mut [u8]) -> Next {
         if !self.is_given_up() || !self.readable {
             return self.rest();

@@ -1,4 +1,4 @@
-//! Who a client is, as far as its connection has to do with it.
+//! The connection's side of authentication.
 
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::text::{self, Shape};
@@ -11,7 +11,7 @@ use crate::net::clients::turn::Pause;
 use crate::net::clients::users::{Answer, Lookup, Users};
 
 impl Connection {
-    /// Whoever has to log in first may not have much kept for it.
+    /// Closes an unauthenticated connection whose request exceeds `BYTES_BEFORE_LOGIN_MAX`.
     pub(super) fn bound_stranger(&mut self, pool: &mut OutboxPool) {
         let Pause::NeedMore { at_least } = self.pause else { return };
         if at_least.max(self.inbox.len()) <= BYTES_BEFORE_LOGIN_MAX {
@@ -33,13 +33,13 @@ impl Connection {
         self.pause = Pause::Close;
     }
 
-    /// Brings an answer about passwords; it has to be served again.
+    /// Stores the result of a password job. The connection must then be served again.
     pub fn wake(&mut self, answer: Answer) {
         self.client.lookup = Some(Box::new(Lookup::Answered(answer)));
     }
 
-    /// The users have changed: whether it may go on, with the rights that its user has now.
-    /// `watches`: it is told of keys.
+    /// Updates the permissions after the users have changed. Returns false if the connection must
+    /// close. `watches` is whether it has key watches.
     pub fn renew_access(&mut self, users: &Users, watches: bool) -> bool {
         let hears =
             |resp: &RespSide| resp.state().is_subscribed() || resp.state().tracking().is_some();

@@ -1,5 +1,5 @@
-//! Those who look at what clients do: counters, the search for hot keys, `MONITOR`, and the audit
-//! log. Every request is counted; whether anybody looks at it costs one comparison.
+//! Request observers: command statistics, hot key sampling, `MONITOR` and the audit log. Every
+//! request is counted; checking whether an observer needs it costs one comparison.
 
 mod monitors;
 mod spelled;
@@ -21,47 +21,47 @@ use crate::core::{Instant, Now};
 use crate::net::clock;
 use crate::net::logs::{AuditLog, Entry};
 
-/// Of one command so many keys are counted at most.
+/// The most keys sampled from one command.
 const SAMPLED_KEYS_MAX: usize = 16;
 
-/// A command that is carried out.
+/// An executed command.
 pub struct Carried<'a> {
-    /// What it is.
+    /// The command and its arguments.
     pub command: Observed<'a>,
     /// The number of its database.
     pub database: u8,
-    /// In which protocol it came.
+    /// The protocol in which it arrived.
     pub protocol: &'static str,
-    /// Whether it was refused before anything was carried out.
+    /// Whether it was refused before execution.
     pub is_refused: bool,
-    /// What came of it, in a word: [`DONE`], [`ACCEPTED`], or the code of an error.
+    /// The outcome: [`DONE`], [`ACCEPTED`], or an error code.
     pub outcome: &'a str,
 }
 
-/// The command is carried out and answered.
+/// The command is executed and answered.
 pub const DONE: &str = "done";
-/// The node has taken it, and answers later: how it ends is not known yet.
+/// The command is admitted, and its result is not yet known.
 pub const ACCEPTED: &str = "accepted";
 
-/// All of them.
+/// All request observers.
 #[derive(Debug)]
 pub struct Observers {
-    /// Requests before this one, counted from the start, are of interest to nobody.
+    /// The number of the next request that an observer needs.
     look_from: u64,
-    /// The next one that is looked at for its keys.
+    /// The number of the next request whose keys are sampled.
     next_sample: u64,
     timing: Timing,
     /// How often each command was sent, and how long it took.
     pub commands: CommandStats,
     /// Which keys are used most.
     pub hot_keys: HotKeys,
-    /// Who is shown what others do.
+    /// The `MONITOR` connections.
     pub monitors: Monitors,
     audit: Option<AuditLog>,
 }
 
 impl Observers {
-    /// Nobody has looked at anything yet.
+    /// Creates the observers, with an optional audit log.
     pub fn new(audit: Option<AuditLog>) -> Observers {
         let mut observers = Observers {
             look_from: 0,
@@ -76,7 +76,7 @@ impl Observers {
         observers
     }
 
-    /// Counts a request, the last one of `requests`; answers whether anybody wants to see it.
+    /// Counts request number `requests`. Returns whether an observer needs to see it.
     #[inline]
     pub fn count(&mut self, requests: u64, command: CommandNumber) -> bool {
         self.commands.count(command);
@@ -94,7 +94,7 @@ impl Observers {
         self.see_all() || request >= self.next_sample
     }
 
-    /// Some writes were applied, and took so long.
+    /// Records the apply times of sampled writes.
     #[inline]
     pub fn note_applied(&mut self, timed: &mut Vec<(CommandNumber, Duration)>) {
         for (command, took) in timed.drain(..) {
@@ -102,7 +102,7 @@ impl Observers {
         }
     }
 
-    /// A connection has its turn, in the turn of `now`.
+    /// Marks the start of serving a connection. `now` is the turn's time.
     #[inline]
     pub fn begin(&mut self, now: Instant) {
         if now >= self.timing.begins_from {
@@ -116,24 +116,24 @@ impl Observers {
         self.settle();
     }
 
-    /// Whether somebody looks at every request.
+    /// Whether an observer needs every request.
     pub fn see_all(&self) -> bool {
         self.look_from == 0
     }
 
-    /// Whoever looks at requests has come or gone.
+    /// Recomputes which request is observed next. Call it after the observers change.
     pub fn settle(&mut self) {
         let sees_all = self.audit.is_some() || !self.monitors.is_empty();
         let next = self.next_sample.min(self.timing.look_from());
         self.look_from = if sees_all { 0 } else { next };
     }
 
-    /// Shows the command that was counted as `request` to all who want to see it.
+    /// Reports the command counted as `request` to the observers.
     #[cold]
     pub fn show(&mut self, now: &Now, request: u64, client: &ClientState, carried: &Carried<'_>) {
         if request >= self.next_sample {
             self.sample(now.monotonic, carried);
-            // Clients that send commands in a pattern must not meet one of ours.
+            // Randomize the interval, so that sampling does not alias with periodic clients.
             self.next_sample = request + rand::random_range(1..2 * REQUESTS_PER_SAMPLE);
             self.settle();
         }
@@ -152,7 +152,7 @@ impl Observers {
         }
     }
 
-    /// A client has shown the certificate of the user `name`: a login without a command.
+    /// Audits a login as `name` by client certificate, which has no command of its own.
     pub fn note_certificate(&mut self, now: &Now, client: &ClientState, name: &str, outcome: &str) {
         let Some(audit) = &mut self.audit else { return };
         let mut args = Args::new();
@@ -167,7 +167,7 @@ impl Observers {
         });
     }
 
-    /// Hands on what was written down in this turn.
+    /// Flushes this turn's audit entries.
     pub fn end_turn(&mut self) {
         if let Some(audit) = &mut self.audit {
             audit.end_turn();
@@ -181,7 +181,7 @@ impl Observers {
         }
     }
 
-    /// This connection is shown nothing more, if it was.
+    /// Removes a connection from the monitors.
     pub fn forget(&mut self, connection: u64) {
         if !self.monitors.is_empty() {
             self.monitors.remove(connection);
@@ -196,7 +196,7 @@ impl Observers {
     }
 }
 
-/// How old the process is.
+/// Returns the uptime.
 pub fn since_start(now: Instant) -> Duration {
     now.since(Instant::default())
 }

@@ -1,54 +1,54 @@
-//! `MONITOR`: connections that are shown every command.
+//! `MONITOR`: connections that receive every command.
 //!
-//! What a turn has to show is put together once, and goes to all of them at its end. Who does not
-//! read misses lines, and is told how many: a monitor never takes more memory than any other client
-//! that does not read, and never slows the others down.
+//! A turn's lines are formatted once, and sent to all monitors at its end. A monitor that does not
+//! read misses lines, and later receives their count. So it uses no more memory than any other
+//! stalled client, and never slows the others.
 
 use std::net::SocketAddr;
 
 use super::Carried;
 
-/// What is shown of one turn.
+/// The limit on monitor output per turn.
 const TURN_BYTES_MAX: usize = 1 << 20;
 
-/// The connections, and what they are about to be shown.
+/// The monitors, and this turn's output for them.
 #[derive(Debug, Default)]
 pub struct Monitors {
     connections: Vec<Monitor>,
     /// Whole lines.
     lines: Vec<u8>,
-    /// How many.
+    /// The number of lines in `lines`.
     shown: u64,
-    /// Lines of this turn that found no room.
+    /// Lines of this turn that exceeded the limit.
     lost: u64,
 }
 
 #[derive(Debug)]
 struct Monitor {
     connection: u64,
-    /// Lines that it has missed since the last one that it was shown.
+    /// Lines missed since the last delivery.
     lost: u64,
 }
 
 impl Monitors {
-    /// Whether nobody wants to be shown anything.
+    /// Whether there are no monitors.
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
 
-    /// From now on this connection is shown everything.
+    /// Makes a connection a monitor.
     pub fn add(&mut self, connection: u64) {
         if self.connections.iter().all(|monitor| monitor.connection != connection) {
             self.connections.push(Monitor { connection, lost: 0 });
         }
     }
 
-    /// It is shown nothing more.
+    /// Removes a monitor.
     pub fn remove(&mut self, connection: u64) {
         self.connections.retain(|monitor| monitor.connection != connection);
     }
 
-    /// Keeps a command for the end of the turn.
+    /// Buffers a command until the end of the turn.
     pub(super) fn show(&mut self, at_ms: u64, address: SocketAddr, carried: &Carried<'_>) {
         if self.is_empty() {
             return;
@@ -69,8 +69,8 @@ impl Monitors {
         self.shown += 1;
     }
 
-    /// Ends the turn: `tell` brings lines to a connection, unless that has not read what it was
-    /// shown before, and answers whether it did.
+    /// Sends the turn's lines. `tell` writes them to a connection, or returns false if its buffer
+    /// is full.
     pub fn tell(&mut self, at_ms: u64, mut tell: impl FnMut(u64, &[&[u8]]) -> bool) {
         if self.lines.is_empty() {
             return;
@@ -78,7 +78,7 @@ impl Monitors {
         for monitor in &mut self.connections {
             let missed = match monitor.lost {
                 0 => String::new(),
-                // In the form of all others: programs take every line apart.
+                // Use the usual line format, because clients parse every line.
                 lost => format!("+{}.000000 [0 monitor] \"LOST\" \"{lost}\"\r\n", at_ms / 1000),
             };
             if tell(monitor.connection, &[missed.as_bytes(), &self.lines]) {

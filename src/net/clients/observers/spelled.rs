@@ -1,5 +1,4 @@
-//! Requests of the binary and the text protocol, as observers see them: the commands that they are
-//! in RESP.
+//! Translates binary and text requests to their RESP commands, for the observers.
 
 use kvorum_protocol::resp::{Args, Deed, Observed, Spelled};
 use kvorum_protocol::{ErrorCode, Request};
@@ -10,7 +9,7 @@ use crate::net::clients::turn::Turn;
 
 pub use kvorum_protocol::resp::command_of;
 
-/// Shows a request that was carried out to all who look at requests.
+/// Reports an executed request to the observers.
 #[cold]
 pub fn show_request(
     turn: &mut Turn<'_>,
@@ -33,7 +32,7 @@ fn each_command(request: &Request<'_>, visit: &mut dyn FnMut(Observed<'_>, u8)) 
     let mut args = Args::new();
     match Spelled::of(request, &mut args) {
         Spelled::Command(args, database) => visit(Observed::new(args), database),
-        // Those that run if what the transaction relies on holds.
+        // Report the branch that runs if the transaction's conditions hold.
         Spelled::Transaction(transaction) => transaction.calls(true).for_each(|call| {
             visit(Observed::new(Args::new().load(call)), call.database());
         }),
@@ -47,7 +46,7 @@ fn each_command(request: &Request<'_>, visit: &mut dyn FnMut(Observed<'_>, u8)) 
     }
 }
 
-/// What RESP has no command for, in the words of the text protocol.
+/// Names a request that has no RESP command by its text protocol verb.
 fn verb<'a>(request: &Request<'a>) -> Option<(&'static str, Vec<&'a [u8]>, Deed)> {
     let administration = |verb, words| Some((verb, words, Deed::Administration));
     match request {
@@ -56,7 +55,7 @@ fn verb<'a>(request: &Request<'a>) -> Option<(&'static str, Vec<&'a [u8]>, Deed)
             administration("member", change.split(' ').map(str::as_bytes).collect())
         }
         Request::Snapshot => administration("snapshot", Vec::new()),
-        // It brings all data, in parts; the first one tells.
+        // A backup reads all data in parts; report only the first.
         Request::SnapshotRead(read) if read.offset == 0 => administration("backup", Vec::new()),
         Request::Watch(watch) => Some(("watch", vec![watch.prefix], Deed::Read)),
         Request::WhoIsLeader => Some(("who_is_leader", Vec::new(), Deed::Other)),

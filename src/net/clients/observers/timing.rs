@@ -1,8 +1,8 @@
-//! How long the server works on requests, of which some are timed.
+//! Samples the time that the server spends on requests.
 //!
-//! What a request takes begins when the one before it on the same connection is done, or when the
-//! connection has its turn. So a clock is read at the ends of requests only, where the counters
-//! look anyway, and requests that are not timed cost nothing more.
+//! A request's time starts when the previous one on its connection ends, or when the connection
+//! starts being served. So the clock is read only at request boundaries, where the counters are
+//! checked anyway, and unsampled requests cost nothing extra.
 
 use std::time::Duration;
 
@@ -13,26 +13,26 @@ use crate::core::sampling::Sampling;
 #[derive(Debug, Default)]
 pub struct Timing {
     sampling: Sampling,
-    /// When the request under way began, if it is timed.
+    /// When the current request began, if it is timed.
     began: Option<Instant>,
-    /// When a connection has its turn from then on, a request begins that is timed.
+    /// A connection served at or after this time starts a timed request.
     pub begins_from: Instant,
 }
 
 impl Timing {
-    /// The next request at whose end there is something to do. They are counted from 1.
+    /// Returns the number of the next request whose end needs a clock read. Requests count from 1.
     pub fn look_from(&self) -> u64 {
         let next = self.sampling.next();
         if self.began.is_some() { next.max(1) } else { next.saturating_sub(1).max(1) }
     }
 
-    /// A connection has its turn, and the next request is timed.
+    /// Starts timing a connection's next request.
     pub fn begin(&mut self, now: Instant) {
         self.sampling.look(now);
         self.set_began(Some(now));
     }
 
-    /// A request is done: how long it took, if it was timed.
+    /// Ends a request. Returns its duration if it was timed.
     pub fn end(&mut self, request: u64, now: Instant) -> Option<Duration> {
         let began = self.began;
         if began.is_some() {

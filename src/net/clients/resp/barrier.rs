@@ -58,7 +58,7 @@ impl RespSide {
         if let Some(code) = code_of_refusal(&out[start..]) {
             turn.server.latencies.refuse_with(code);
         }
-        // What a client listens to it is told also when it wants no replies.
+        // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
         let is_told = matches!(after, After::Obey(Order::Subscribe(..) | Order::Unsubscribe(..)));
         if !self.state.hears() && !is_told {
             out.truncate(start);

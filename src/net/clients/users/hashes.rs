@@ -1,5 +1,5 @@
-//! Passwords and their hashes. A hash is slow on purpose, so a thread of its own makes them, one at
-//! a time: nobody who is served waits for a login.
+//! Password hashing. It is slow by design, so it runs on its own thread, one job at a time, and
+//! logins do not delay other clients.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::logins::Ticket;
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 
-/// A hash that somebody else has made may be slower, but not without bound.
+/// Cost limits for hashes that clients supply.
 const MEMORY_KIB_MAX: u32 = 128 * 1024;
 const PASSES_MAX: u32 = 16;
 
@@ -26,14 +26,14 @@ const PASSES_MAX: u32 = 16;
 pub enum Job {
     /// Compares a password with hashes.
     Check { ticket: Ticket, password: Box<[u8]>, hashes: Vec<Box<str>> },
-    /// Puts hashes in the place of the passwords in modifiers of `ACL SETUSER`, for a user who has
-    /// these.
+    /// Replaces the passwords in `ACL SETUSER` modifiers with hashes. `hashes` are the user's
+    /// current ones.
     Prepare { ticket: Ticket, modifiers: Vec<Vec<u8>>, hashes: Vec<Box<str>> },
 }
 
 impl Job {
-    /// What comes of it where it cannot be done: the password is not right, and what the state is
-    /// sent has no hash.
+    /// Returns the result of a job that cannot run: the password counts as wrong, or the modifier
+    /// is an invalid empty hash.
     pub fn fail(self) -> Done {
         match self {
             Job::Check { ticket, .. } => Done::Checked(ticket, false),
@@ -50,7 +50,7 @@ impl fmt::Debug for Job {
     }
 }
 
-/// What has come of it.
+/// The result of a job.
 #[derive(Debug)]
 pub enum Done {
     /// Whether the password is right.
@@ -66,16 +66,16 @@ pub struct HashThread {
 }
 
 impl HashThread {
-    /// `waker` interrupts the reactor's poll when there are results.
+    /// Creates the handle. `waker` interrupts the reactor's poll when there are results.
     pub fn new(waker: Arc<Waker>) -> HashThread {
         HashThread { waker, ends: None }
     }
 
-    /// Hands over a job; they are done in order. How many there are is bounded by who submits them:
-    /// one for each address that logs in, and for each administrator.
+    /// Queues a job. Jobs run in order. Callers bound the queue: one job per authenticating
+    /// address, and one per administrator.
     ///
     /// # Errors
-    /// The job, when the operating system gives no thread.
+    /// Returns the job if the thread cannot be started.
     pub fn submit(&mut self, job: Job) -> Result<(), Job> {
         if self.ends.is_none() {
             match start(Arc::clone(&self.waker)) {
@@ -91,7 +91,7 @@ impl HashThread {
         Ok(())
     }
 
-    /// What was done since the last call.
+    /// Returns the results since the last call.
     pub fn take_results(&self) -> impl Iterator<Item = Done> + '_ {
         self.ends.iter().flat_map(|(_, results)| results.try_iter())
     }
@@ -102,7 +102,7 @@ fn start(waker: Arc<Waker>) -> io::Result<(Sender<Job>, Receiver<Done>)> {
     let (done, results) = channel();
     let run = move || {
         for job in waiting {
-            // Nobody listens any more when the process ends.
+            // The reactor is gone when the process exits.
             let _ = done.send(work(job));
             if let Err(error) = waker.wake() {
                 log::error!("can not wake the reactor: {error}");
@@ -117,7 +117,7 @@ fn work(job: Job) -> Done {
     match job {
         Job::Check { ticket, password, hashes } => {
             if hashes.is_empty() {
-                // Who does not exist must not be told from who has another password.
+                // Hash anyway, so that timing does not reveal whether the user exists.
                 hash(&password);
             }
             let is_right = hashes.iter().any(|hash| is_hash_of(&password, hash));
@@ -160,7 +160,7 @@ fn hash(password: &[u8]) -> Box<str> {
     hash.to_string().into()
 }
 
-/// Whether a password has this hash. How long that takes does not tell how much of it is right.
+/// Whether a password matches a hash. The comparison takes constant time.
 fn is_hash_of(password: &[u8], hash: &str) -> bool {
     if !hash.starts_with('$') {
         let is_same = |(one, other): (u8, u8)| one ^ other;

@@ -1,6 +1,6 @@
-//! The users as this node has them at hand: parsed, and made anew when those in the state change,
-//! which one number tells. `logins` compares passwords, and `hashes` is the thread that does the
-//! work; `rights` asks all of that for a connection.
+//! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
+//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and `rights`
+//! authenticates and authorizes a connection.
 
 mod hashes;
 mod logins;
@@ -32,15 +32,15 @@ struct Account {
     user: User,
 }
 
-/// Who a client is, and so what it may do.
+/// A client's identity and permissions.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// `None`: it has to log in first.
+    /// `None` if the client must authenticate first.
     account: Option<Rc<Account>>,
     has_logged_in: bool,
-    /// Whether each of its commands is looked at; not where it may do everything.
+    /// Whether its commands need authorization. False for an unrestricted user.
     pub is_judged: bool,
-    /// Its part in what its user uses; `None`: it has not logged in, or users have no limits.
+    /// Its share of the user's quota. `None` before authentication, or without per-user limits.
     pub share: Option<Share>,
 }
 
@@ -55,7 +55,7 @@ impl Access {
         self.account.as_ref().map_or(DEFAULT, |account| &account.name)
     }
 
-    /// Whether it has to log in before anything else.
+    /// Whether the client must authenticate first.
     #[inline]
     pub fn needs_login(&self) -> bool {
         self.account.is_none()
@@ -65,24 +65,24 @@ impl Access {
 /// All users, and the logins of this node.
 pub struct Users {
     accounts: HashMap<Box<str>, Rc<Account>>,
-    /// What stood for the users in the state when `accounts` was made.
+    /// The users' fingerprint when `accounts` was built.
     seen: Option<u64>,
-    /// An entry that changes users stood last in the log when this node started, and whether it
-    /// counts is not decided: nobody comes in before that is known.
+    /// The index of an undecided user change at the end of the log at startup, or 0. No client is
+    /// admitted anonymously until it is decided.
     awaited: LogIndex,
     /// `--require-login`.
     requires_login: bool,
-    /// The hash of what `--password-file` holds.
+    /// The hash of the password in `--password-file`.
     password: Option<Box<str>>,
-    /// What this node has denied lately.
+    /// Recent denials, for `ACL LOG`.
     pub denials: Denials,
-    /// Passwords that are compared.
+    /// Password checks and their throttling.
     pub logins: Logins,
-    /// Keys the digests of passwords that are known to be right. Drawn at start, and never told.
+    /// The HMAC key for cached password digests. Random per process, and never exposed.
     secret: [u8; 32],
 }
 
-/// Without what it keeps secret.
+/// Omits the secrets.
 impl fmt::Debug for Users {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Users({})", self.accounts.len())
@@ -90,8 +90,8 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Nobody but `default`, until the state has been [read](Users::read). `password` is the
-    /// SHA-256 that this node asks of `default`, and `awaited` what is to be
+    /// Creates a table without users until the state is [read](Users::read). `password` is the
+    /// SHA-256 of this node's password for `default`, and `awaited` is the user change that must be
     /// [decided](crate::core::Recovery::open_change_of_users) first.
     pub fn new(requires_login: bool, password: Option<String>, awaited: LogIndex) -> Users {
         Users {
@@ -106,24 +106,23 @@ impl Users {
         }
     }
 
-    /// Whether the users in the state are others than at the last look.
+    /// Whether the users in the state have changed since they were last read.
     #[inline]
     pub fn are_outdated(&self, node: &Node) -> bool {
-        // An empty state has no users, and every client might do everything.
+        // While loading, the state has no users, which would grant every client full access.
         !node.is_loading()
             && (self.seen != Some(node.store().print_of(USERS))
                 || self.awaited > LogIndex(0) && self.is_decided(node))
     }
 
-    /// Whether what was awaited counts or has been replaced: a leader has committed something since
-    /// then, and all of that is applied.
+    /// Whether there is a leader, and the awaited entry is applied or truncated.
     #[cold]
     fn is_decided(&self, node: &Node) -> bool {
         let is_led = node.status().leader.is_some();
         is_led && (node.applied() >= self.awaited || node.status().last < self.awaited)
     }
 
-    /// Looks at the users in the state.
+    /// Reloads the users from the state.
     pub fn read(&mut self, node: &Node) {
         let store = node.store();
         self.seen = Some(store.print_of(USERS));
@@ -141,10 +140,10 @@ impl Users {
         self.logins.note_changed_users();
     }
 
-    /// The password of `default` on this node is another one from now on.
+    /// Replaces this node's password for `default`.
     pub fn set_password(&mut self, sha256: String) {
         self.password = Some(sha256.into());
-        // Who has not logged in may have to.
+        // Force a reload: anonymous clients may now have to authenticate.
         self.seen = None;
     }
 
@@ -165,12 +164,12 @@ impl Users {
             && !(is_default && self.password.is_some())
     }
 
-    /// Whether whoever comes is served without a login.
+    /// Whether clients are served without authentication.
     pub fn serve_anybody(&self) -> bool {
         self.welcome().account.is_some()
     }
 
-    /// Whether there is anybody who can be served.
+    /// Whether any enabled user can authenticate.
     pub fn can_be_used(&self) -> bool {
         let has_way = |account: &Rc<Account>| {
             let is_default = &*account.name == DEFAULT;
@@ -181,7 +180,7 @@ impl Users {
         self.accounts.values().any(|account| account.user.is_on() && has_way(account))
     }
 
-    /// What a client may do that has not logged in.
+    /// Returns the access of an unauthenticated client.
     pub fn welcome(&self) -> Access {
         let is_known = self.awaited == LogIndex(0);
         let default = self.account(DEFAULT.as_bytes()).filter(|_| is_known);
@@ -189,8 +188,9 @@ impl Users {
         Access::new(default.cloned(), false)
     }
 
-    /// What a client may do now that was allowed this before. `None`: its user is gone or switched
-    /// off, or its rights are less and it hears things that it may have lost the right to.
+    /// Recomputes a client's access after the users have changed. Returns `None` if the connection
+    /// must close: its user is deleted or disabled, or it `listens` and its permissions have
+    /// changed to restricted ones.
     pub fn renew(&self, access: &Access, listens: bool) -> Option<Access> {
         let renewed = match access.has_logged_in {
             true => Access { share: access.share.clone(), ..self.admit(access.user())? },
@@ -202,14 +202,14 @@ impl Users {
         (!has_lost && !may_hear_too_much).then_some(renewed)
     }
 
-    /// What a user may do who has proved its name. `None`: there is no such user, or it is off.
+    /// Returns the access of an authenticated user. `None` if the user is unknown or disabled.
     pub fn admit(&self, name: &str) -> Option<Access> {
         let account = self.account(name.as_bytes()).filter(|account| account.user.is_on())?;
         Some(Access::new(Some(Rc::clone(account)), true))
     }
 
-    /// What a password of this user is compared with; nothing if there is no such user. `None`: any
-    /// will do.
+    /// Returns the hashes to check a password against: none for an unknown user. `None` if any
+    /// password is accepted.
     fn hashes(&self, name: &[u8], password: &[u8]) -> Option<Vec<Box<str>>> {
         let account = self.account(name).filter(|account| account.user.is_on());
         let Some(account) = account.filter(|_| password.len() <= PASSWORD_BYTES_MAX) else {
@@ -222,7 +222,7 @@ impl Users {
         Some(account.user.passwords().map(Into::into).chain(own).collect())
     }
 
-    /// Stands for all of these words together.
+    /// Returns a keyed hash of `words`.
     fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
         let mac = Hmac::<Sha256>::new_from_slice(&self.secret);
         let mut mac = mac.expect("any length will do");

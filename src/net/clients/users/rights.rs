@@ -1,5 +1,5 @@
-//! What a client may do. Here each command of a client with limits is allowed or denied, whichever
-//! protocol it speaks; one that may do everything is not looked at.
+//! Authentication and authorization of a connection, for all protocols. Each command of a
+//! restricted user is checked; unrestricted users skip the check.
 
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
@@ -16,23 +16,23 @@ use crate::net::clients::settings::Server;
 use crate::net::clients::shares::Share;
 use crate::net::clients::turn::Turn;
 
-/// What the connection has asked of the thread that hashes passwords.
+/// A connection's request to the password hash thread.
 #[derive(Debug)]
 pub enum Lookup {
-    /// This, and it waits.
+    /// The connection waits for the result for this digest.
     Asked(Digest),
-    /// The answer has come, for the same command that is looked at again.
+    /// The result, which the command consumes when it is retried.
     Answered(Answer),
 }
 
-/// What came of a login.
+/// The result of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
-    /// The client is this user from now on.
+    /// The client is authenticated.
     Done,
     /// There is no such user with this password.
     Denied,
-    /// The user has all the connections that it may have.
+    /// The user has reached its connection limit.
     TooMany,
 }
 
@@ -51,7 +51,7 @@ impl ClientState {
         self.access.user()
     }
 
-    /// Whether a RESP command is refused. It is looked at before it is carried out or queued.
+    /// Authorizes a RESP command before it is executed or queued. Returns the refusal, if any.
     #[inline]
     pub fn judge(
         &self,
@@ -71,7 +71,7 @@ impl ClientState {
         refusal
     }
 
-    /// The same for a request of any protocol.
+    /// Authorizes a request of any protocol. Returns the refusal, if any.
     pub fn refuses(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
         let account = match &self.access.account {
             _ if matches!(request, Request::Auth { .. }) => return None,
@@ -88,13 +88,13 @@ impl ClientState {
         turn.server.users.denials.note(denial, context, user, &client, turn.now.wall_ms);
     }
 
-    /// For `ACL LOG`, in the words of `CLIENT INFO`.
+    /// Describes the client for `ACL LOG`, in the format of `CLIENT INFO`.
     fn describe(&self) -> String {
         format!("id={} addr={} user={}", self.number, self.peer, self.user())
     }
 
-    /// Logs a user in. `None`: whether the password is right is not known yet, and the same command
-    /// has to come again when it is.
+    /// Authenticates a user. Returns `None` while the password is being checked; the caller must
+    /// then retry the command.
     pub fn log_in(&mut self, turn: &mut Turn<'_>, name: &[u8], password: &[u8]) -> Option<Login> {
         let users = &mut turn.server.users;
         if let Some(hashes) = users.hashes(name, password) {
@@ -136,7 +136,7 @@ impl ClientState {
         Some(self.become_user(turn.server, access, turn.now.monotonic))
     }
 
-    /// Becomes a user whose name is proved, unless that has too many connections.
+    /// Switches to an authenticated user, unless it has too many connections.
     pub fn become_user(&mut self, server: &mut Server, access: Access, now: Instant) -> Login {
         let is_already = self.access.has_logged_in && self.access.user() == access.user();
         let share = if is_already {
@@ -154,8 +154,8 @@ impl ClientState {
         Login::Done
     }
 
-    /// Hashes the passwords in an `ACL SETUSER`, so that no entry has them. `Ok(None)`: there are
-    /// none. The call is put together in `scratch`.
+    /// Hashes the passwords in an `ACL SETUSER`, so that they never reach the log. Builds the new
+    /// call in `scratch`. Returns `Ok(None)` if there are no passwords.
     ///
     /// # Errors
     /// The passwords are being hashed, or one of them is unusable.
@@ -185,7 +185,7 @@ impl ClientState {
                 let prepared: Vec<&[u8]> = prepared.collect();
                 scratch.clear();
                 Call::encode(call.database(), prepared.into_iter(), scratch);
-                // The log may have no room for it yet, and then it comes again.
+                // Keep the result: the command is retried if the log is full.
                 let answer = Answer::Prepared(to, modifiers);
                 self.lookup = Some(Box::new(Lookup::Answered(answer)));
                 return Ok(Some(Call::written(scratch)));
@@ -204,7 +204,7 @@ impl ClientState {
         Err(Unhashed::Pending)
     }
 
-    /// Whether a write may be about passwords.
+    /// Whether a write may contain passwords.
     #[inline]
     pub(in crate::net::clients) fn may_have_passwords(command: &Command<'_>) -> bool {
         let Op::Call(call) = command.op else { return false };
@@ -212,7 +212,7 @@ impl ClientState {
     }
 }
 
-/// What a client is told that may not do what it asks for. `words` keeps them.
+/// Returns the error response for a refusal. `words` stores its message.
 pub fn refused<'w>(refusal: &Refusal, words: &'w mut String) -> Response<'w> {
     match refusal {
         Refusal::LoginRequired => Response::Error {
