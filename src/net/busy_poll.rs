@@ -1,9 +1,10 @@
-//! Looking for work for a moment before going to sleep.
+//! Busy polling: spins briefly for work before sleeping.
 //!
-//! A write is handed on four times: from its client to the loop, to the log thread, and back. To
-//! wake a thread on an idle core takes tens of microseconds in a virtual machine, which together is
-//! as long as a sync of a quick disk. So while small groups go to such a disk one behind the other,
-//! both threads stay awake between them, and give way to any thread that wants their core.
+//! A write changes threads four times: from its client to the reactor, to the log thread, and back.
+//! In a virtual machine, waking a thread on an idle core takes tens of microseconds, so the
+//! wake-ups together cost as much as a sync on a fast disk. While small groups go to such a disk
+//! back to back, both threads therefore spin between groups, and yield to any thread that needs
+//! their core.
 
 use std::time::Duration;
 
@@ -14,32 +15,33 @@ use crate::storage::Backoff;
 /// The default of `--busy-poll-us`.
 const DEFAULT_US: u64 = 500;
 
-/// A thread looks for as long as so many syncs take.
+/// The polling window, as a multiple of the sync time.
 const SYNCS: u32 = 3;
 
-/// The writes of a larger group share the wake-ups, and feel nothing of them.
+/// No polling after a larger group: its writes amortize the wake-ups.
 const GROUP_BYTES_MAX: u64 = 32 << 10;
 
-/// The longest window, by `--busy-poll-us`. One core is never idle while a write is handed on.
+/// Returns the longest polling window, from `--busy-poll-us`. The default is 0 on a single core,
+/// which is never idle during a hand-off.
 pub fn window_max(setting_us: Option<u64>) -> Duration {
     let has_cores = || std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
     Duration::from_micros(setting_us.unwrap_or_else(|| if has_cores() { DEFAULT_US } else { 0 }))
 }
 
-/// How long threads look for work behind a group of `group_bytes` that took `sync_time`.
+/// Returns the polling window after a group of `group_bytes` that took `sync_time`.
 pub fn window(window_max: Duration, sync_time: Duration, group_bytes: u64) -> Duration {
     let is_worth_it = sync_time <= window_max && group_bytes <= GROUP_BYTES_MAX;
     if is_worth_it { window_max.min(SYNCS * sync_time) } else { Duration::ZERO }
 }
 
-/// What one thread has learned of how soon its work comes.
+/// Per-thread polling state. Backs off when polling finds no work.
 #[derive(Debug, Default)]
 pub struct BusyPoll {
     backoff: Backoff,
 }
 
 impl BusyPoll {
-    /// Calls `look` until it finds something, but no longer than `window`, and perhaps never.
+    /// Calls `look` until it returns `Some`, for at most `window`. Skips polling during backoff.
     pub fn wait<T>(&mut self, window: Duration, look: impl FnMut() -> Option<T>) -> Option<T> {
         self.wait_by(clock::monotonic, window, look)
     }
@@ -60,7 +62,8 @@ impl BusyPoll {
         loop {
             std::thread::yield_now();
             let found = look();
-            // Also with a find: another thread has kept the core, which a wake-up takes at once.
+            // A late find is a miss too: another thread held the core, and a wake-up would have
+            // preempted it.
             if clock() > end {
                 self.backoff.miss();
                 return found;

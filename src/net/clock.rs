@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use crate::core::Now;
 use crate::core::time;
 
-/// When this process has first asked: where its monotonic clock begins.
+/// The origin of the monotonic clock: its first reading in this process.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Reads the monotonic clock.
@@ -14,7 +14,7 @@ pub fn monotonic() -> time::Instant {
     time::Instant::default().after(START.elapsed())
 }
 
-/// Reads both clocks: once a turn.
+/// Reads the monotonic and the wall clock. Called once per turn.
 pub fn now() -> Now {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now {

@@ -1,19 +1,19 @@
-//! How long things take, in the fixed buckets that Prometheus adds up over nodes.
+//! Latency histograms with fixed buckets, so that Prometheus can aggregate them across nodes.
 
 use std::time::Duration;
 
-/// The upper ends of the buckets, in microseconds; one more has what takes longer.
+/// Upper bounds of the buckets, in microseconds. A final bucket counts longer durations.
 pub const BOUNDS_US: [u64; 19] = [
     10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000,
     500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000,
 ];
 
-/// How often something took how long.
+/// A latency histogram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// By bucket; each has only what is in no smaller one.
+    /// Samples per bucket, not cumulative.
     pub counts: [u64; BOUNDS_US.len() + 1],
-    /// All of it, in microseconds.
+    /// The sum of all samples, in microseconds.
     pub sum_us: u64,
 }
 
@@ -24,12 +24,12 @@ impl Histogram {
         self.sum_us = self.sum_us.saturating_add(took_us.saturating_mul(count));
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// What has come since `earlier`, a former state of the same histogram.
+    /// Returns the samples added since `earlier`, a previous state of this histogram.
     #[must_use]
     pub fn since(&self, earlier: &Histogram) -> Histogram {
         let mut counts = self.counts;
@@ -39,8 +39,8 @@ impl Histogram {
         Histogram { counts, sum_us: self.sum_us.saturating_sub(earlier.sum_us) }
     }
 
-    /// What this part of them did not exceed, in microseconds: evenly spread within a bucket, as
-    /// Prometheus takes it. `None` when there are none.
+    /// Returns the quantile `part` in microseconds, interpolated linearly within a bucket as in
+    /// Prometheus. `None` without samples.
     pub fn quantile_us(&self, part: f64) -> Option<f64> {
         let (rank, to_f64) = (self.count() as f64 * part, |count: u64| count as f64);
         let mut below = 0.0;
@@ -58,12 +58,12 @@ impl Histogram {
     }
 }
 
-/// Where something stands that took so long.
+/// Returns the bucket index for a duration.
 pub fn bucket(took_us: u64) -> usize {
     BOUNDS_US.partition_point(|bound| *bound < took_us)
 }
 
-/// Whole microseconds.
+/// Converts to whole microseconds, saturating.
 pub fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

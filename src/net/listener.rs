@@ -1,5 +1,5 @@
-//! A port: accepts in small portions, and survives the lack of descriptors. A name such as
-//! `localhost` may be several addresses, 127.0.0.1 and ::1; each has a socket of its own.
+//! A listening port that survives file descriptor exhaustion. A name such as `localhost` may
+//! resolve to several addresses, 127.0.0.1 and ::1; each gets its own socket.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -12,26 +12,24 @@ use mio::{Interest, Registry, Token};
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 
-/// Connections that the kernel keeps for us between two turns.
+/// The listen(2) backlog: connections that the kernel queues between two turns.
 const BACKLOG: i32 = 4096;
 
-/// How long nothing may come from a client before the kernel asks whether it is still there, and
-/// how often it asks again.
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(120);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How often another port is taken when port 0 was asked for and the one that the first address got
-/// is taken at the next.
+/// Bind attempts for port 0. The port assigned to the first address may be in use on the next.
 const PORT_TRIES: usize = 16;
 
-/// What came of one try to accept.
+/// The result of one accept attempt.
 #[derive(Debug)]
 pub enum Accepted {
     /// A connection.
     Connection(TcpStream, SocketAddr),
-    /// A connection that there is no descriptor for; answer it at once and drop it.
+    /// A connection accepted with the spare descriptor. Reject and drop it at once.
     OutOfDescriptors(TcpStream),
-    /// Nobody waits.
+    /// No connection is pending.
     Nobody,
 }
 
@@ -53,9 +51,8 @@ impl Source for Sockets {
     }
 }
 
-/// Listening sockets, with one descriptor kept back so that a connection can be refused politely
-/// when there is none left. Without it the connection would stay in the queue, ready for ever,
-/// and the loop would spin.
+/// Listening sockets, plus a spare descriptor for rejecting connections when none is left. Without
+/// it a connection would stay in the accept queue, and the reactor would spin.
 #[derive(Debug)]
 pub struct Listener {
     sockets: Sockets,
@@ -63,20 +60,19 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens on `address`, a `HOST:PORT`: wherever a name leads that this machine has.
+    /// Listens on every local address that `address`, a `HOST:PORT`, resolves to.
     ///
     /// # Errors
-    /// A name that does not resolve, an address that is taken, or what the kernel says when it
-    /// has none of them.
+    /// The name does not resolve, an address is in use, or none of the addresses is local.
     pub fn bind(address: &str) -> io::Result<Listener> {
         let mut addresses: Vec<SocketAddr> = Vec::new();
         for address in address.to_socket_addrs()? {
-            // The resolver names an address once for each line of /etc/hosts.
+            // The resolver repeats an address for each line of /etc/hosts.
             if !addresses.contains(&address) {
                 addresses.push(address);
             }
         }
-        // The first one is what the node says of itself: more programs try IPv4.
+        // The node advertises the first address, and more clients support IPv4.
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let mut tries = PORT_TRIES;
         loop {
@@ -93,18 +89,18 @@ impl Listener {
         }
     }
 
-    /// Where it listens, the port filled in: the first of its addresses.
+    /// Returns the first bound address, with the actual port.
     ///
     /// # Errors
-    /// What getsockname(2) says.
+    /// getsockname(2) fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.sockets.0[0].local_addr()
     }
 
-    /// All its addresses.
+    /// Returns all bound addresses.
     ///
     /// # Errors
-    /// What getsockname(2) says.
+    /// getsockname(2) fails.
     pub fn local_addrs(&self) -> io::Result<Vec<SocketAddr>> {
         self.sockets.0.iter().map(TcpListener::local_addr).collect()
     }
@@ -114,7 +110,7 @@ impl Listener {
         &mut self.sockets
     }
 
-    /// Whoever waits at one of the sockets.
+    /// Accepts from the first socket with a pending connection.
     fn accept_any(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         for socket in &self.sockets.0 {
             match socket.accept() {
@@ -125,16 +121,16 @@ impl Listener {
         Err(ErrorKind::WouldBlock.into())
     }
 
-    /// Takes the next connection from the kernel's queue.
+    /// Accepts the next pending connection.
     ///
     /// # Errors
-    /// What accept(2) says, other than what passes by itself.
+    /// accept(2) fails with a non-transient error.
     pub fn accept(&mut self) -> io::Result<Accepted> {
         loop {
             match self.accept_any() {
                 Ok((stream, address)) => return Ok(Accepted::Connection(stream, address)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Accepted::Nobody),
-                // The peer went away while it was queued, or a signal came: the next one.
+                // The peer disconnected while queued, or a signal arrived: retry.
                 Err(error)
                     if matches!(
                         error.kind(),
@@ -172,7 +168,7 @@ impl Listener {
     }
 }
 
-/// Listens on each of these addresses that this machine has, all on one port.
+/// Listens on those `addresses` that are local, all on one port.
 fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
     let mut sockets: Vec<TcpListener> = Vec::new();
     let mut last = io::Error::new(ErrorKind::InvalidInput, "the name has no address");
@@ -183,7 +179,7 @@ fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
         }
         match listen(address) {
             Ok(socket) => sockets.push(socket),
-            // IPv6 may be switched off, and a name may lead to other machines, too.
+            // IPv6 may be disabled, and a name may also resolve to other machines.
             Err(error) if is_elsewhere(&error) => last = error,
             Err(error) => return Err(error),
         }
@@ -191,7 +187,7 @@ fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
     if sockets.is_empty() { Err(last) } else { Ok(Sockets(sockets)) }
 }
 
-/// Whether an address is none of this machine's.
+/// Whether a bind error means that the address is not local.
 fn is_elsewhere(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT))
@@ -200,7 +196,7 @@ fn is_elsewhere(error: &io::Error) -> bool {
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
     match listen_at(address) {
-        // `[::]` means everywhere, also on a machine that has IPv4 only.
+        // `[::]` means all interfaces, also on an IPv4-only machine.
         Err(error) if address == everywhere && is_elsewhere(&error) => {
             listen_at(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))
         }
@@ -211,12 +207,11 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
-        // The system's default may be another one; `[::]` serves IPv4, too.
+        // `[::]` must serve IPv4 too, whatever the system default.
         socket.set_only_v6(false)?;
     }
     socket.set_reuse_address(true)?;
-    // Accepted sockets inherit it. A client that is gone without a word keeps its place no longer
-    // than a few minutes.
+    // Accepted sockets inherit keepalive, so a vanished client frees its slot within a few minutes.
     let probes = TcpKeepalive::new();
     socket.set_tcp_keepalive(
         &probes.with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(4),

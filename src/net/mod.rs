@@ -1,20 +1,21 @@
-//! The server: sockets, the turn, and the threads that work beside it.
+//! The server: sockets, the event loop, and its background threads.
 //!
-//! Read `reactor` first: the server is its `turn`, on one thread. Around it stand
+//! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. The other
+//! modules are:
 //!
-//! - `clients`: connections, the three protocols, and the one place that carries out requests;
-//! - `peer`: the other members of the cluster;
-//! - `http`: metrics, health and a page, on a thread and a port of their own;
-//! - `log_io`: the threads that write the log and read it back;
-//! - `busy_poll`: how the loop and the log thread stay awake between two writes;
-//! - `snapshots`: those that write snapshots and read them;
+//! - `clients`: connections, the three protocols, and request execution;
+//! - `peer`: connections to the other cluster members;
+//! - `http`: metrics, health checks and a status page, on their own thread and port;
+//! - `log_io`: the threads that write and read the log;
+//! - `busy_poll`: keeps the reactor and the log thread awake between writes;
+//! - `snapshots`: the threads that write and read snapshots;
 //! - `watchdog`: keeps the node in its cluster during a long command;
-//! - `logs`: what the process says of itself;
-//! - `start`: from a configuration to a running node, or to the line that says why not.
+//! - `logs`: the server log and the audit log;
+//! - `start`: turns a configuration into a running node, or into an error message.
 //!
-//! A SET comes in through a connection in `clients`, which asks the core. What the core has
-//! admitted in a turn goes to `log_io` and to `peer` as one batch; what they report makes the core
-//! answer, and the connection prints that.
+//! A SET arrives on a connection in `clients`, which submits it to the core. The writes admitted in
+//! one turn go to `log_io` and `peer` as one batch. When these report it durable, the core produces
+//! the reply, and the connection encodes it.
 
 mod busy_poll;
 mod clients;

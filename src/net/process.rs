@@ -1,14 +1,14 @@
-//! What the kernel knows of this process.
+//! Process statistics from `/proc`.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use rustix::process::{Resource, getrlimit};
 
-/// What it uses.
+/// Resource usage of this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessUse {
-    /// Bytes in memory.
+    /// Resident set size.
     pub resident_bytes: u64,
     /// CPU time in user mode, in microseconds.
     pub cpu_user_us: u64,
@@ -17,7 +17,7 @@ pub struct ProcessUse {
 }
 
 impl ProcessUse {
-    /// As it is now: two files to read.
+    /// Reads the current usage from two files in `/proc`.
     pub fn read() -> ProcessUse {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let (cpu_user_us, cpu_system_us) = cpu_micros(&stat).unwrap_or_default();
@@ -26,7 +26,8 @@ impl ProcessUse {
     }
 }
 
-/// Descriptors that are open, and how many may be. Takes a look at each: not for the reactor.
+/// Returns the number of open file descriptors and their limit. Lists every descriptor, which is
+/// too slow for the reactor.
 pub fn descriptors() -> (u64, u64) {
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     (open as u64, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
@@ -66,7 +67,7 @@ impl ThreadProbe {
 
 /// Returns the user and system time in a stat file; see proc_pid_stat(5), fields 14 and 15.
 fn cpu_micros(stat: &str) -> Option<(u64, u64)> {
-    // The name of the process may hold anything, but the last parenthesis closes it.
+    // The process name may contain any character, but ends at the last parenthesis.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ').skip(11);
     let mut micros = || {

@@ -1,14 +1,13 @@
-//! The server in one loop. Everything that this process does for its clients happens in
-//! [`Reactor::turn`], on one thread:
+//! The server's event loop. All client work happens in [`Reactor::turn`], on one thread:
 //!
-//! 1. sleep until a socket, the log thread, a signal or a timer has something to say;
-//! 2. take what the log has made durable, and what other members say; apply and answer it;
-//! 3. read every ready connection once, a few at a time, and serve all the requests that are there;
-//! 4. seal the writes of the turn into one batch, unless [`Pacing`] expects more, and hand it to
-//!    the log thread and the members;
-//! 5. tell whoever watches keys what has happened to them.
+//! 1. sleep until a socket, the log thread, a signal or a timer has an event;
+//! 2. process log completions and peer messages; apply committed entries and reply;
+//! 3. read each ready connection once, a few at a time, and serve all its buffered requests;
+//! 4. seal the turn's writes into one batch, unless [`Pacing`] expects more, and pass it to the log
+//!    thread and the peers;
+//! 5. send watch events.
 //!
-//! Events are edge-triggered: what is not drained is remembered in `queue`, and the next turn
+//! Events are edge-triggered: a connection that is not drained stays in `queue`, and the next turn
 //! does not sleep.
 
 mod connections;
@@ -64,69 +63,69 @@ const SIGNALS: Token = Token(usize::MAX - 2);
 const PEER_LISTENER: Token = Token(usize::MAX - 3);
 const RESP_LISTENER: Token = Token(usize::MAX - 4);
 
-/// What a turn reads of one connection. Also its share: the others come next.
+/// The most that one turn reads from a connection, which also keeps turns fair.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
-/// Requests that wait for room in the log are tried again without it, so many bytes at a time.
+/// Minimum bytes of backlogged requests per retry, even if the log has no space.
 const RETRIED_BYTES_MIN: usize = 4 << 20;
 
-/// Clients that come before the node is ready wait at the port, where a lone node would tell them
-/// that it has no leader. But only so long: a node whose disk is stuck has to answer, too.
+/// How long connections wait in the accept queue for the node to become ready, instead of getting a
+/// no-leader error from a single node. Bounded, because a node with a stuck disk must respond too.
 const OPENING_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// The one thread that owns everything.
+/// The event loop, which owns all server state.
 pub struct Reactor {
     poll: Poll,
     /// Interrupts the poll.
     waker: Arc<Waker>,
     listener: Listener,
-    /// When to accept again; `None` while nobody is known to wait.
+    /// When to accept next; `None` while no connection is known to be pending.
     accept_at: Option<Instant>,
-    /// Nobody is accepted before this.
+    /// No connection is accepted before this time.
     opens_at: Instant,
     orders: Orders,
     activity: Arc<Activity>,
     _watchdog: Watchdog,
     connections: Connections,
-    /// Distinguishes the connections that a slot has held, so that neither a late event nor a late
-    /// answer reaches a stranger.
+    /// Distinguishes successive connections in one slot, so that a late event or reply cannot reach
+    /// the wrong connection.
     generation: u32,
-    /// The port for RESP alone.
+    /// The RESP-only port.
     resp_listener: Option<Listener>,
-    /// How many of the connections are there only to be refused.
+    /// The number of connections that were accepted only to be rejected.
     surplus: usize,
-    /// Connections with something to do, each at most once.
+    /// Connections with pending work, each at most once.
     queue: VecDeque<u64>,
     /// Connections whose next request waits for the log or for the core, each at most once.
     await_backlog: VecDeque<u64>,
-    /// When they try again without news. `Some` while there are any.
+    /// When the backlog is retried if no event comes first. `Some` while it is not empty.
     backlog_at: Option<Instant>,
-    /// Connections that are not read for a while, and until when.
+    /// Rate-limited connections, which are not read before `slowed_until`.
     slowed: Vec<u64>,
     slowed_until: Option<Instant>,
-    /// Connections with fresh answers, or with what is told them unasked, each at most once.
+    /// Connections with new replies or pushes to send, each at most once.
     dirty: Vec<u64>,
     sweep_at: Option<Instant>,
     audience: Audience,
     node: Node,
     out: Output,
-    /// Records on their way to the thread that writes them.
+    /// Records queued for the log thread.
     log: LogQueue,
     pacing: Pacing,
     wakefulness: Wakefulness,
     log_thread: LogThread,
-    /// The other members, and who reads the log back for them; `None` for a lone node.
+    /// Peer connections, and the log reader for lagging members; `None` without a peer port.
     peers: Option<Peers>,
     reader: Option<LogReader>,
     snapshots: Snapshots,
     snapshot_thread: SnapshotThread,
-    /// What clients want of the snapshots, since the last turn, and who reads them.
+    /// Clients' snapshot requests since the last turn.
     wishes: Vec<Wish>,
     snapshot_reads: SnapshotReads,
     streams: Streams,
     hash_thread: HashThread,
     server: Server,
-    /// Tells what others want to know through windows; `None`: there are none.
+    /// Answers status queries from the HTTP thread. `None` without `--http-listen`.
     informant: Option<Informant>,
     /// The read buffer of all connections.
     shared: Box<[u8]>,
@@ -134,7 +133,7 @@ pub struct Reactor {
     scratch: Vec<u8>,
     pool: OutboxPool,
     stopping: bool,
-    /// See [`Node::members_version`], at the last look.
+    /// [`Node::members_version`] at the last check.
     members_version: u64,
     /// When this node found that the cluster has removed it.
     retired_at: Option<Instant>,
@@ -142,33 +141,33 @@ pub struct Reactor {
     isolated_at: Instant,
 }
 
-/// What the loop is put together from.
+/// The components of a reactor.
 pub struct Parts {
     /// The client port.
     pub listener: Listener,
     /// The core.
     pub node: Node,
-    /// Goes on with the log.
+    /// The log writer.
     pub writer: Writer,
-    /// When its writes count as durable.
+    /// The fsync policy.
     pub fsync: Fsync,
     /// Settings and counters.
     pub server: Server,
-    /// The other members; `None` where nobody can reach this node.
+    /// Peer configuration; `None` without a peer port.
     pub peers: Option<PeersConfig>,
-    /// What there is of snapshots.
+    /// Snapshot settings and existing snapshots.
     pub snapshots: SnapshotsConfig,
-    /// Where they are written and read.
+    /// The disk that holds the snapshots.
     pub disk: Arc<dyn Disk>,
-    /// What signals ask for.
+    /// Commands from the signal thread.
     pub orders: Orders,
 }
 
 impl Reactor {
-    /// Registers everything; nothing is served yet.
+    /// Registers the sockets and starts the background threads. Serves nothing yet.
     ///
     /// # Errors
-    /// What the operating system refuses.
+    /// A system call fails.
     pub fn new(parts: Parts) -> io::Result<Reactor> {
         let Parts { mut listener, node, writer, fsync, server, peers, snapshots, disk, orders } =
             parts;
@@ -244,12 +243,12 @@ impl Reactor {
         })
     }
 
-    /// Runs until a lone node leads and has applied what its log holds. That of several has its
-    /// member list in the log then: when it starts again it needs no other. False when a signal has
-    /// said stop before.
+    /// Runs until a single node is the leader and has applied its log. A cluster member runs until
+    /// its member list is durable, so that a restart needs no other. Returns false if the node was
+    /// stopped or removed first.
     ///
     /// # Errors
-    /// What makes the process stop.
+    /// A fatal error.
     pub fn run_until_ready(&mut self) -> Result<bool, Fatal> {
         self.orders.begin();
         self.opens_at = clock::monotonic().after(OPENING_DELAY_MAX);
@@ -266,10 +265,10 @@ impl Reactor {
         Ok(true)
     }
 
-    /// A lone node says in the log where others find it, and waits until that is committed.
+    /// Writes a single node's addresses to the log, and waits for the commit.
     ///
     /// # Errors
-    /// What makes the process stop.
+    /// A fatal error.
     pub fn move_lone(&mut self, own: &Member) -> Result<(), Fatal> {
         let now = clock::now();
         if !self.node.move_lone(&now, &own.client, &own.peer) {
@@ -283,10 +282,10 @@ impl Reactor {
         Ok(())
     }
 
-    /// Serves until a signal says stop; then everything admitted is durable and answered.
+    /// Serves until a stop signal, then makes all admitted writes durable and answers them.
     ///
     /// # Errors
-    /// What makes the process stop.
+    /// A fatal error.
     pub fn run(&mut self) -> Result<(), Fatal> {
         let mut events = Events::with_capacity(1024);
         while !self.stopping && !self.is_retired() {
@@ -308,16 +307,16 @@ impl Reactor {
         let is_idle = events.is_empty();
         self.note_events(events, &now);
         if self.node.deadline() <= now.monotonic && !self.node.is_alone() {
-            // This thread may have been kept from running since the poll. Before the silence of
-            // others is judged by the clock, what they have said until then has to be heard.
+            // This thread may have been descheduled since the poll. Receive pending peer messages
+            // before checking timeouts, so that live peers do not appear silent.
             match self.poll.poll(events, Some(Duration::ZERO)) {
                 Ok(()) => self.note_events(events, &now),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(Fatal::Poll(error)),
             }
         }
-        // What is durable comes first: it must not be given up for having waited. But of writers
-        // that are halved, one half is read first: the disk has it while the other is answered.
+        // Process log completions first, so that durable writes do not time out. But when writers
+        // are halved, read one half first: the disk writes it while the other is answered.
         let half = self.pacing.half();
         let mut has_answered_half = false;
         if half.is_none() || self.queue.is_empty() || self.node.deadline() <= now.monotonic {
@@ -334,7 +333,7 @@ impl Reactor {
             log::warn!("{jump}");
         }
         if !self.node.leads() && !self.log.is_busy() {
-            // The disk writes what the leader has sent, while what it has decided is applied.
+            // Write the leader's new entries while the committed ones are applied.
             self.submit(&now);
         }
         self.speak(&now);
@@ -349,11 +348,11 @@ impl Reactor {
         self.skip_long_command(&mut now);
         self.hash_passwords(&now);
         if !self.node.is_alone() {
-            // What reads ask the other members leaves in their own turn.
+            // Send the quorum checks of reads in the turn that admitted them.
             self.speak(&now);
         }
-        // Halves that are answered in a row come back as one. News since the first look at the log
-        // end the next poll.
+        // Do not answer both halves of the writers in one turn: they would merge. A log completion
+        // since the first check wakes the next poll.
         if !has_answered_half {
             self.hear_log(&now)?;
         }
@@ -389,7 +388,7 @@ impl Reactor {
                         continue;
                     };
                     let ended = event.is_read_closed() || event.is_error();
-                    // A broken connection is "writable": the write then says how it ended.
+                    // Treat a broken connection as writable: the write then returns the error.
                     let writable = event.is_writable() || event.is_error();
                     connection.on_event(event.is_readable(), ended, writable);
                     enqueue(connection, id, &mut self.queue);
@@ -423,7 +422,7 @@ impl Reactor {
 
     // Core, log and peers
 
-    /// Tells the core what other members say, and what was read back for them.
+    /// Passes peer messages and log reader results to the core.
     fn hear_peers(&mut self, now: &Now) -> Result<(), Fatal> {
         for fetched in self.reader.iter_mut().flat_map(LogReader::take_results) {
             match fetched {
@@ -455,14 +454,14 @@ impl Reactor {
         }
     }
 
-    /// Sends what the turn has to say to them, with one write for each connection.
+    /// Flushes the turn's peer messages, with one write per connection.
     fn flush_peers(&mut self, now: &Now) {
         if let Some(peers) = &mut self.peers {
             peers.flush(now, &mut self.node);
         }
     }
 
-    /// Delivers what the core has to say.
+    /// Applies committed entries and delivers the core's output.
     fn speak(&mut self, now: &Now) {
         let waiting = self.node.writers().waiting;
         let began = (waiting > 0).then(clock::monotonic);
@@ -488,8 +487,8 @@ impl Reactor {
         }
     }
 
-    /// Lets those try again whose request the core could not take, as many as `room_bytes` are for:
-    /// each attempt reads the request anew, and a large one that comes in vain makes the turn long.
+    /// Requeues backlogged connections, up to `room_bytes` of requests. The limit keeps the turn
+    /// short: each attempt parses its request again, even if it is then refused.
     fn end_backlog(&mut self, mut room_bytes: usize) {
         while room_bytes > 0
             && let Some(id) = self.await_backlog.pop_front()
@@ -504,7 +503,7 @@ impl Reactor {
         }
     }
 
-    /// The same from time to time without news: their patience may be over.
+    /// Retries the backlog periodically, so that its requests can time out.
     fn retry_backlog(&mut self, now: &Now) {
         if self.backlog_at.is_some_and(|at| at <= now.monotonic) {
             self.backlog_at = Some(now.monotonic.after(BACKLOG_RETRY));
@@ -512,7 +511,7 @@ impl Reactor {
         }
     }
 
-    /// Brings everything that the core has said to where it belongs.
+    /// Routes the core's output to the log, peers, snapshots and clients.
     fn deliver(&mut self, now: &Now) {
         self.log.push(&mut self.out.records);
         if let Some(peers) = &mut self.peers {
@@ -532,7 +531,7 @@ impl Reactor {
         self.deliver_replies();
     }
 
-    /// Brings answers to their connections, and sends them.
+    /// Passes replies to their connections, and flushes them.
     fn deliver_replies(&mut self) {
         let applied = self.node.applied();
         for reply in &self.out.replies {
@@ -557,7 +556,7 @@ impl Reactor {
         self.send_dirty();
     }
 
-    /// Sends to all connections with something fresh.
+    /// Flushes all dirty connections.
     fn send_dirty(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {

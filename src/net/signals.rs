@@ -1,11 +1,10 @@
-//! Signals, and the thread that takes them: the first one of the process, which does nothing else.
-//! Whatever the others wait for, a disk or a snapshot of gigabytes, a node that is asked to stop
-//! ends in time.
+//! Signal handling. The main thread does nothing else, so a node stops in time even while other
+//! threads wait for a disk or a large snapshot.
 //!
-//! SIGTERM and SIGINT end it: at once while it starts, because nobody was promised anything yet and
-//! its files are fit for a crash at any moment; later the loop finishes what it has begun. SIGHUP,
-//! which comes from log rotations and from terminals that are closed, ends nothing: the cluster
-//! secret, the password file and the certificate are read again, and the audit log is opened again.
+//! SIGTERM and SIGINT stop the node. During startup it exits at once, because it has acknowledged
+//! nothing and its files are always crash-safe; later the reactor finishes its pending work.
+//! SIGHUP, which log rotation and closed terminals send, does not stop it: the node reloads the
+//! cluster secret, the password file and the certificate, and reopens the audit log.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsRawFd, RawFd};
@@ -26,30 +25,29 @@ use super::peer::{SecretError, read_password, read_secret};
 use super::start::certificates::Loaded;
 use super::watchdog::Activity;
 
-/// What the node may take from the wish to stop to its end, whatever the disk does. With the last
-/// words behind it that makes two seconds.
+/// The shutdown time limit, even with a stuck disk. With the final log flush it makes two seconds.
 const STOP_MAX: Duration = Duration::from_millis(1750);
 
-/// What the loop may take of it: the rest is for saying why it has failed, and for its destructors.
+/// The reactor's part of the shutdown time. The rest is for error reporting and destructors.
 pub const FINISH_MAX: Duration = Duration::from_millis(1500);
 
-/// A second signal this long after the first does not wait for the disk. Sooner it is most likely
-/// the same wish, sent twice: by a terminal and by a supervisor.
+/// A second signal at least this long after the first exits without waiting for the disk. An
+/// earlier one is probably a duplicate, from both a terminal and a supervisor.
 const SECOND_AFTER: Duration = Duration::from_secs(1);
 
-/// What a signal asks of the loop.
+/// A command from the signal thread to the reactor.
 pub enum Order {
-    /// Finish, and end.
+    /// Shut down gracefully.
     Stop,
-    /// What members prove to each other on new connections.
+    /// The cluster secret for new peer connections.
     UseSecret(Secret),
-    /// What the user `default` has to know from now on.
+    /// The new password of the `default` user.
     UsePassword(Vec<u8>),
-    /// What new connections show and believe in TLS.
+    /// The certificates and CAs for new TLS connections.
     UseCertificates(Loaded),
 }
 
-/// The first thread's end.
+/// The signal thread's side of the channel.
 pub struct Signals {
     stop: UnixStream,
     read_again: UnixStream,
@@ -58,7 +56,7 @@ pub struct Signals {
     activity: Arc<Activity>,
 }
 
-/// Brings orders to the node.
+/// Sends commands to the reactor.
 #[derive(Clone)]
 pub struct ToNode {
     orders: Sender<Order>,
@@ -67,27 +65,27 @@ pub struct ToNode {
 }
 
 impl ToNode {
-    /// The node obeys when it comes to it.
+    /// Queues a command and wakes the reactor.
     pub fn tell(&self, order: Order) {
-        // A node that is ending has no use for it.
+        // Errors mean that the node is already stopping.
         let _ = self.orders.send(order);
         let _ = (&*self.bell).write_all(&[0]);
     }
 }
 
-/// The node's end.
+/// The reactor's side of the channel.
 pub struct Orders {
     orders: Receiver<Order>,
-    /// Readable when there are any.
+    /// Readable when commands are pending.
     bell: UnixStream,
     serves: Arc<AtomicBool>,
     activity: Arc<Activity>,
 }
 
-/// From here on signals do not end the process by themselves.
+/// Installs the signal handlers, which replace the default actions.
 ///
 /// # Errors
-/// What the operating system refuses.
+/// A system call fails.
 pub fn register() -> io::Result<(Signals, Orders)> {
     let pipe = |signals: &[i32]| {
         let (ours, theirs) = UnixStream::pair()?;
@@ -109,13 +107,12 @@ pub fn register() -> io::Result<(Signals, Orders)> {
 }
 
 impl Signals {
-    /// For others who have orders for the node.
+    /// Returns a sender for other threads.
     pub fn to_node(&self) -> ToNode {
         self.node.clone()
     }
 
-    /// Passes on what signals ask for, until the node has ended. `certificates` hears when these
-    /// are to be read again.
+    /// Forwards signals to the node until it has stopped. Notifies `certificates` on SIGHUP.
     pub fn watch(
         mut self,
         secret_file: Option<&Path>,
@@ -137,7 +134,7 @@ impl Signals {
                 secret_file.inspect(|file| read_again(file, use_secret, &self.node));
                 password_file.inspect(|file| read_again(file, use_password, &self.node));
                 audit.inspect(|audit| audit.reopen());
-                // Nobody listens on a node without any.
+                // There is no receiver on a node without TLS.
                 let _ = certificates.send(());
             }
             if self.stop.read(&mut signals).is_err() {
@@ -173,19 +170,19 @@ impl Signals {
         left.unwrap_or_else(|| end(1, "stopped without the last writes: the disk does not answer"))
     }
 
-    /// Sleeps until there is something to do, or `left` is over; answers whether the node ended.
+    /// Waits for a signal, at most for `left`. Returns whether the node has stopped.
     fn wait(&self, left: Option<Duration>) -> bool {
         let left = left.map(|left| Timespec::try_from(left).expect("it is short"));
         let [stop, read_again, node] = [&self.stop, &self.read_again, &*self.node.bell];
         let mut wishes = [stop, read_again, node].map(|pipe| PollFd::new(pipe, PollFlags::IN));
-        // Interrupted or not, the pipes tell.
+        // EINTR does not matter: the caller checks the pipes.
         let _ = poll(&mut wishes, left.as_ref());
         !wishes[2].revents().is_empty()
     }
 }
 
-/// Looks for a new secret or password, in a thread that may wait for the disk. One that cannot be
-/// used changes nothing.
+/// Reloads a secret or password on a separate thread, which may block on the disk. An invalid file
+/// changes nothing.
 fn read_again(
     file: &Path,
     read: impl FnOnce(&Path) -> Result<Order, SecretError> + Send + 'static,
@@ -201,7 +198,7 @@ fn read_again(
     }
 }
 
-/// Ends the process under the threads that wait.
+/// Exits without waiting for other threads.
 fn end(code: i32, why: &str) -> ! {
     match code {
         0 => log::info!("{why}"),
@@ -212,7 +209,7 @@ fn end(code: i32, why: &str) -> ! {
 }
 
 impl Orders {
-    /// From now on there may be something to finish before the end.
+    /// Marks the end of startup. From now on a stop signal waits for pending work.
     pub fn begin(&self) {
         self.serves.store(true, Ordering::Release);
     }
@@ -222,14 +219,14 @@ impl Orders {
         Arc::clone(&self.activity)
     }
 
-    /// Readable when there are orders.
+    /// Returns a descriptor that is readable when commands are pending.
     pub fn descriptor(&self) -> RawFd {
         self.bell.as_raw_fd()
     }
 
-    /// Those that have come.
+    /// Takes the pending commands.
     pub fn take(&mut self) -> Vec<Order> {
-        // Before the orders are looked at: the bell rings behind them.
+        // Drain the pipe first: the sender writes to it after queueing, so no wake-up is lost.
         while self.bell.read(&mut [0; 16]).is_ok_and(|count| count > 0) {}
         self.orders.try_iter().collect()
     }

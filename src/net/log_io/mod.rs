@@ -1,7 +1,7 @@
-//! The log's way to the disk and back, beside the reactor, which never waits for it.
+//! Log I/O on background threads, so that the reactor never waits for the disk.
 //!
-//! The [`thread`] writes and syncs the groups that `storage` makes of the records. The [`reader`]
-//! reads old ones back for members that lag. [`times`] has how long the disk takes.
+//! The [`thread`] writes and syncs the record groups that `storage` forms. The [`reader`] reads old
+//! entries for lagging members. [`times`] records disk latency.
 
 mod reader;
 mod thread;

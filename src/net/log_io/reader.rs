@@ -1,9 +1,8 @@
-//! The thread that reads the log back for members that lag, and snapshots for those that the log
-//! cannot help any more, so that neither the reactor nor the thread that writes the log ever waits
-//! for it.
+//! The thread that reads the log for lagging members, and snapshots for members that need compacted
+//! entries. Neither the reactor nor the log writer waits for these reads.
 //!
-//! The core asks for one [`Fetch`] and one [`SnapshotFetch`] per member at a time, and each is
-//! bounded in bytes; so what is on its way here is bounded too.
+//! The core issues one [`Fetch`] and one [`SnapshotFetch`] per member at a time, each bounded in
+//! bytes, so the queue is bounded too.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,43 +20,43 @@ use crate::disk::Disk;
 use crate::snapshot::PartReader;
 use crate::wal::Fetcher;
 
-/// Copying old entries is less urgent than serving new ones: as `nice(1)` counts. Low enough that
-/// the reactor and the log go first on a busy machine, not so low that a member never catches up.
+/// The thread's `nice(1)` value. The reactor and the log writer go first on a busy machine, but a
+/// lagging member still catches up.
 const NICENESS: i32 = 5;
 
-/// After so long without a request, what was kept open for the next one is closed.
+/// Cached open files are closed after this long without a request.
 const REST_AFTER: Duration = Duration::from_secs(60);
 
-/// What the thread is asked for.
+/// A read request.
 #[derive(Debug)]
 enum Request {
     Log(Fetch),
     Snapshot(SnapshotFetch),
 }
 
-/// What it has found.
+/// The result of a read.
 #[derive(Debug)]
 pub enum Fetched {
     /// The answer to a [`Fetch`].
     Log {
-        /// Whose fetch it was.
+        /// The member that needs the entries.
         member: NodeId,
-        /// Where it began.
+        /// The first requested index.
         from: LogIndex,
-        /// What was found; nothing when the log cannot be read, which was logged.
+        /// The batches. Empty after a read error, which is logged.
         batches: Vec<Batch>,
     },
     /// The answer to a [`SnapshotFetch`].
     Snapshot {
-        /// Whose fetch it was.
+        /// The member that needs the snapshot.
         member: NodeId,
-        /// What was found; `None` when the snapshot cannot be read, which was logged.
+        /// The part. `None` after a read error, which is logged.
         part: Option<SnapshotPart>,
     },
 }
 
-/// The reactor's handle of the thread. When it is dropped the thread ends by itself, after the
-/// fetch that it is at; nobody waits for that, because the disk may be stuck.
+/// The reactor's handle of the thread. Dropping it ends the thread after its current fetch, without
+/// joining it, because the disk may be stuck.
 #[derive(Debug)]
 pub struct LogReader {
     requests: Sender<Request>,
@@ -66,11 +65,11 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Starts the thread. `disk` is the one that the log was opened on; `waker` interrupts the
-    /// reactor's poll when there are results.
+    /// Starts the thread. `disk` holds the log; `waker` interrupts the reactor's poll when there
+    /// are results.
     ///
     /// # Errors
-    /// When the operating system gives no thread.
+    /// The thread cannot be started.
     pub fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> std::io::Result<LogReader> {
         let mut files = Files {
             fetcher: Fetcher::new(Arc::clone(&disk)),
@@ -80,7 +79,7 @@ impl LogReader {
         LogReader::spawn(waker, move |request| files.read(request))
     }
 
-    /// The same, whatever it is that is read.
+    /// Like `start`, with any read function.
     fn spawn(
         waker: Arc<Waker>,
         read: impl FnMut(Option<&Request>) -> Option<Fetched> + Send + 'static,
@@ -94,13 +93,12 @@ impl LogReader {
         Ok(LogReader { requests, results, stop })
     }
 
-    /// Has a part of the log read. Answered in order, each by one of
-    /// [`take_results`](LogReader::take_results).
+    /// Queues a log read. Results arrive in order from [`take_results`](LogReader::take_results).
     pub fn submit(&mut self, fetch: Fetch) {
         self.send(Request::Log(fetch));
     }
 
-    /// The same for a part of a snapshot.
+    /// Queues the read of a snapshot part.
     pub fn submit_snapshot(&mut self, fetch: SnapshotFetch) {
         self.send(Request::Snapshot(fetch));
     }
@@ -109,7 +107,7 @@ impl LogReader {
         self.requests.send(request).expect("the thread runs until this is dropped");
     }
 
-    /// What was read since the last call.
+    /// Returns the results since the last call.
     pub fn take_results(&mut self) -> impl Iterator<Item = Fetched> + '_ {
         self.results.try_iter()
     }
@@ -117,7 +115,7 @@ impl LogReader {
 
 impl Drop for LogReader {
     fn drop(&mut self) {
-        // What waits is not read any more.
+        // Skip the queued requests.
         self.stop.store(true, Ordering::Relaxed);
     }
 }
@@ -132,7 +130,7 @@ struct ReadLoop<R> {
 
 impl<R: FnMut(Option<&Request>) -> Option<Fetched>> ReadLoop<R> {
     fn run(mut self, requests: &Receiver<Request>) {
-        // Of this thread only, on Linux. Where it is not allowed the work is done all the same.
+        // On Linux this affects only this thread. A failure is harmless.
         if let Err(error) = rustix::process::nice(NICENESS) {
             log::debug!("the log is read back at the usual priority: {error}");
         }
@@ -156,16 +154,16 @@ impl<R: FnMut(Option<&Request>) -> Option<Fetched>> ReadLoop<R> {
     }
 }
 
-/// What the thread reads.
+/// The readers of the log and the snapshots.
 struct Files {
     fetcher: Fetcher,
     snapshots: PartReader,
-    /// Members whose last fetch failed. They will ask again, and the log says it once.
+    /// Members whose last fetch failed, so that retries do not log the error again.
     in_trouble: HashSet<NodeId>,
 }
 
 impl Files {
-    /// `None`: nothing was asked for in a while.
+    /// Executes a request. `None` means that the idle timeout has passed.
     fn read(&mut self, request: Option<&Request>) -> Option<Fetched> {
         match request {
             None => {

@@ -1,9 +1,8 @@
 //! The thread that writes and syncs the log, so that the reactor never waits for the disk.
 //!
-//! It owns the [`GroupWriter`] and nothing else. The reactor hands over the records of a turn
-//! ([`LogThread::submit`]) and learns from [`LogThread::news`] what became of them. At most one
-//! group of records is on its way: while it is, the next one grows, which makes the batches as
-//! large as the disk is slow.
+//! It owns only the [`GroupWriter`]. The reactor submits a turn's records ([`LogThread::submit`])
+//! and reads the result from [`LogThread::news`]. At most one group is in flight, and the next one
+//! grows meanwhile, so batches grow with the disk's latency.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
@@ -18,22 +17,22 @@ use crate::net::busy_poll::{self, BusyPoll};
 use crate::storage::{Group, GroupWriter, LogNews};
 use crate::wal::{WalError, Writer};
 
-/// How quick the disk was with the last group.
+/// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tempo {
-    /// What it took to write and sync.
+    /// The time to write and sync it.
     pub sync_time: Duration,
-    /// How long threads [look for work](busy_poll) behind it.
+    /// How long threads [busy-poll](busy_poll) after it.
     pub window: Duration,
 }
 
-/// The two sides' meeting point.
+/// State shared by the reactor and the log thread.
 #[derive(Debug, Default)]
 struct Mailbox {
     group: Option<Group>,
-    /// Everything up to here may be given up.
+    /// Entries up to this index may be dropped.
     release: Option<LogIndex>,
-    /// A batch of this length waits for room.
+    /// A batch of this length waits for space.
     wanted_bytes: Option<usize>,
     news: Option<Result<LogNews, WalError>>,
     tempo: Tempo,
@@ -73,11 +72,11 @@ pub struct LogThread {
 }
 
 impl LogThread {
-    /// Starts the thread. `waker` interrupts the reactor's poll when there are news. No
-    /// [window](Tempo::window) is longer than `window_max`.
+    /// Starts the thread. `waker` interrupts the reactor's poll when the log's status changes.
+    /// `window_max` limits the [polling window](Tempo::window).
     ///
     /// # Errors
-    /// When the operating system gives no thread.
+    /// The thread cannot be started.
     pub fn start(
         writer: Writer,
         fsync: Fsync,
@@ -102,12 +101,12 @@ impl LogThread {
         Ok(LogThread { shared, thread: Some(thread), times })
     }
 
-    /// How long the disk takes.
+    /// Returns the disk latency statistics.
     pub fn times(&self) -> Arc<SyncTimes> {
         Arc::clone(&self.times)
     }
 
-    /// Hands over a group. The one before is durable, as the news have said.
+    /// Submits a group. The previous one must have been reported durable.
     pub fn submit(&mut self, group: Group) {
         self.order(|mailbox| {
             assert!(mailbox.group.is_none(), "one group at a time");
@@ -115,12 +114,12 @@ impl LogThread {
         });
     }
 
-    /// Snapshots cover everything up to `index`, and nobody else needs it: the log may give it up.
+    /// Allows the log to drop entries up to `index`, which snapshots cover and no member needs.
     pub fn release(&mut self, index: LogIndex) {
         self.order(|mailbox| mailbox.release = Some(index));
     }
 
-    /// A batch of this length waits for room, which the log makes if it can.
+    /// Asks the log to make space for a waiting batch of `batch_bytes`.
     pub fn make_room(&mut self, batch_bytes: usize) {
         self.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
     }
@@ -135,15 +134,15 @@ impl LogThread {
         }
     }
 
-    /// How the log stands, if that has changed.
+    /// Returns the log's status, if it has changed.
     ///
     /// # Errors
-    /// What makes the log unusable: the process has to stop.
+    /// A fatal log error: the process must stop.
     pub fn news(&mut self) -> Result<Option<LogNews>, WalError> {
         self.shared.lock().news.take().transpose()
     }
 
-    /// That of the last group.
+    /// Returns the timing of the last group.
     pub fn tempo(&self) -> Tempo {
         self.shared.lock().tempo
     }
@@ -157,7 +156,7 @@ impl LogThread {
         let Some(thread) = self.thread.take() else { return Ok(()) };
         self.shared.lock().stop = true;
         self.shared.group_signal.notify_one();
-        // It has panicked only on a broken invariant, and then the process is gone.
+        // The thread panics only on a broken invariant, which ends the process.
         let _ = thread.join();
         match self.shared.lock().news.take() {
             Some(Err(error)) => Err(error),
@@ -167,9 +166,8 @@ impl LogThread {
 }
 
 impl Drop for LogThread {
-    /// For who stops for another reason, and will not ask how the log ended. The thread ends by
-    /// itself; nobody waits for it, because the disk may be stuck, and what was acknowledged is
-    /// durable already, by the configured meaning of the word.
+    /// Stops the thread without joining it, because the disk may be stuck. Acknowledged writes are
+    /// already durable according to the fsync policy.
     fn drop(&mut self) {
         self.shared.lock().stop = true;
         self.shared.group_signal.notify_one();
@@ -187,14 +185,14 @@ struct LogLoop {
     busy_poll: BusyPoll,
 }
 
-/// What the thread wakes up for.
+/// A task for the log thread.
 enum Task {
     Group(Group),
-    /// Give up what stands up to there.
+    /// Drop entries up to this index.
     Release(LogIndex),
-    /// Make room for a batch of this length.
+    /// Make space for a batch of this length.
     MakeRoom(usize),
-    /// The time has come that `tend` named.
+    /// The deadline that `tend` returned has passed.
     Tend,
     Stop,
 }
@@ -209,7 +207,7 @@ impl LogLoop {
     }
 
     fn serve(&mut self) -> Result<(), WalError> {
-        // At once: until the next segment is made, there may be no room for a first group.
+        // Tend first: the first group may not fit until the next segment exists.
         let mut wake_at = self.log.tend(Instant::now())?;
         self.tell();
         loop {
@@ -236,7 +234,7 @@ impl LogLoop {
         }
     }
 
-    /// Writes and syncs what is staged, and says so.
+    /// Writes and syncs the staged records, and notifies the reactor.
     fn write(&mut self) -> Result<Tempo, WalError> {
         let bytes_before = self.log.news().appended_bytes;
         let ((), sync_time) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
@@ -248,7 +246,7 @@ impl LogLoop {
         Ok(tempo)
     }
 
-    /// Has the disk do something, and answers how long it took. A sync is noted in `times`.
+    /// Runs and times a disk operation. Records a sync in `times`.
     fn measure<T>(
         &mut self,
         act: impl FnOnce(&mut GroupWriter) -> Result<T, WalError>,
@@ -258,7 +256,7 @@ impl LogLoop {
         Ok((done, self.times.end(began_at, self.log.syncs() > syncs)))
     }
 
-    /// Tells the reactor how the log stands, if that is new to it.
+    /// Sends the log's status to the reactor, if it has changed.
     fn tell(&mut self) {
         let news = self.log.news();
         if self.told != Some(news) {
@@ -270,7 +268,7 @@ impl LogLoop {
     fn next_task(&self, wake_at: Option<Instant>) -> Task {
         let mut mailbox = self.shared.lock();
         loop {
-            // Before the groups, which may follow each other without a pause.
+            // Checked first, because back-to-back groups would starve it.
             if let Some(batch_bytes) = mailbox.wanted_bytes.take() {
                 return Task::MakeRoom(batch_bytes);
             }

@@ -1,17 +1,17 @@
-//! How long the disk takes for the log, for whoever wants to know, on any thread.
+//! Disk latency statistics of the log, readable from any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::net::histogram::{BOUNDS_US, Histogram, bucket, micros};
 
-/// Written by the log thread alone.
+/// Sync latencies. Only the log thread writes them.
 #[derive(Debug)]
 pub struct SyncTimes {
     start: Instant,
     counts: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
-    /// When the write began that is under way, in microseconds since the start; 0 without one.
+    /// When the current disk operation began, in microseconds since `start`; 0 when idle.
     busy_since_us: AtomicU64,
 }
 
@@ -27,14 +27,14 @@ impl Default for SyncTimes {
 }
 
 impl SyncTimes {
-    /// The disk gets something to do.
+    /// Marks the start of a disk operation.
     pub fn begin(&self) -> Instant {
         let now = Instant::now();
         self.busy_since_us.store(micros(now - self.start).max(1), Relaxed);
         now
     }
 
-    /// It has done it. Answers how long that took; only what it has synced is counted.
+    /// Marks its end, and returns its duration. Only syncs enter the histogram.
     pub fn end(&self, began_at: Instant, has_synced: bool) -> Duration {
         self.busy_since_us.store(0, Relaxed);
         let took = began_at.elapsed();
@@ -45,13 +45,13 @@ impl SyncTimes {
         took
     }
 
-    /// What was measured so far.
+    /// Returns the histogram of sync latencies.
     pub fn histogram(&self) -> Histogram {
         let counts = std::array::from_fn(|at| self.counts[at].load(Relaxed));
         Histogram { counts, sum_us: self.sum_us.load(Relaxed) }
     }
 
-    /// How long the disk has been busy with what it has now.
+    /// Returns how long the current disk operation has been running.
     pub fn busy_for(&self) -> Duration {
         match self.busy_since_us.load(Relaxed) {
             0 => Duration::ZERO,

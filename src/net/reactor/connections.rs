@@ -1,4 +1,4 @@
-//! The clients' part of the turn: who comes, who is served, who has to go.
+//! The client steps of a turn: accepting, serving and closing connections.
 
 use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
@@ -19,49 +19,48 @@ use crate::net::clients::{
 use crate::net::clock;
 use crate::net::listener::{Accepted, Listener};
 
-/// Connections accepted in one turn, so that a storm of them does not starve those that are here.
+/// Accepts per turn, so that a connection storm does not starve existing clients.
 const ACCEPTS_PER_TURN: usize = 64;
 
-/// When a turn has served for so long, the log and the timers come first again.
+/// A turn stops serving clients after this long, so that the log and the timers run.
 const TURN_MAX: Duration = Duration::from_millis(2);
 
-/// What the room for answers that are put together keeps.
+/// Capacity that the scratch buffer for replies retains.
 const SCRATCH_KEPT_BYTES: usize = 1 << 20;
 
-/// A turn looks at the clock after this many connections, and after each that holds much.
+/// A turn reads the clock after this many connections, and after each with large buffers.
 const CLOCK_EVERY: usize = 16;
 const MUCH_BYTES: usize = 64 << 10;
 
-/// How often a request that the core could not take is tried again without news.
+/// Retry interval for backlogged requests when no event arrives.
 pub const BACKLOG_RETRY: Duration = Duration::from_millis(50);
 
-/// How long a connection is not read, at a time, whose address or user has sent more requests than
-/// it may.
+/// How long reading pauses when a connection's address or user exceeds its rate limit.
 const SLOWED_FOR: Duration = Duration::from_millis(10);
 
-/// How often connections are looked over for requests that never end.
+/// Interval of the check for incomplete requests that have timed out.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same for clients that do not read, or say nothing, while something waits for that.
+/// Interval of the check for stalled clients, while the server waits for one to read or send.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Who has more than this to read before it comes to why it is closed, is closed without that.
+/// A client with more unread output than this is dropped without its final error reply.
 const FAREWELL_BYTES_MAX: usize = 4 << 20;
 
-/// When accepting fails for a reason that only time can mend.
+/// Delay before accepting again after an error.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// Connections beyond `--connections-max` that are told so and given time to hear it.
+/// The most connections beyond `--connections-max` that stay open to read their error reply.
 pub const SURPLUS_MAX: usize = 32;
 
-/// The connections by slot; empty for the moment in which one is served.
+/// Connections by slot. A slot is empty while its connection is being served.
 pub type Connections = Slab<Option<Box<Connection>>>;
 
 impl Reactor {
-    /// Serves RESP, and nothing else, to whoever comes to `listener`, too.
+    /// Adds a RESP-only listener.
     ///
     /// # Errors
-    /// What the operating system refuses.
+    /// A system call fails.
     pub fn serve_resp(&mut self, mut listener: Listener) -> io::Result<()> {
         self.server.resp_port = Some(listener.local_addr()?.port());
         self.poll.registry().register(listener.source(), RESP_LISTENER, Interest::READABLE)?;
@@ -74,7 +73,7 @@ impl Reactor {
             return;
         }
         for _ in 0..ACCEPTS_PER_TURN {
-            // Whoever comes to the port for RESP waits until nobody does at the other one.
+            // The main port has priority over the RESP port.
             let (accepted, speaks_resp) = match (self.listener.accept(), &mut self.resp_listener) {
                 (Ok(Accepted::Nobody), Some(listener)) => (listener.accept(), true),
                 (accepted, _) => (accepted, false),
@@ -112,7 +111,7 @@ impl Reactor {
         now: &Now,
     ) -> io::Result<()> {
         if stream.set_nodelay(true).is_err() {
-            // It is gone already, as probes are.
+            // The client has already disconnected, as health probes do.
             return Ok(());
         }
         self.server.connections_total += 1;
@@ -151,8 +150,8 @@ impl Reactor {
         Ok(())
     }
 
-    /// Serves each connection that is queued now, once, as far as the turn's time allows, and
-    /// until the open batch has `writes_max` entries.
+    /// Serves each queued connection once, until the turn's time is up or the open batch has
+    /// `writes_max` entries.
     pub(super) fn serve_queue(&mut self, now: &Now, writes_max: Option<usize>) {
         self.server.security.iter_mut().for_each(|it| it.handshakes.begin_turn());
         let script_steps_end = self.node.state().script_steps() + self.node.config().slice_steps;
@@ -193,19 +192,19 @@ impl Reactor {
             self.scratch.shrink_to(SCRATCH_KEPT_BYTES);
             let requests = self.server.requests_total - requests_before;
             connection.client().note_requests(requests, now.monotonic);
-            // Before or after: what was there and is served now took its time, too.
+            // The larger of before and after: input that was just consumed took time too.
             let held_bytes = connection.counted_bytes.max(connection.buffer_bytes());
             self.server.count_buffers(&mut connection);
             if connection.is_open() {
                 self.audience.has_read(&mut connection);
             } else {
-                // Its client may close it much later.
+                // Unsubscribe now: the client may close the socket much later.
                 self.audience.forget(id);
             }
             self.connections[slot_of(id)] = Some(connection);
             self.settle(id, next);
             for killed in std::mem::take(&mut self.server.control.killed) {
-                // What was served before is still answered.
+                // Flush earlier replies first.
                 self.send_dirty();
                 self.drop_connection(killed);
             }
@@ -223,7 +222,7 @@ impl Reactor {
         self.shed(now.monotonic);
     }
 
-    /// Looks again at connections that have sent more than their address or user may.
+    /// Requeues rate-limited connections when their pause is over.
     pub(super) fn resume_slowed(&mut self, now: &Now) {
         if self.slowed_until.is_none_or(|until| until > now.monotonic) {
             return;
@@ -276,8 +275,7 @@ impl Reactor {
         let _ = self.poll.registry().deregister(connection.source());
     }
 
-    /// Ends connections whose request, or whose end, does not come, and serves those again whose
-    /// client does nothing.
+    /// Drops connections whose request or close has timed out, and requeues stalled ones.
     pub(super) fn sweep(&mut self, now: &Now) {
         if self.sweep_at.is_none_or(|at| at > now.monotonic) {
             return;
@@ -309,8 +307,7 @@ impl Reactor {
         }
     }
 
-    /// When clients have more unread than they may, gives up those that have the most of it and do
-    /// not read.
+    /// Evicts stalled clients, largest output first, while the total exceeds `--client-output-max`.
     fn shed(&mut self, now: Instant) {
         if !self.server.is_over_output_max() {
             return;
@@ -339,14 +336,14 @@ impl Reactor {
             }
             self.enqueue(id);
         }
-        // There is room again for what the others send.
+        // Buffer space is available again for the remaining clients.
         for (_, id) in greedy {
             self.enqueue(id);
         }
     }
 }
 
-/// Tells a connection that there is no place for it, at once or not at all.
+/// Rejects a connection with one best-effort, non-blocking write.
 fn refuse(mut stream: TcpStream, speaks_resp: bool, why: &str) {
     let mut first = [b'*'; 1024];
     let count = stream.read(&mut first).unwrap_or_default().max(usize::from(speaks_resp));
@@ -384,7 +381,7 @@ pub(super) fn enqueue(connection: &mut Connection, id: u64, queue: &mut VecDeque
     }
 }
 
-/// A connection has something to send.
+/// Marks a connection as having output to flush.
 #[inline]
 pub(super) fn soil(connection: &mut Connection, id: u64, dirty: &mut Vec<u64>) {
     if !connection.dirty {

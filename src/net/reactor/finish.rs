@@ -1,5 +1,5 @@
-//! What makes the process stop: that the cluster goes on without it, or a signal. After that
-//! leadership goes to another, and what was admitted becomes durable, is answered, and is sent.
+//! Shutdown, after a signal or removal from the cluster. The node transfers leadership, makes
+//! admitted writes durable, and sends their replies.
 
 use std::io;
 use std::time::Duration;
@@ -17,31 +17,30 @@ use crate::net::clock;
 use crate::net::signals::FINISH_MAX;
 use crate::wal::WalError;
 
-/// How long another node may take to lead, how long clients may take to read their replies. The log
-/// has what is left of [`FINISH_MAX`].
+/// Time limits for the leadership transfer, and for clients to read their replies. The log gets the
+/// rest of [`FINISH_MAX`].
 const HAND_OVER_MAX: Duration = Duration::from_millis(700);
 const REPLIES_MAX: Duration = Duration::from_secs(1);
 
-/// What makes the process stop.
+/// An error that stops the process.
 #[derive(Debug)]
 pub enum Fatal {
     /// The log cannot be trusted any more.
     Log(WalError),
-    /// Another member knows that this node's log has lost what it has promised to keep.
+    /// Another member reports that this node's log has lost acknowledged data.
     Forgot(Rejection),
-    /// The state of this node is not that of the majority.
+    /// This node's state differs from the majority's.
     Outvoted(Disagreement),
     /// The cluster has removed this node.
     Removed,
     /// The poll itself failed.
     Poll(io::Error),
-    /// The disk did not take the last writes in this time, and the process was asked to stop.
+    /// During shutdown, the disk did not complete the last writes within this time.
     LogStuck(Duration),
 }
 
 impl Reactor {
-    /// Looks whether the log says that the cluster has removed this node. A leader goes on until
-    /// another one leads.
+    /// Checks the log for this node's removal. A leader continues until it has a successor.
     pub(super) fn look_for_removal(&mut self, now: &Now) {
         let version = self.node.members_version();
         if version != self.members_version && !self.node.leads() {
@@ -52,25 +51,26 @@ impl Reactor {
         }
     }
 
-    /// The cluster goes on without this node. Clients that come meanwhile are sent there.
+    /// Leaves the cluster. Until the process exits, clients are redirected to the remaining
+    /// members.
     pub(super) fn retire(&mut self, now: &Now) {
         self.node.retire(now);
         if let Some(peers) = self.peers.take() {
-            // Clients that are sent there have to know the cluster again.
+            // Redirected clients need these to recognize the cluster.
             self.server.incarnations.extend(peers.incarnations());
         }
         self.retired_at = self.retired_at.or(Some(now.monotonic));
     }
 
-    /// Whether that was long enough ago.
+    /// Whether the redirect period after removal has elapsed.
     pub(super) fn is_retired(&self) -> bool {
         self.retired_at.is_some_and(|at| clock::monotonic() >= at.after(RETIREMENT))
     }
 
-    /// Does what is left to do, and stops the log.
+    /// Finishes pending work, and closes the log.
     ///
     /// # Errors
-    /// What was written last may not be durable.
+    /// The last writes may not be durable.
     pub(super) fn finish(&mut self, events: &mut Events) -> Result<(), Fatal> {
         let deadline = clock::monotonic().after(FINISH_MAX);
         self.hand_over(events)?;
@@ -99,8 +99,7 @@ impl Reactor {
         self.log_thread.stop().map_err(Fatal::Log)
     }
 
-    /// Lets another node lead, if this one does and there is another, so that nobody has to notice
-    /// that it is gone.
+    /// Transfers leadership if possible, so that the cluster need not wait for an election timeout.
     fn hand_over(&mut self, events: &mut Events) -> Result<(), Fatal> {
         let now = clock::now();
         if self.leads() && self.node.transfer(&now, None).is_ok() {

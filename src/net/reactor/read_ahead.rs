@@ -1,7 +1,7 @@
-//! The next connections of the queue are read together, served together, and answered together.
+//! Reads, serves and flushes queued connections in small groups.
 //!
-//! Most clients have one request in flight. Served one by one, each would wait for its own cache
-//! misses, and find the server's code driven out of the processor by the last system call.
+//! Most clients have one request in flight. Served one by one, each would stall on its own cache
+//! misses, and each system call would evict the server's code from the CPU caches.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,17 +11,17 @@ use super::{READ_BUFFER_BYTES, Reactor};
 use crate::core::Now;
 use crate::core::state::store::{KeyHash, Store};
 
-/// So many connections are read together. The first waits for the reads of all.
+/// Connections per group. The first waits for the reads of all.
 const CONNECTIONS_MAX: usize = 16;
 
-/// With so much input no further connection is read: it would leave the cache before its turn.
+/// A group ends at this much input: more would leave the CPU cache before it is served.
 const BYTES_SOFT: usize = 16 << 10;
 
 /// Input that is read and not served yet.
 pub(super) struct ReadAhead {
-    /// Has room for a whole read behind `BYTES_SOFT`.
+    /// Holds one full read after `BYTES_SOFT`.
     buffer: Box<[u8]>,
-    /// Invariant: these are of the first connections of the queue, in its order.
+    /// Invariant: these match the first connections of the queue, in order.
     inputs: VecDeque<Input>,
 }
 
@@ -29,7 +29,7 @@ struct Input {
     connection: u64,
     /// Empty when nothing was read.
     range: Range<usize>,
-    /// That of the key, if it begins with a GET.
+    /// The key's hash, if the input begins with a GET.
     hash: Option<KeyHash>,
 }
 
@@ -39,7 +39,7 @@ impl ReadAhead {
         ReadAhead { buffer, inputs: VecDeque::with_capacity(CONNECTIONS_MAX) }
     }
 
-    /// What was read of the connection that has just left the queue.
+    /// Returns the input of the connection that was just dequeued.
     pub(super) fn take(&mut self, connection: u64, store: &Store) -> &[u8] {
         let Some(input) = self.inputs.pop_front() else { return &[] };
         assert_eq!(input.connection, connection, "connections are served as they were read");
@@ -51,8 +51,8 @@ impl ReadAhead {
 }
 
 impl Reactor {
-    /// Answers the connections that were read together, and reads some of the next `count`; but
-    /// nothing while one of them is still to be served.
+    /// Flushes the previous group, and reads a new one from the next `count` connections. Does
+    /// nothing until the previous group is fully served.
     pub(super) fn read_ahead(&mut self, now: &Now, count: usize) {
         if !self.read_ahead.inputs.is_empty() {
             return;

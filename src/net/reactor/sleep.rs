@@ -1,4 +1,4 @@
-//! Between two turns: how long the loop sleeps, and when it stays awake.
+//! Waiting between turns: the poll timeout and busy polling.
 
 use std::io;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use crate::net::busy_poll::BusyPoll;
 use crate::net::clock;
 use crate::net::peer::Peers;
 
-/// How long the poll may sleep after the signal.
+/// The poll timeout during shutdown.
 const FINISH_POLL: Duration = Duration::from_millis(10);
 
-/// What decides whether the loop looks for events before it sleeps.
+/// The reactor's busy-polling state.
 #[derive(Debug, Default)]
 pub(super) struct Wakefulness {
-    /// For how long, by the last group of the log.
+    /// The polling window, derived from the last log group.
     pub(super) window: Duration,
-    /// Writes were under way at the end of the turn before.
+    /// Writes were in flight at the end of the previous turn.
     had_writes: bool,
     busy_poll: BusyPoll,
 }
 
 impl Reactor {
-    /// Waits for events, as long as nothing else is to be done.
+    /// Waits for events until the next deadline.
     pub(super) fn await_events(&mut self, events: &mut Events) -> io::Result<()> {
         if let Some(polled) = self.stay_awake(events) {
             return polled;
@@ -43,7 +43,7 @@ impl Reactor {
         self.poll.poll(events, Some(Duration::ZERO))
     }
 
-    /// Looks for events for a moment while writes are under way, and behind their answers.
+    /// Busy-polls while writes are in flight, and once after their replies.
     fn stay_awake(&mut self, events: &mut Events) -> Option<io::Result<()>> {
         let has_writes = self.log.is_busy() || self.node.writers().waiting > 0;
         let had_writes = std::mem::replace(&mut self.wakefulness.had_writes, has_writes);
@@ -57,7 +57,7 @@ impl Reactor {
         })
     }
 
-    /// How long the poll may sleep.
+    /// Returns the poll timeout.
     fn sleep_for(&mut self) -> Option<Duration> {
         let has_peer_work = self.peers.as_ref().is_some_and(Peers::has_work);
         if !self.queue.is_empty() || has_peer_work || self.snapshots.has_work() {

@@ -1,4 +1,4 @@
-//! A turn's share of snapshots: what was done on the disk, the next slice, and what clients want.
+//! The snapshot steps of a turn: disk results, the next slice, and client requests.
 
 use kvorum_protocol::Response;
 
@@ -10,20 +10,20 @@ use crate::net::clock;
 use crate::net::snapshots::Wish;
 
 impl Reactor {
-    /// Takes note of what was done on the disk.
+    /// Processes results from the snapshot thread.
     pub(super) fn hear_of_snapshots(&mut self, now: &Now) {
         for done in self.snapshot_thread.take_results() {
             self.snapshots.take_done(now, done, &mut self.node, &mut self.out.replies);
         }
         if self.node.is_loading() {
-            // Of the old state, which this thread had allocated and another one drops.
+            // This thread allocated the old state, which another thread drops.
             release_free_memory();
         }
-        // Whoever is told now that one is durable may ask at once what there is.
+        // Update now: a client may query the status right after its snapshot reply.
         self.server.snapshots = self.snapshots.facts();
     }
 
-    /// Goes on with a snapshot, and gives up what the newest ones cover.
+    /// Advances the current snapshot, and compacts the log that snapshots cover.
     pub(super) fn take_snapshot(&mut self, now: &Now, is_idle: bool) {
         for wish in self.wishes.drain(..) {
             match wish {
@@ -57,7 +57,7 @@ impl Reactor {
         }
     }
 
-    /// Brings an answer that is not the core's to its connection.
+    /// Passes a reply that does not come from the core to its connection.
     fn complete(&mut self, to: ReplyTo, response: &Response<'_>) {
         let id = to.connection;
         let Some(connection) = connection_mut(&mut self.connections, id) else { return };

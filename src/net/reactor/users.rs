@@ -1,4 +1,4 @@
-//! The users' part of the turn: who may go on when they change, and passwords.
+//! The user steps of a turn: permission changes and password checks.
 
 use kvorum_protocol::{LogIndex, Quorum, Read};
 
@@ -6,12 +6,12 @@ use super::Reactor;
 use super::connections::{connection_mut, enqueue};
 use crate::core::{Asker, Now, Options, ReadOutcome, ReplyTo};
 
-/// Where the reply goes to the read by which logins catch up with the leader. No connection has
-/// this id.
+/// The reply address of the read by which logins catch up with the leader. No connection has this
+/// id.
 pub(super) const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
 
 impl Reactor {
-    /// Says in the log, at each start, that anybody may come, or that nobody can.
+    /// Warns at startup if the node is open to remote clients, or if no user can authenticate.
     pub fn warn_of_strangers(&mut self) {
         self.server.users.read(&self.node);
         if self.server.is_open() {
@@ -28,8 +28,8 @@ impl Reactor {
         }
     }
 
-    /// Before anybody is served: looks at the users if they have changed, and lets those go on
-    /// whose passwords were looked at.
+    /// Reloads the users if they have changed, and resumes connections whose password check is
+    /// done. Runs before requests are served.
     pub(super) fn heed_users(&mut self, now: &Now) {
         if self.server.users.are_outdated(&self.node) {
             self.read_users();
@@ -63,7 +63,7 @@ impl Reactor {
     pub(super) fn hash_passwords(&mut self, now: &Now) {
         for job in self.server.users.logins.take_jobs() {
             if let Err(job) = self.hash_thread.submit(job) {
-                // Nobody is let in without.
+                // Fail closed: a password that cannot be checked is rejected.
                 self.server.users.logins.take_in(job.fail());
             }
         }

@@ -1,4 +1,5 @@
-//! What is told connections unasked, on its way to them.
+//! Delivers pushes to connections: watch events, pub/sub messages, invalidations and `MONITOR`
+//! output.
 
 use kvorum_protocol::Response;
 use kvorum_protocol::resp::Push;
@@ -9,21 +10,21 @@ use crate::core::Now;
 use crate::net::clients::{Connection, Fanout, OutboxPool};
 use crate::watch::{Ear, Listeners};
 
-/// What is told in one turn, in bytes: then the log, the members and the requests come first again.
-/// A connection that had nothing to send counts as [`WRITE_BYTES`] more, for the write that it
-/// costs. So a thousand are told at once, and who is beyond that hears it a little later.
+/// The push budget per turn, so that pushes do not starve the log, peers and requests. A connection
+/// with no other output costs an extra [`WRITE_BYTES`] for its write call. So one turn reaches
+/// about a thousand connections, and the rest follow in later turns.
 const TURN_BYTES: usize = 4 << 20;
 const WRITE_BYTES: usize = 4 << 10;
 
-/// Who has this much unread, and would miss what comes next, is closed; as in Redis.
+/// Output buffer limit for pushes that cannot be skipped. A client above it is closed, as in Redis.
 const UNREAD_BYTES_MAX: usize = 32 << 20;
 
-/// Tells connections what they have not asked for now.
+/// Writes pushes to connections, within the turn's budget.
 pub struct Voice<'a> {
     connections: &'a mut Connections,
     pool: &'a mut OutboxPool,
     dirty: &'a mut Vec<u64>,
-    /// Clients have so much unread that nobody gets more before he has read all.
+    /// Total client output is over its limit, so only clients with an empty buffer get more.
     is_over_output_max: bool,
     bytes_left: usize,
     /// Connections to be closed, and why.
@@ -53,8 +54,7 @@ impl Listeners for Voice<'_> {
 }
 
 impl Voice<'_> {
-    /// Lets `say` tell a connection something, whether or not it can be told more. Nothing happens
-    /// when it has gone.
+    /// Lets `say` write to a connection, regardless of backpressure. Does nothing if it is closed.
     pub fn tell(&mut self, id: u64, say: impl FnOnce(&mut Connection, &mut OutboxPool)) {
         let Some(connection) = connection_mut(self.connections, id) else { return };
         let before = connection.unread_bytes();
@@ -65,7 +65,7 @@ impl Voice<'_> {
         soil(connection, id, self.dirty);
     }
 
-    /// Tells a RESP client something that it must not miss: if it does not read, it is closed.
+    /// Sends a push that a RESP client must not miss. Closes the client if its buffer is full.
     pub fn push(&mut self, id: u64, push: &Push<'_>) {
         self.push_with(id, |connection, pool| connection.push(pool, push));
     }
@@ -88,19 +88,19 @@ impl Voice<'_> {
         }
     }
 
-    /// Whether a connection is still there, and has not said goodbye.
+    /// Whether a connection exists and is not closing.
     pub fn reaches(&mut self, id: u64) -> bool {
         connection_mut(self.connections, id).is_some_and(|connection| connection.is_open())
     }
 
-    /// Has a connection closed.
+    /// Schedules a connection to be closed.
     pub fn dismiss(&mut self, id: u64, why: &'static str) {
         self.dismissed.push((id, why));
     }
 }
 
 impl Reactor {
-    /// Tells the audience what the entries did that were applied in this turn.
+    /// Sends watch events for the entries applied in this turn.
     pub(super) fn tell_audience(&mut self, now: &Now) {
         if self.audience.watchers.is_empty() {
             return;
@@ -117,7 +117,7 @@ impl Reactor {
         self.send_dirty();
     }
 
-    /// Shows monitors what clients did in this turn, and hands on the audit log of it.
+    /// Sends this turn's commands to monitors, and flushes them to the audit log.
     pub(super) fn tell_observers(&mut self, now: &Now) {
         self.server.observers.end_turn();
         if self.server.observers.monitors.is_empty() {
@@ -137,8 +137,8 @@ impl Reactor {
         self.send_dirty();
     }
 
-    /// Tells those who have to hear what was applied before anybody is answered. It is sent with
-    /// the answers, and before them.
+    /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
+    /// together with the replies, and precede them.
     pub(super) fn tell_first(&mut self) {
         if self.audience.has_no_first() {
             return;

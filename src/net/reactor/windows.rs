@@ -1,4 +1,4 @@
-//! What the reactor tells those who look in from outside: see [`http`](crate::net::http).
+//! Answers status queries from the [`http`](crate::net::http) thread.
 
 use std::sync::Arc;
 
@@ -9,27 +9,27 @@ use crate::core::{Answer, Asker, Now, Options, ReadOutcome, Refusal, Reply, Repl
 use crate::net::clients::{Report, Turn};
 use crate::net::http::{Informant, News, READ_MAX, Sight};
 
-/// The connection that the answer to the read of the windows goes to: none has this name.
+/// The reply address of the health check's read. No connection has this id.
 const WINDOWS: u64 = u64::MAX - 1;
 
-/// Why a node serves nobody any more.
+/// The reason why a node no longer serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// It was asked to stop.
     Stopping,
-    /// The cluster goes on without it.
+    /// It was removed from the cluster.
     Removed,
 }
 
 impl Reactor {
-    /// From now on answers what the windows ask.
+    /// Starts answering status queries.
     pub fn inform(&mut self, informant: Informant) {
         let (waker, activity) = (Arc::clone(&self.waker), Arc::clone(&self.activity));
         informant.begin(waker, self.log_thread.times(), activity);
         self.informant = Some(informant);
     }
 
-    /// Answers what they ask in this turn.
+    /// Answers pending status queries.
     pub(super) fn answer_windows(&mut self, now: &Now) {
         let Some(informant) = &mut self.informant else { return };
         informant.note_leader(self.node.leader());
@@ -68,8 +68,7 @@ impl Reactor {
         informant.tell(News::Report(Box::new(Sight { report, snapshots, leader_changes, ending })));
     }
 
-    /// Does what a client does who wants to know for certain: a linearizable read, of a key that is
-    /// not there.
+    /// Runs the health check: a linearizable read of a key that does not exist.
     fn read_for_windows(&mut self, now: &Now) {
         let options = Options { quorum: Some(Quorum::Majority), timeout: Some(READ_MAX) };
         let to = ReplyTo::new(WINDOWS, 0);
@@ -89,7 +88,7 @@ impl Reactor {
         }
     }
 
-    /// An answer for a connection that is not there: it may be for the windows.
+    /// Handles a reply without a connection, which may be for the health check.
     #[cold]
     pub(super) fn hear_for_windows(&self, reply: &Reply) {
         if reply.to.connection == WINDOWS {

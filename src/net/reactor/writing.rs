@@ -1,15 +1,16 @@
-//! A turn's share of the log: what goes to the disk, and what has become durable there.
+//! The log steps of a turn: submitting records, and processing completions.
 
 use super::{Fatal, Reactor};
 use crate::core::{Now, Record};
 use crate::net::clock;
 use crate::storage::LogTail;
 
-/// The items of more writes would leave the cache before they are applied.
+/// Prefetch limit: the items of more writes would be evicted from the CPU cache before they are
+/// applied.
 const PREFETCHED_WRITES_MAX: usize = 256;
 
 impl Reactor {
-    /// Tells the core what is durable, and delivers what it has to say.
+    /// Reports durable records to the core, and delivers its output.
     pub(super) fn hear_log(&mut self, now: &Now) -> Result<(), Fatal> {
         let Some(news) = self.log_thread.news().map_err(Fatal::Log)? else { return Ok(()) };
         if self.informant.is_some() {
@@ -46,11 +47,11 @@ impl Reactor {
         if self.log.seal(now, &mut self.node, &mut self.out) {
             self.pacing.note_seal(writers.waiting);
             self.deliver(now);
-            // Before the log thread is woken: the way to a follower's disk is the longer one.
+            // Send before waking the log thread: the path to a follower's disk is longer.
             self.flush_peers(now);
         }
         if let Some(group) = self.log.next_group(self.node.status().committed) {
-            // With nobody left to serve, the loop would only wait for the disk.
+            // Prefetch only if the reactor would otherwise just wait for the disk.
             let is_idle = self.node.leads()
                 && self.queue.is_empty()
                 && writers.open == writers.waiting

@@ -1,5 +1,5 @@
-//! Snapshots of this node, beside the reactor: the [`thread`] does on the disk what `storage` has
-//! decided, and [`reads`] hands parts of them to clients. [`streams`] converts them for clients.
+//! Snapshot I/O on background threads. The [`thread`] executes the jobs that `storage` issues,
+//! [`reads`] serves snapshot parts to clients, and [`streams`] converts snapshots for clients.
 
 mod reads;
 mod streams;

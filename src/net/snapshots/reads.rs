@@ -1,8 +1,7 @@
 //! The thread that reads snapshots for clients, so that the reactor never waits for it.
 //!
-//! Clients ask for parts, and nothing is kept between two of their requests but the open file. At
-//! most [`READS_MAX`] parts are in memory at once on their way from the disk to a connection; what
-//! else is asked for waits here as the few bytes of its request.
+//! Clients request parts, and only the open file is kept between requests. At most [`READS_MAX`]
+//! parts are in memory between the disk and a connection; further requests wait in a queue.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -20,48 +19,48 @@ use crate::core::{ReplyTo, SnapshotPart};
 use crate::disk::Disk;
 use crate::snapshot::{PartReader, SnapshotError};
 
-/// Parts on their way.
+/// The most reads in flight.
 const READS_MAX: usize = 4;
 
-/// As `nice(1)` counts: a backup is less urgent than serving.
+/// The thread's `nice(1)` value: backups are less urgent than requests.
 const NICENESS: i32 = 5;
 
-/// After so long without a request, the snapshots that were kept open for the next one are closed.
+/// Cached open snapshots are closed after this long without a request.
 const REST_AFTER: Duration = Duration::from_secs(60);
 
-/// What a client wants of the snapshots of this node.
+/// A client's snapshot request.
 #[derive(Clone, Copy, Debug)]
 pub enum Wish {
-    /// One of at least the present state.
+    /// Take a snapshot of at least the current state.
     Take(ReplyTo),
-    /// The same, and nobody waits for it.
+    /// Take a snapshot in the background, without a reply.
     Save,
-    /// A part of one.
+    /// Read a part of a snapshot.
     Read(ReplyTo, SnapshotRead),
-    /// A converted one, of at least the present state.
+    /// Begin a converted stream of at least the current state.
     BeginStream(ReplyTo, Format),
-    /// The next part of that: a `SNAPSHOT_READ`, or `None` for `EXPORT NEXT`.
+    /// Read the stream's next part: a `SNAPSHOT_READ`, or `None` for `EXPORT NEXT`.
     ReadStream(ReplyTo, Option<SnapshotRead>),
 }
 
-/// What has become of a read.
+/// The result of a read.
 #[derive(Debug)]
 pub enum Found {
     /// The part, not longer than asked for.
     Part(SnapshotPart),
-    /// No such snapshot is there.
+    /// The snapshot does not exist.
     Gone,
     /// It cannot be read.
     Failed {
-        /// What is known of it.
+        /// The error code.
         code: ErrorCode,
-        /// In words.
+        /// The error message.
         message: String,
     },
 }
 
 impl Found {
-    /// What the client is told.
+    /// Returns the response for the client.
     pub fn response(&self) -> Response<'_> {
         match self {
             Found::Part(part) => Response::SnapshotPart {
@@ -93,12 +92,12 @@ impl SnapshotReads {
         SnapshotReads { disk, waker, thread: None, waiting: VecDeque::new(), running: 0 }
     }
 
-    /// Has a part read, which is told under `to`.
+    /// Queues a read, whose result goes to `to`.
     pub fn submit(&mut self, to: ReplyTo, read: SnapshotRead) {
         self.waiting.push_back((to, read));
     }
 
-    /// What was read since the last call. Hands the next requests to the thread.
+    /// Returns the results since the last call, and passes the next requests to the thread.
     pub fn take_results(&mut self) -> Vec<Done> {
         let mut done: Vec<Done> = match &self.thread {
             Some((_, results)) => results.try_iter().collect(),
