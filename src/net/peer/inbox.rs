@@ -1,4 +1,4 @@
-//! What has come from a peer and is not done with.
+//! The receive buffer of a peer connection.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -9,17 +9,17 @@ use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 
 use crate::tls::Stream;
 
-/// Room for what comes at once. Frames that do not fit get room of their own.
+/// The buffer size. A larger frame gets its own allocation.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Bytes of one connection, cut into frames.
+/// Splits a connection's bytes into frames.
 ///
-/// Small frames are copied out of the buffer: an Append that is kept must not keep the buffer, and
-/// with it everything that came beside it. A large one is read straight to where it stays.
+/// Small frames are copied out, so that a retained Append does not pin the whole buffer. A large
+/// frame is read directly into its own allocation.
 #[derive(Debug)]
 pub struct Inbox {
     buffer: Box<[u8]>,
-    /// `buffer[start..end]` is not cut yet.
+    /// `buffer[start..end]` is not yet split into frames.
     start: usize,
     end: usize,
     /// The start of a frame that does not fit into the buffer, which is empty then.
@@ -28,14 +28,14 @@ pub struct Inbox {
     large: Option<Vec<u8>>,
 }
 
-/// What one read came to.
+/// The result of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filled {
     /// Bytes, at least one.
     Bytes {
         /// How many.
         count: usize,
-        /// The read took all that it had room for: there may be more.
+        /// The read filled its buffer, so more may be available.
         was_full: bool,
     },
     /// The other side has sent its last byte.
@@ -43,15 +43,15 @@ pub enum Filled {
 }
 
 impl Inbox {
-    /// Nothing has come.
+    /// Creates an empty inbox.
     pub fn new() -> Inbox {
         Inbox { buffer: vec![0; BUFFER_BYTES].into(), start: 0, end: 0, large: None }
     }
 
-    /// Reads once. [`next`](Inbox::next) must have taken all whole frames before.
+    /// Reads once. [`next`](Inbox::next) must have taken all complete frames first.
     ///
     /// # Errors
-    /// What the kernel says of the socket.
+    /// A socket error.
     pub fn fill(&mut self, stream: &mut Stream<impl Read + Write + AsFd>) -> io::Result<Filled> {
         let (space, count) = if let Some(large) = &mut self.large {
             (stream.space_in(large), stream.read_onto(large)?)
@@ -67,10 +67,10 @@ impl Inbox {
         Ok(if count == 0 { Filled::End } else { Filled::Bytes { count, was_full: count == space } })
     }
 
-    /// Takes the next whole frame; `None` when it has not come yet.
+    /// Takes the next complete frame, if any.
     ///
     /// # Errors
-    /// The stream cannot be read on.
+    /// The frame header is invalid.
     pub fn next(&mut self, phase: Phase) -> Result<Option<Bytes>, DecodeError> {
         if let Some(large) = self.large.take_if(|large| large.len() == large.capacity()) {
             return Ok(Some(large.into()));

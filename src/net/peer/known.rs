@@ -1,10 +1,11 @@
-//! Which data directory each voter had when it was met, the highest term that it has said it
-//! remembers, and how much of the log it has said to be durable. A voter that comes with another
-//! directory, or remembers less, may have forgotten votes and entries that the cluster counts on;
-//! it is not let in. Why that never hits a healthy voter: `protocol/src/peer/PEER.md`, "Amnesia".
+//! Detects voters that have lost data. Records each voter's data directory (incarnation), and the
+//! highest term and durable index that it has reported. A voter that returns with another
+//! directory, or with less, may have lost votes and entries that the cluster relies on, so it is
+//! rejected. `protocol/src/peer/PEER.md`, "Amnesia", explains why this never rejects a healthy
+//! voter.
 //!
-//! This is the table; [`known_file`](super::known_file) keeps it on the disk, but for what voters
-//! have acknowledged: that changes with every sync of theirs.
+//! [`known_file`](super::known_file) persists the table, except for the durable indexes, which
+//! change with every sync.
 
 use std::collections::BTreeMap;
 
@@ -13,45 +14,43 @@ use kvorum_protocol::{LogIndex, MemberList, NodeId, Role, Term};
 
 const FIRST_LINE: &str = "kvorum peers 2";
 
-/// What is known of the voters.
+/// The table of known voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     voters: BTreeMap<NodeId, Voter>,
-    /// The same of learners, as this process has met them last. They have promised nothing, until
-    /// they become voters.
+    /// Learners as last seen, in memory only. They are not checked until they become voters.
     learners: BTreeMap<NodeId, Voter>,
-    /// The incarnations of voters that are none any more: clients that began with them know the
-    /// cluster by these. Forgotten with this process.
+    /// Incarnations of former voters, by which older clients recognize the cluster. In memory only.
     former: BTreeMap<NodeId, u64>,
 }
 
-/// What is known of one.
+/// The record of one voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Voter {
-    /// Of its data directory.
+    /// The incarnation of its data directory.
     incarnation: u64,
-    /// The highest that it has said it remembers.
+    /// The highest durable term that it has reported.
     term: Term,
-    /// The highest that it has said to be durable, and its term then: there its log must not end
-    /// before. Forgotten with this process.
+    /// The highest reported durable index, and the term of that report. In that term its log must
+    /// not be shorter. In memory only.
     durable: (Term, LogIndex),
-    /// The process that was let in last, if that was in this life. While a process lives it
-    /// forgets nothing; but what it says on two connections may overtake each other.
+    /// The boot id last admitted by this process. A running process loses nothing, but its reports
+    /// on two connections may arrive out of order.
     boot: Option<u64>,
 }
 
 impl Voter {
-    /// One of which no more is known.
+    /// Creates a record with only the incarnation.
     fn new(incarnation: u64) -> Voter {
         Voter { incarnation, term: Term(0), durable: (Term(0), LogIndex(0)), boot: None }
     }
 }
 
 impl Known {
-    /// Whether `theirs`, which has proved who it is, may be let in by node `own`.
+    /// Checks whether node `own` may admit the authenticated peer `theirs`.
     ///
     /// # Errors
-    /// It may have forgotten what it has promised.
+    /// The peer may have lost votes or acknowledged entries.
     pub fn judge(
         &self,
         own: NodeId,
@@ -63,15 +62,15 @@ impl Known {
         let remembers_all =
             theirs.term >= voter.term && (theirs.term, theirs.durable) >= voter.durable;
         let is_fresh = voter.boot == Some(theirs.boot) || remembers_all;
-        // A learner has promised nothing.
+        // Learners are exempt.
         if is_same && is_fresh || !is_voter(members, theirs.from) {
             return Ok(());
         }
         Err(Rejection::amnesia(own, theirs.from))
     }
 
-    /// Learns what `theirs`, which was let in by node `own`, says of itself and of the others.
-    /// Answers whether any of it is to be kept.
+    /// Records what the peer `theirs`, admitted by node `own`, reports about itself and the others.
+    /// Returns whether the table must be persisted.
     pub fn learn(&mut self, own: NodeId, theirs: &Introduction, members: &MemberList) -> bool {
         let before = self.text();
         for (id, incarnation) in &theirs.known {
@@ -92,9 +91,9 @@ impl Known {
         self.text() != before
     }
 
-    /// The member is a voter from now on, and what it is now must not change any more. `is_met`: it
-    /// is connected; if not, it may have changed since it was met. Answers whether that is to be
-    /// kept.
+    /// Records a promotion to voter, which fixes the member's incarnation. Its learner record is
+    /// kept only if it is connected (`is_met`), since it may be outdated otherwise. Returns whether
+    /// the table must be persisted.
     pub fn promote(&mut self, member: NodeId, is_met: bool) -> bool {
         let before = self.text();
         self.voters.remove(&member);
@@ -104,7 +103,7 @@ impl Known {
         self.text() != before
     }
 
-    /// The member is none any more.
+    /// Removes a member. Returns whether the table must be persisted.
     pub fn forget(&mut self, member: NodeId) -> bool {
         self.learners.remove(&member);
         let Some(voter) = self.voters.remove(&member) else { return false };
@@ -112,7 +111,7 @@ impl Known {
         true
     }
 
-    /// Learns that `member` remembers `term`. Answers whether that is to be kept.
+    /// Records that `term` is durable at `member`. Returns whether the table must be persisted.
     pub fn learn_term(&mut self, member: NodeId, term: Term) -> bool {
         match self.voters.get_mut(&member) {
             Some(voter) if voter.term < term => {
@@ -123,7 +122,7 @@ impl Known {
         }
     }
 
-    /// Learns that the log of `member` never ends before `durable` again in `term`.
+    /// Records that the log of `member` is durable up to `durable` in `term`.
     pub fn learn_durable(&mut self, member: NodeId, term: Term, durable: LogIndex) {
         let voter = self.voters.get_mut(&member);
         if let Some(voter) = voter.or_else(|| self.learners.get_mut(&member)) {
@@ -131,7 +130,7 @@ impl Known {
         }
     }
 
-    /// Whether it has all that `theirs` says of itself.
+    /// Whether the table has the incarnation and term of `theirs`.
     pub fn holds(&self, theirs: &Introduction) -> bool {
         let voter = self.voters.get(&theirs.from);
         voter.is_some_and(|voter| {
@@ -139,7 +138,7 @@ impl Known {
         })
     }
 
-    /// Whether a node has another data directory than the member that it passes for.
+    /// Whether a peer's data directory differs from the one known for its id.
     pub fn is_another(&self, theirs: &Introduction) -> bool {
         let voter = self.voters.get(&theirs.from);
         voter.is_some_and(|voter| voter.incarnation != theirs.incarnation)
@@ -150,13 +149,12 @@ impl Known {
         self.voters.iter().map(|(id, voter)| (*id, voter.incarnation)).collect()
     }
 
-    /// The same, with those of former voters: what tells the cluster from others.
+    /// Returns the incarnations of current and former voters, which identify the cluster.
     pub fn all_incarnations(&self) -> BTreeMap<NodeId, u64> {
         self.former.clone().into_iter().chain(self.incarnations()).collect()
     }
 
-    /// The table as text, with the number of this version: a person can read it, and a checksum
-    /// guards it.
+    /// Encodes the table as readable text, with its version number and a checksum.
     pub fn encode(&self, version: u64) -> String {
         let text = format!("{FIRST_LINE} version {version}\n{}", self.text());
         let crc = crc32fast::hash(text.as_bytes());

@@ -1,9 +1,8 @@
-//! The table of voters on the disk: the file `peers`, written beside the reactor, which must not
-//! wait for the disk.
+//! Persists the table of voters in the file `peers`, on its own thread, so that the reactor never
+//! waits for the disk.
 //!
-//! The file is made once, with room for two versions of the table, and they take turns in it. So
-//! one version stands at any time, and writing the other takes no new space: a full disk must not
-//! keep members out.
+//! The file is preallocated with two slots, which are written alternately. So one version is always
+//! intact, and a write needs no new space: a full disk must not lock members out.
 
 use std::fmt;
 use std::io;
@@ -20,10 +19,10 @@ use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 
 const NAME: &str = "peers";
 
-/// Where it is made before it gets its name.
+/// The file's name while it is being created.
 const TMP_NAME: &str = "peers.tmp";
 
-/// Room for one version, with as many voters as there may be.
+/// The size of one slot, enough for the maximum number of voters.
 const SLOT_BYTES: usize = 2 * BLOCK_BYTES;
 
 const FILE_BYTES: usize = 2 * SLOT_BYTES;
@@ -32,7 +31,7 @@ const FILE_BYTES: usize = 2 * SLOT_BYTES;
 #[derive(Debug)]
 pub struct KnownError {
     path: PathBuf,
-    /// `None` when it holds something else.
+    /// `None` if the contents are corrupt.
     source: Option<io::Error>,
 }
 
@@ -52,10 +51,10 @@ impl fmt::Display for KnownError {
 
 impl std::error::Error for KnownError {}
 
-/// Reads the table; an empty one when there is no file.
+/// Reads the table. Returns an empty one if there is no file.
 ///
 /// # Errors
-/// The file cannot be read, or holds something else.
+/// The file is unreadable or corrupt.
 pub fn load(disk: &dyn Disk) -> Result<Known, KnownError> {
     match newest(disk) {
         Ok(newest) => Ok(newest.map(|(_, known)| known).unwrap_or_default()),
@@ -66,8 +65,8 @@ pub fn load(disk: &dyn Disk) -> Result<Known, KnownError> {
     }
 }
 
-/// The newest version in the file and its number; `None` when there is no file. A crash may have
-/// torn the one that was being written, which did not count; never both.
+/// Returns the newest valid version and its number, or `None` without a file. A crash can tear the
+/// slot being written, which was not yet relied on, but never both.
 fn newest(disk: &dyn Disk) -> io::Result<Option<(u64, Known)>> {
     let bytes = match disk.read(NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -85,8 +84,8 @@ fn newest(disk: &dyn Disk) -> io::Result<Option<(u64, Known)>> {
     newest.map(Some).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Writes the table, on a thread of its own. The thread ends by itself when this is dropped; nobody
-/// waits for it then, because the disk may be stuck, and what is half written does not count.
+/// Writes the table on its own thread. Dropping this ends the thread without joining it, because
+/// the disk may be stuck and a partial write is ignored.
 #[derive(Debug)]
 pub struct KnownFile {
     versions: Sender<Known>,
@@ -94,14 +93,14 @@ pub struct KnownFile {
 }
 
 impl KnownFile {
-    /// Starts the thread, which makes the file if there is none. `waker` interrupts the reactor's
-    /// poll when something is written.
+    /// Starts the thread, which creates the file if needed. `waker` interrupts the reactor's poll
+    /// after each write.
     ///
     /// # Errors
-    /// When the operating system gives no thread.
+    /// The thread cannot be started.
     pub fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<KnownFile> {
         let (versions, waiting) = channel();
-        // What a process before has written, it may not have synced.
+        // Start empty: the previous process may not have synced its last write.
         let durable = Arc::new(Mutex::new(Known::default()));
         let theirs = Arc::clone(&durable);
         let run = move || write_all(&*disk, &waiting, &theirs, &waker);
@@ -109,13 +108,13 @@ impl KnownFile {
         Ok(KnownFile { versions, durable })
     }
 
-    /// Has the table written.
+    /// Queues the table for writing.
     pub fn submit(&mut self, known: &Known) {
         let sent = self.versions.send(known.clone());
         sent.expect("the thread runs until this is dropped");
     }
 
-    /// Whether what this voter says of itself is durable.
+    /// Whether this voter's incarnation and term are durable.
     pub fn holds(&self, theirs: &Introduction) -> bool {
         lock(&self.durable).holds(theirs)
     }
@@ -125,13 +124,13 @@ fn lock(durable: &Mutex<Known>) -> MutexGuard<'_, Known> {
     durable.lock().expect("neither side panics while it holds the table")
 }
 
-/// The thread: writes the newest version that waits, until there are no more.
+/// The thread's loop: writes the newest queued version until the channel closes.
 fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>, waker: &Waker) {
     let complain = |error: &io::Error| {
         let path = disk.path(NAME);
         log::error!("{}: can not write it: {error}: {}", path.display(), advice(error));
     };
-    // At once: when there is something to write, the disk may be full.
+    // Create the file now: the disk may be full by the first write.
     let mut file = File::open(disk).inspect_err(complain).ok();
     while let Ok(known) = waiting.recv() {
         let known = waiting.try_iter().last().unwrap_or(known);
@@ -140,7 +139,7 @@ fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>,
             None => File::open(disk).and_then(|opened| file.insert(opened).write(&known)),
         };
         if let Err(error) = written {
-            // Whoever is to be let in has to wait; the next who comes has it tried again.
+            // Pending handshakes keep waiting; the next one retries the write.
             complain(&error);
             continue;
         }
@@ -165,7 +164,7 @@ impl File {
             return Ok(File { file: disk.open(NAME)?, version });
         }
         let file = disk.create_zeroed(TMP_NAME, FILE_BYTES as u64)?;
-        // One version must stand, or a torn first write would look like damage.
+        // One version must be valid, or a torn first write would look like corruption.
         let mut made = File { file, version: 0 };
         made.write_version(0, &Known::default())?;
         disk.rename(TMP_NAME, NAME)?;

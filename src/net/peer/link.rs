@@ -17,48 +17,48 @@ use super::outbox::Outbox;
 use crate::core::{Instant, Violation};
 use crate::tls::{self, Session, Stream};
 
-/// Unsent bytes beyond which a connection is given up: the other side does not read. What it
-/// misses is repeated when it is back. On the bulk lane the core keeps far below this.
+/// Unsent bytes beyond which a connection is dropped because the peer does not read. Lost messages
+/// are resent after it reconnects. On the bulk lane the core stays far below this.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
 const BULK_BYTES_MAX: usize = 256 << 20;
 
-/// How far a connection is.
+/// The state of a connection.
 #[derive(Debug)]
 pub enum Stage {
-    /// Dialed; the kernel is at it.
+    /// Dialed; the TCP connect is in progress.
     Connecting,
-    /// Dialed; the two sides get to know each other.
+    /// Dialed; in the handshake.
     Dialing(Dialer),
-    /// Accepted; the two sides get to know each other.
+    /// Accepted; in the handshake.
     Accepting(Acceptor),
-    /// Messages.
+    /// Carries messages.
     Open,
 }
 
-/// Who opened it.
+/// Which side opened a connection.
 #[derive(Clone, Debug)]
 pub enum Origin {
     /// This node, to send on it.
     Dialed {
-        /// Whom it called.
+        /// The member that was dialed.
         member: NodeId,
-        /// For which messages.
+        /// The lane.
         lane: Lane,
-        /// The other side's process, once it is known.
+        /// The peer's boot id, once known.
         boot: Option<u64>,
     },
-    /// Another node, to be heard on it; who, once it is known.
+    /// Another node, to send to this one. The caller is known after the handshake.
     Accepted(Option<Caller>),
 }
 
-/// Who called.
+/// The peer of an accepted connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// Which member.
+    /// The member.
     pub member: NodeId,
-    /// For which messages.
+    /// The lane.
     pub lane: Lane,
-    /// Its process.
+    /// The boot id of its process.
     pub boot: u64,
     /// Counts the connections of that process.
     pub epoch: u64,
@@ -73,21 +73,21 @@ pub enum End {
     Broken(io::Error),
     /// The other side closed it.
     Closed,
-    /// TLS has not come about, or has broken.
+    /// TLS has failed.
     Tls(tls::Failure),
     /// The other side has not answered in TLS.
     NoTls,
     /// The other side speaks TLS, and this node does not.
     InTls,
-    /// What came is not what peers say.
+    /// The input is not the peer protocol.
     Malformed(DecodeError),
-    /// It is, but no correct node says it now.
+    /// A well-formed message that no correct node would send now.
     Violation(Violation),
     /// This node refuses the other.
     Refuses(Rejection),
     /// The other refuses this node.
     Refused {
-        /// Why.
+        /// The reason.
         refusal: Rejection,
         /// Whether it is known to come from a member.
         is_authentic: bool,
@@ -98,9 +98,9 @@ pub enum End {
     Unread,
     /// A newer connection takes its place, or it leads to a process that is gone.
     Replaced,
-    /// The other side is no member any more.
+    /// The peer is no longer a member.
     Left,
-    /// Too many strangers wait, and of those that have shown the least this one has waited longest.
+    /// Too many handshakes are pending, and this one is the oldest of the least advanced.
     Crowded,
 }
 
@@ -155,16 +155,16 @@ impl fmt::Display for End {
     }
 }
 
-/// What an accepted connection has shown of being a member's.
+/// How far an accepted connection has authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Credit {
-    /// Nothing: it has not said HELLO.
+    /// It has not sent HELLO.
     None,
-    /// That it speaks TLS.
+    /// It has started a TLS handshake.
     Speaks,
-    /// It has introduced itself as a member would.
+    /// It has sent HELLO, or completed the TLS handshake.
     Introduced,
-    /// It has proved who it is.
+    /// It is authenticated.
     Proved,
 }
 
@@ -173,19 +173,19 @@ pub enum Credit {
 pub struct Link {
     /// Its token.
     pub id: u64,
-    /// Where the other side is, for logs.
+    /// The peer's address, for logs.
     pub address: String,
-    /// Who opened it.
+    /// Which side opened it.
     pub origin: Origin,
-    /// How far it is.
+    /// Its state.
     pub stage: Stage,
-    /// Who the other side has proved to be, while what it says of itself is on its way to the disk.
+    /// The authenticated peer, while its record is being persisted.
     pub judged: Option<Introduction>,
     /// When the stage must be over; `NEVER` once it is open.
     pub deadline: Instant,
-    /// What is to be sent.
+    /// The send queue.
     pub outbox: Outbox,
-    /// Accepted, and its first bytes have not told yet whether it speaks TLS.
+    /// Accepted, and TLS detection is still pending.
     pub is_new: bool,
     /// Whether it is in the list of those with something to do.
     pub queued: bool,
@@ -193,7 +193,7 @@ pub struct Link {
     pub dirty: bool,
     stream: Stream<TcpStream>,
     inbox: Inbox,
-    /// The socket may hold input: set by the kernel's edge, cleared by a read that says otherwise.
+    /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
     /// The kernel has announced the end of input: no shortcut may skip the read that sees it.
     end_announced: bool,
@@ -201,7 +201,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// A connection at its beginning.
+    /// Creates a link in its initial stage.
     pub fn new(
         stream: TcpStream,
         id: u64,
@@ -215,7 +215,7 @@ impl Link {
             id,
             address,
             origin,
-            // A socket that is not connected yet will say when it is.
+            // A connecting socket becomes writable when it is connected.
             writable: !matches!(stage, Stage::Connecting),
             stage,
             judged: None,
@@ -236,11 +236,10 @@ impl Link {
         self.stream.socket_mut()
     }
 
-    /// Whether the other side speaks TLS, as it has called; `None` while too little has come to
-    /// know.
+    /// Peeks whether the caller uses TLS. `None` until enough bytes have arrived.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The connection has ended.
     pub fn calls_in_tls(&mut self) -> Result<Option<bool>, End> {
         let mut begin = [0; TLS_MARK_BYTES];
         let count = match self.stream.socket().peek(&mut begin) {
@@ -254,27 +253,27 @@ impl Link {
         if told.is_none() && self.end_announced {
             return Err(End::Closed);
         }
-        // More announces itself.
+        // Further bytes raise a new event.
         self.readable &= told.is_some();
         Ok(told)
     }
 
-    /// Goes on in TLS.
+    /// Switches to TLS.
     pub fn secure(&mut self, session: Session) {
         self.stream.secure(session);
     }
 
-    /// Whether TLS is spoken.
+    /// Whether the link uses TLS.
     pub fn is_secured(&self) -> bool {
         self.stream.session().is_some()
     }
 
-    /// Whether TLS is to be spoken, and it is not known yet that the other side is a node.
+    /// Whether the TLS handshake is in progress.
     pub fn is_securing(&self) -> bool {
         self.stream.session().is_some_and(Session::is_handshaking)
     }
 
-    /// What it has shown of being a member's.
+    /// Returns how far the peer has authenticated.
     pub fn credit(&self) -> Credit {
         match &self.stage {
             _ if self.judged.is_some() => Credit::Proved,
@@ -286,18 +285,18 @@ impl Link {
         }
     }
 
-    /// The kernel says that something has changed.
+    /// Records a readiness event.
     pub fn on_event(&mut self, event: &Event) {
         self.readable |= event.is_readable();
         self.end_announced |= event.is_read_closed() || event.is_error();
-        // A broken connection is "writable": the write then says how it ended.
+        // Treat a broken connection as writable: the write then returns the error.
         self.writable |= event.is_writable() || event.is_error();
     }
 
-    /// Whether the kernel has connected it.
+    /// Whether the TCP connect has completed.
     ///
     /// # Errors
-    /// It could not.
+    /// The connect has failed.
     pub fn is_connected(&mut self) -> io::Result<bool> {
         let socket = self.stream.socket();
         if let Some(error) = socket.take_error()? {
@@ -307,8 +306,8 @@ impl Link {
             return Ok(false);
         }
         match socket.peer_addr() {
-            // Nobody listens there, and the kernel happened to choose that very port for this
-            // side: TCP connects the socket with itself.
+            // A TCP self-connect: the port has no listener, and the kernel chose it as the source
+            // port.
             Ok(peer) if socket.local_addr()? == peer => Err(ErrorKind::ConnectionRefused.into()),
             Ok(_) => Ok(true),
             Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
@@ -326,16 +325,16 @@ impl Link {
         self.inbox.is_unfinished()
     }
 
-    /// Reads once; answers how many bytes have come.
+    /// Reads once, and returns the byte count.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The connection has ended.
     pub fn fill(&mut self) -> Result<usize, End> {
         match self.inbox.fill(&mut self.stream) {
             Ok(Filled::End) => Err(End::Closed),
             Ok(Filled::Bytes { count, was_full }) => {
-                // A short read has emptied the socket; but the end of input is not announced
-                // twice.
+                // A short read has drained the socket. But keep reading after a hang-up event,
+                // which is not repeated.
                 self.readable = was_full || self.end_announced || self.stream.has_more();
                 Ok(count)
             }
@@ -344,7 +343,7 @@ impl Link {
                 Ok(0)
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(0),
-            // A process that is killed does not say that it ends TLS.
+            // A killed process sends no TLS `close_notify`.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(End::Closed),
             Err(error) => Err(error.into()),
         }
@@ -377,7 +376,7 @@ impl Link {
         if self.outbox.len() > max { Err(End::Unread) } else { Ok(()) }
     }
 
-    /// Whether the kernel has taken all that TLS has made of what was sent.
+    /// Flushes buffered TLS output. Returns false if the socket would block.
     fn flush(&mut self) -> io::Result<bool> {
         match self.stream.flush() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
@@ -385,9 +384,9 @@ impl Link {
         }
     }
 
-    /// Sends last words, if the kernel takes them now.
+    /// Sends the remaining output without blocking, and shuts down the write side.
     pub fn take_leave(&mut self) {
-        // Whoever misses them sees that the connection is closed.
+        // Best effort: the peer sees the close in any case.
         let _ = self.send();
         let _ = self.stream.socket().shutdown(Shutdown::Write);
     }

@@ -1,4 +1,4 @@
-//! How connections with members begin: dialing, accepting, and the handshake.
+//! Establishes peer connections: dialing, accepting and the handshake.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,26 +22,26 @@ use super::socket::prepare;
 use crate::core::{Instant, Node, Now};
 use crate::net::listener::Accepted;
 
-/// How long the kernel may take to connect. It repeats itself after a second; so do we, and are
-/// sooner there when the network is.
+/// The connect timeout. The kernel retransmits a SYN after one second and then backs off, so
+/// redialing recovers sooner.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// How long two nodes may take to know each other.
+/// The handshake timeout.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a member may take to call a node that has reached it. It tries twice a second.
+/// How long a reachable member may take to connect back. It retries twice a second.
 const CALL_BACK_MAX: Duration = Duration::from_secs(3);
 
 /// Connections accepted in one turn.
 const ACCEPTS_PER_TURN: usize = 16;
 
-/// When accepting fails for a reason that only time can mend.
+/// Delay before accepting again after an error.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 impl Peers {
     // Dialing
 
-    /// Dials whoever is due.
+    /// Dials the lanes whose backoff has elapsed.
     pub(super) fn dial_due(&mut self, now: &Now, node: &mut Node) {
         let is_due = |route: &&Route| route.deadline() <= now.monotonic;
         let due: Vec<NodeId> = self.routes.values().filter(is_due).map(|r| r.member).collect();
@@ -56,7 +56,7 @@ impl Peers {
         }
     }
 
-    /// Says who does not find this node, though it finds them: it hears nothing of them then.
+    /// Warns about reachable members that do not connect back, and so cannot send to this node.
     pub(super) fn miss_callers(&mut self, now: &Now) {
         for route in self.routes.values_mut() {
             if route.expected_at > now.monotonic {
@@ -87,7 +87,7 @@ impl Peers {
         }
     }
 
-    /// Goes on with those whose names have been looked up.
+    /// Connects to the members whose names are resolved.
     pub(super) fn take_resolved(&mut self, now: &Now, node: &mut Node) {
         for resolved in self.resolver.take() {
             let (member, lane) = (resolved.member, resolved.lane);
@@ -148,7 +148,7 @@ impl Peers {
         self.registry.register(stream, token, Interest::READABLE | Interest::WRITABLE)
     }
 
-    /// A dialed connection is there: says HELLO.
+    /// Sends HELLO on a newly connected link.
     pub(super) fn greet(&mut self, link: &mut Link, now: &Now) {
         let Origin::Dialed { member, lane, .. } = link.origin else {
             unreachable!("what is accepted is connected")
@@ -162,9 +162,9 @@ impl Peers {
         link.deadline = now.monotonic.after(HANDSHAKE_MAX);
     }
 
-    // Members that come and go
+    // Membership changes
 
-    /// Dials whoever has become a member, and leaves those who are none any more.
+    /// Adds routes for new members, and disconnects removed ones.
     pub(super) fn follow_members(&mut self, now: &Now, node: &mut Node) {
         if let Some(changes) = self.roster.follow(node) {
             self.take_changes(changes, now);
@@ -204,7 +204,8 @@ impl Peers {
         }
     }
 
-    /// The connections with a member end. If it calls again it is told why.
+    /// Closes all connections to a removed member. If it reconnects, the rejection gives the
+    /// reason.
     fn leave(&mut self, member: NodeId, now: &Now, node: &mut Node) {
         self.routes.remove(&member);
         let is_its_own = |link: &Link| match link.origin {
@@ -220,7 +221,7 @@ impl Peers {
 
     // Accepting
 
-    /// Lets callers in, as far as the handshake.
+    /// Accepts pending connections, and starts their handshakes.
     pub(super) fn accept(&mut self, now: &Now, node: &mut Node) {
         if self.accept_at.is_none_or(|at| at > now.monotonic) {
             return;
@@ -267,7 +268,7 @@ impl Peers {
         }
         let id = self.next_id();
         self.register(&mut stream, id)?;
-        // Whom it speaks to, on which lane and how, the acceptor learns from the caller.
+        // The acceptor learns the actual peer, lane and version from the caller.
         let own = self.introduction(self.id, Lane::Control, VERSION);
         let stage = Stage::Accepting(Acceptor::new(own, self.secret.clone()));
         let deadline = now.monotonic.after(HANDSHAKE_MAX);
@@ -338,15 +339,16 @@ impl Peers {
                     Stage::Accepting(acceptor) => acceptor.theirs(),
                     Stage::Connecting | Stage::Open => None,
                 };
-                // Another cluster that was configured alike may live where a member was.
+                // The rejection may come from an identically configured cluster at the member's old
+                // address.
                 let is_another = theirs.is_some_and(|theirs| self.known.is_another(&theirs));
                 Err(End::Refused { refusal, is_authentic: is_authentic && !is_another })
             }
         }
     }
 
-    /// Decides whether the other side, which is who it says, is welcome. If so, it is let in as
-    /// soon as what it says of itself is durable here: it must not be forgotten before it counts.
+    /// Decides whether to admit an authenticated peer. Admission waits until the peer's incarnation
+    /// and term are durable here, so that a restart cannot lose them after its votes have counted.
     fn judge(
         &mut self,
         link: &mut Link,
@@ -368,7 +370,7 @@ impl Peers {
             return Err(End::Refuses(refusal));
         }
         let is_news = self.known.learn(self.id, &theirs, self.roster.list());
-        // Of a learner nothing is kept. What others say beside does not matter to this one.
+        // Learners are not persisted. Only this peer's own record must be durable first.
         let is_safe = !self.known.holds(&theirs) || self.known_file.holds(&theirs);
         if is_news || !is_safe {
             self.known_file.submit(&self.known);
@@ -380,14 +382,14 @@ impl Peers {
         Ok(())
     }
 
-    /// Lets those in who have waited for the disk.
+    /// Admits the peers whose records have become durable.
     pub(super) fn let_in_judged(&mut self, now: &Now, node: &mut Node) {
         let is_safe =
             |link: &&Link| link.judged.as_ref().is_some_and(|theirs| self.known_file.holds(theirs));
         let links = self.links.values().map(Box::as_ref);
         let ids: Vec<u64> = links.filter(is_safe).map(|link| link.id).collect();
         for id in ids {
-            // One that was let in may have ended another.
+            // Admitting one link may have closed another.
             let Some(mut link) = self.links.remove(&id) else { continue };
             let theirs = link.judged.take().expect("filtered above");
             let let_in = self.let_in(&mut link, &theirs, now, node).and_then(|()| link.send());
@@ -415,7 +417,7 @@ impl Peers {
         Ok(())
     }
 
-    /// An accepted connection is a member's: messages may come.
+    /// Opens an accepted connection for messages.
     fn welcome(
         &mut self,
         link: &mut Link,
@@ -428,7 +430,7 @@ impl Peers {
         };
         let Introduction { from: member, lane, boot, epoch, version, .. } = *theirs;
         let caller = Caller { member, lane, boot, epoch, version };
-        // It may know of a newer list, which has it in it: then it says itself where it is.
+        // An unknown peer may be in a newer member list; use the address that it advertises.
         if !self.routes.contains_key(&member) && self.routes.len() >= MEMBERS_MAX {
             return Err(End::Crowded);
         }
@@ -463,7 +465,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Whether the link that stands is newer than the one that `caller` asks for.
+    /// Whether the existing link is at least as new as that of `caller`.
     fn is_newer(&self, standing: u64, caller: &Caller) -> bool {
         let origin = self.links.get(&standing).map(|link| &link.origin);
         matches!(
@@ -473,8 +475,8 @@ impl Peers {
         )
     }
 
-    /// Ends the connections with a process of the member that is gone: a new one has called. And
-    /// those on which this one was taken for its predecessor, of an older release.
+    /// Closes the links to a member's previous process after a new one has called. Also closes
+    /// dialed links that use an older protocol version than the caller.
     fn end_older(&mut self, caller: &Caller, now: &Now, node: &mut Node) {
         let speaks_more = |lane| {
             let route = self.routes.get(&caller.member);
@@ -495,7 +497,7 @@ impl Peers {
         }
     }
 
-    /// Whether a process that is connected with this one speaks a newer version than that.
+    /// Whether the same process already uses a newer version than `theirs` on an accepted link.
     fn speaks_newer(&self, theirs: &Introduction) -> bool {
         self.links.values().any(|link| {
             matches!(
@@ -506,7 +508,7 @@ impl Peers {
         })
     }
 
-    /// A dialed connection may be used.
+    /// Opens a dialed connection for messages.
     fn joined(&mut self, link: &mut Link, now: &Now, node: &mut Node) -> Result<(), End> {
         let (&Origin::Dialed { member, lane, .. }, Stage::Dialing(dialer)) =
             (&link.origin, &link.stage)
@@ -520,7 +522,7 @@ impl Peers {
         link.stage = Stage::Open;
         link.deadline = Instant::NEVER;
         if lane == Lane::Control {
-            // It may have grown since HELLO.
+            // The durable term may have grown since HELLO.
             let term = self.durable.term;
             link.outbox.append(|out| wire::encode_durable(term, LogIndex(0), out));
         }

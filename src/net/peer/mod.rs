@@ -1,9 +1,9 @@
-//! The other members of the cluster: sockets, handshakes, and messages on their way.
+//! Connections to the other cluster members: sockets, handshakes and message transport.
 //!
-//! Read [`peers`] first: it is what the reactor's turn calls. Each other member has a [`route`]:
-//! the two connections that this node dials, on which it sends, and the two that it has accepted,
-//! on which it receives. A [`link`] is one connection of either sort, with its `inbox` and
-//! `outbox`, and `security` its TLS. What is said on it stands in `protocol/src/peer/PEER.md`.
+//! Read [`peers`] first: it is the reactor's interface. Each other member has a [`route`]: two
+//! dialed connections for sending, and two accepted ones for receiving. A [`link`] is one
+//! connection of either kind, with an `inbox` and an `outbox`; `security` adds TLS. The wire
+//! protocol is in `protocol/src/peer/PEER.md`.
 
 mod inbox;
 mod keepalive;

@@ -1,15 +1,15 @@
-//! Members that have moved. Who is a member is what the log says; where the members are is only
-//! where to look for them. So a cluster whose addresses have all changed finds itself again:
+//! Member address changes. The log defines membership, but its addresses are only hints, so a
+//! cluster can reconnect even if all of them have changed:
 //!
-//! - a member is dialed where it says that it is, where `--member` says so, and where the log says
-//!   so, in turn, until one of them leads to it. Whoever answers there has to prove that it is of
-//!   the same cluster, the node that was called, and the data directory that is known;
-//! - a member says where it is: at `--advertise` and `--peer-advertise`, else at its own entry of
-//!   `--member`, else where the log says;
-//! - a leader that is connected with a member where that says to be writes it into the log, as an
-//!   ordinary member list with the same members in the same roles.
+//! - A member is dialed in turn at its advertised address, its `--member` address and its address
+//!   in the log, until one works. The peer must prove the same cluster, the expected node id and
+//!   the known data directory.
+//! - A member advertises `--advertise` and `--peer-advertise`, else its own `--member` entry, else
+//!   its address in the log.
+//! - A leader that is connected to a member at its advertised address writes that address to the
+//!   log, as an ordinary member list with unchanged members and roles.
 //!
-//! So the log never follows a configuration that leads to nobody, or to another cluster.
+//! So the log never adopts an address that is unreachable or belongs to another cluster.
 
 use kvorum_protocol::peer::{Introduction, Reason};
 use kvorum_protocol::{MemberList, NodeId};
@@ -20,8 +20,8 @@ use super::route::{DialState, LANES, Said};
 use crate::core::{Node, Now};
 
 impl Peers {
-    /// Where this node says that it is: as long as the log does not say so, with its place for
-    /// clients.
+    /// Returns the address to advertise. It includes the client address while the log has other
+    /// addresses.
     pub(super) fn own_place(&self) -> String {
         let logged = self.roster.list().get(self.id);
         let is_logged = logged.is_none_or(|logged| {
@@ -33,7 +33,7 @@ impl Peers {
         }
     }
 
-    /// A member has called, and says where it is. If that is news it is to be reached there.
+    /// Records the address that a calling member advertises, and redials there if it is new.
     pub(super) fn hear_place(&mut self, theirs: &Introduction, now: &Now, node: &mut Node) {
         let (client, peer) = theirs.places();
         let said = Said { client: client.map(str::to_owned), peer: peer.to_owned() };
@@ -54,9 +54,9 @@ impl Peers {
         }
     }
 
-    /// As the leader, writes into the log who has moved.
+    /// On the leader, writes changed member addresses to the log.
     pub(super) fn log_moves(&mut self, now: &Now, node: &mut Node) {
-        // One that is alone says where it is before it serves.
+        // A single node logs its address before it serves.
         if !node.leads() || node.is_alone() {
             return;
         }
@@ -70,7 +70,7 @@ impl Peers {
         }
     }
 
-    /// The members where they are by now, if the log says anything else.
+    /// Returns the member list with the verified new addresses, if any differ from the log.
     fn moved_list(&self) -> Option<MemberList> {
         let list = self.roster.list();
         let mut moves: Vec<(NodeId, &str, &str)> = Vec::new();
@@ -86,15 +86,15 @@ impl Peers {
                 moves.push((member.id, client, peer));
             }
         }
-        // Two that have changed places can only be written together; and one whose new place is
-        // still that of a silent member must not keep the others from being written.
+        // Two members that swap addresses must be logged together. Otherwise log one move, so that
+        // a clash with an unreachable member's address does not block the rest.
         let all = list.with_places(&moves);
         let one = || moves.iter().find_map(|one| list.with_places(std::slice::from_ref(one)));
         if moves.is_empty() { None } else { all.or_else(one) }
     }
 
-    /// Whether the node of another cluster answers wherever `--member` leads, while this node does
-    /// not know yet whether its data directory belongs to the cluster that is configured.
+    /// Whether every `--member` address leads to another cluster, while it is still unconfirmed
+    /// that this data directory belongs to the configured one.
     pub(super) fn is_of_another_cluster(&mut self, member: NodeId, end: &End) -> bool {
         let (End::Refused { refusal, .. } | End::Refuses(refusal)) = end else { return false };
         let Some(route) = self.routes.get_mut(&member) else { return false };

@@ -1,4 +1,4 @@
-//! What is on its way to a peer.
+//! The send queue of a peer connection.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
@@ -6,11 +6,10 @@ use std::io::{self, ErrorKind, IoSlice, Write};
 use bytes::Bytes;
 use kvorum_protocol::peer::{Message, wire};
 
-/// Batches from here on are sent from where they are; smaller ones are cheaper to copy than to
-/// name.
+/// Batches of at least this size are sent by reference. Smaller ones are cheaper to copy.
 const SHARED_BYTES_MIN: usize = 8 << 10;
 
-/// How many pieces one write names.
+/// The most slices in one vectored write.
 const PIECES_MAX: usize = 64;
 
 /// A buffer larger than this is given back to the allocator when it is sent.
@@ -78,10 +77,10 @@ impl Outbox {
         self.bytes
     }
 
-    /// Sends what the kernel takes. False when it takes no more for now; it will say when.
+    /// Sends as much as possible. Returns false if the socket would block.
     ///
     /// # Errors
-    /// What the kernel says of the socket: the connection is over.
+    /// A socket error, which ends the connection.
     pub fn send(&mut self, socket: &mut impl Write) -> io::Result<bool> {
         while self.bytes > 0 {
             let mut slices = [IoSlice::new(&[]); PIECES_MAX];

@@ -1,5 +1,5 @@
-//! The other members, as the reactor's turn sees them: [`Peers::receive`] what has come,
-//! [`Peers::send`] what the core says, [`Peers::flush`] once at the end.
+//! The reactor's interface to the other members. Each turn calls [`Peers::receive`] for incoming
+//! messages, [`Peers::send`] for the core's messages, and finally [`Peers::flush`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,14 +31,14 @@ use crate::tls::Handshakes;
 /// so large.
 const PEER_TOKEN: u64 = 1 << 31;
 
-/// What one link may bring in a turn before the others have theirs.
+/// Bytes read from one link per turn.
 const READ_BUDGET_BYTES: usize = 4 << 20;
 
-/// Accepted connections that are still in their handshake. When there are more, the one that has
-/// waited longest has to go: a member is through long before.
+/// The most accepted connections in their handshake. Beyond that the least advanced, oldest one is
+/// closed; a real member finishes long before.
 pub(super) const STRANGERS_MAX: usize = 16;
 
-/// How many descriptors the connections with `others` members need, and a few for strangers.
+/// Returns the descriptors needed for `others` members, plus pending handshakes.
 pub fn descriptors(others: usize) -> u64 {
     (4 * others + STRANGERS_MAX + 2) as u64
 }
@@ -48,64 +48,62 @@ pub fn is_peer(token: u64) -> bool {
     token & PEER_TOKEN != 0
 }
 
-/// What there is to know before anybody is met.
+/// The initial peer configuration.
 pub struct PeersConfig {
     /// This node.
     pub id: NodeId,
     /// All members.
     pub members: MemberList,
-    /// Where that list stands in the log of the cluster that this node joins; 0 for one whose own
-    /// log says it.
+    /// The log index of that list, if this node is joining; otherwise 0.
     pub told_index: LogIndex,
-    /// This node, where others are told to find it.
+    /// This node, with its advertised addresses.
     pub place: Member,
-    /// The members where the configuration has them; they may have moved since the log said where
-    /// they are.
+    /// The configured members, whose addresses may be newer than those in the log.
     pub configured: Option<MemberList>,
-    /// Whether the configuration and the log have no place in common: the data directory may be
-    /// another cluster's.
+    /// Whether the configuration and the log share no address, so that the data directory may
+    /// belong to another cluster.
     pub is_doubtful: bool,
     /// The cluster that the data directory belongs to.
     pub cluster: ClusterId,
     /// The incarnation of the data directory.
     pub incarnation: u64,
-    /// How the log ends, durably.
+    /// The durable log tail.
     pub durable: LogTail,
-    /// What is known of the voters.
+    /// The table of known voters.
     pub known: Known,
-    /// What members prove to each other.
+    /// The cluster secret.
     pub secret: Option<Secret>,
-    /// TLS with them; `None`: none is spoken.
+    /// Peer TLS, if enabled.
     pub security: Option<Security>,
-    /// Where members call.
+    /// The peer port.
     pub listener: Listener,
     /// Whether to print each message.
     pub trace: bool,
-    /// Where this node answers over HTTP; 0: nowhere.
+    /// This node's HTTP port; 0 for none.
     pub http_port: u16,
     /// The data directory.
     pub disk: Arc<dyn Disk>,
 }
 
-/// All connections with other members, and with strangers that may become one.
+/// All peer connections, including those that are not yet authenticated.
 #[derive(Debug)]
 pub struct Peers {
     pub(super) id: NodeId,
     pub(super) roster: Roster,
-    /// This node, where others are told to find it.
+    /// This node, with its advertised addresses.
     pub(super) place: Member,
-    /// See [`PeersConfig::is_doubtful`]; over when another member is met.
+    /// See [`PeersConfig::is_doubtful`]. Cleared by the first connection to a member.
     pub(super) is_doubtful: bool,
-    /// The member list that a leader is to write because members have moved, if it is to write
-    /// one; `None` when that is to be found out again.
+    /// The cached member list with new addresses that the leader must log, if any. The outer `None`
+    /// means that it must be recomputed.
     pub(super) moved: Option<Option<MemberList>>,
     pub(super) cluster: ClusterId,
     pub(super) incarnation: u64,
-    /// Drawn for this process.
+    /// A random id of this process.
     pub(super) boot: u64,
     /// Counts the connections that it has dialed.
     pub(super) epoch: u64,
-    /// How the log ends, durably.
+    /// The durable log tail.
     pub(super) durable: LogTail,
     pub(super) secret: Option<Secret>,
     pub(super) security: Option<Security>,
@@ -114,12 +112,12 @@ pub struct Peers {
     pub(super) http_port: u16,
     pub(super) known: Known,
     pub(super) known_file: KnownFile,
-    /// Another member knows that this node has forgotten what it has promised, or was removed.
+    /// A fatal rejection: this node has lost data, was removed, or belongs to another cluster.
     verdict: Option<Rejection>,
     trace: bool,
     pub(super) registry: Registry,
     pub(super) listener: Listener,
-    /// When to accept again; `None` while nobody is known to wait.
+    /// When to accept next; `None` while no connection is known to be pending.
     pub(super) accept_at: Option<Instant>,
     pub(super) resolver: Resolver,
     /// One for each other member.
@@ -127,7 +125,7 @@ pub struct Peers {
     pub(super) links: BTreeMap<u64, Box<Link>>,
     /// Holds `links` while they are lent to the watchdog.
     pub(super) shared_links: SharedLinks,
-    /// Who is no member any more, but leads until it has handed over.
+    /// Removed members, which stay connected while they are still the leader.
     pub(super) leaving: Vec<NodeId>,
     links_made: u32,
     /// Links with something to do, each at most once.
@@ -138,11 +136,11 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Begins to listen and to dial. `listener` is the token of the listening socket; `waker`
+    /// Starts listening and dialing. `listener` is the token of the listening socket; `waker`
     /// interrupts the poll.
     ///
     /// # Errors
-    /// What the operating system refuses.
+    /// A system call fails.
     pub fn start(
         mut config: PeersConfig,
         registry: Registry,
@@ -190,25 +188,24 @@ impl Peers {
         })
     }
 
-    /// The incarnations of the data directories of all that are voters or were, as far as they are
-    /// known.
+    /// Returns the known incarnations of current and former voters.
     pub fn incarnations(&self) -> BTreeMap<NodeId, u64> {
         self.known.all_incarnations()
     }
 
-    /// Where a member answers over HTTP, on the host that serves its clients.
+    /// Returns a member's HTTP port, which is on the host of its client address.
     pub fn http_port(&self, member: NodeId) -> Option<u16> {
         self.routes.get(&member).map(|route| route.http_port).filter(|port| *port != 0)
     }
 
-    // What the kernel says
+    // Readiness events
 
-    /// Somebody waits to be accepted.
+    /// Records that a connection is pending on the peer port.
     pub fn on_caller(&mut self, now: &Now) {
         self.accept_at = Some(now.monotonic);
     }
 
-    /// Something has happened to a link; `token` is a peer's.
+    /// Records a readiness event for the link `token`.
     pub fn on_event(&mut self, token: u64, event: &Event) {
         let Some(link) = self.links.get_mut(&token) else { return };
         link.on_event(event);
@@ -233,7 +230,7 @@ impl Peers {
 
     // The turn
 
-    /// Hands the core what has come, and keeps the connections alive.
+    /// Passes received messages to the core, and maintains the connections.
     pub fn receive(&mut self, now: &Now, node: &mut Node) {
         self.follow_members(now, node);
         self.handshakes.begin_turn();
@@ -250,7 +247,7 @@ impl Peers {
         self.log_moves(now, node);
     }
 
-    /// Puts a message on its way, or drops it when there is none.
+    /// Queues a message, or drops it if the member is not connected.
     pub fn send(&mut self, now: &Now, to: NodeId, message: &Message) {
         let Some(route) = self.routes.get_mut(&to) else { return };
         let Some(id) = route.open_link(message.lane()) else { return };
@@ -260,7 +257,7 @@ impl Peers {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.outbox.push(message);
         mark_dirty(link, &mut self.dirty);
-        // A leader gets no chance to acknowledge what it has itself: it says so beside.
+        // A leader sends no acknowledgements, so it reports its durable index with the heartbeat.
         let LogTail { term, last } = self.durable;
         let told = &mut route.told_durable;
         if matches!(message, Message::Heartbeat { term: led, .. } if *led == term) && *told < last {
@@ -269,8 +266,7 @@ impl Peers {
         }
     }
 
-    /// The log is durable up to this state. Tells the others which term this node remembers, when
-    /// that has grown.
+    /// Records the durable log tail, and reports a higher term to the other members.
     pub fn set_durable(&mut self, durable: LogTail) {
         let has_term = durable.term > self.durable.term;
         self.durable = durable;
@@ -286,7 +282,7 @@ impl Peers {
         }
     }
 
-    /// Sends what has been put on its way, with one write for each connection.
+    /// Sends the queued messages, with one write per connection.
     pub fn flush(&mut self, now: &Now, node: &mut Node) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
@@ -299,20 +295,20 @@ impl Peers {
         self.dirty = dirty;
     }
 
-    /// What members prove to each other on new connections.
+    /// Replaces the cluster secret for new connections.
     pub fn set_secret(&mut self, secret: Secret) {
         self.secret = Some(secret);
     }
 
-    /// Why this node must stop, if it must: another member knows that it has forgotten what it has
-    /// promised, or that it was removed.
+    /// Takes a rejection that must stop this node: it has lost data, was removed, or belongs to
+    /// another cluster.
     pub fn take_verdict(&mut self) -> Option<Rejection> {
         self.verdict.take()
     }
 
     // Links
 
-    /// A name for the next link.
+    /// Returns a new link id.
     pub(super) fn next_id(&mut self) -> u64 {
         self.links_made = self.links_made.wrapping_add(1);
         u64::from(self.links_made) << 32 | PEER_TOKEN
@@ -332,7 +328,7 @@ impl Peers {
         }
     }
 
-    /// Does what there is to do: connects, sends, reads.
+    /// Advances a link: connects, sends and reads.
     fn advance(&mut self, link: &mut Link, now: &Now, node: &mut Node) -> Result<(), End> {
         if matches!(link.stage, Stage::Connecting) {
             if !link.is_connected()? {
@@ -345,7 +341,7 @@ impl Peers {
             return Ok(());
         }
         link.send()?;
-        // What has come is looked at in the next turn.
+        // The TLS handshake budget is spent; read in the next turn.
         if link.is_readable() && !self.may_go_on(link) {
             return Ok(());
         }
@@ -401,7 +397,7 @@ impl Peers {
         Ok(())
     }
 
-    /// A part of a large message came: whoever sends it is alive.
+    /// Counts a partly received message as a sign that its sender is alive.
     fn take_sign_of_life(&self, link: &Link, now: &Now, node: &mut Node) {
         if let (Stage::Open, Origin::Accepted(Some(caller))) = (&link.stage, &link.origin) {
             node.heard(now, caller.member);
@@ -416,7 +412,7 @@ impl Peers {
         }
     }
 
-    /// Closes a link, and says so where it matters.
+    /// Closes a link, updates its route, and logs the reason.
     pub(super) fn end(&mut self, id: u64, end: End, now: &Now, node: &mut Node) {
         let Some(mut link) = self.links.remove(&id) else { return };
         let end = explained(end, &link);
@@ -426,7 +422,7 @@ impl Peers {
         // Closing the descriptor would do; a failure here means that it is gone already.
         let _ = self.registry.deregister(link.source());
         match &end {
-            // A learner has promised nothing that it could forget.
+            // A learner has no votes or acknowledgements to lose.
             End::Refused { refusal, is_authentic: true }
                 if refusal.reason == Reason::Amnesia && self.roster.is_voter()
                     || refusal.reason == Reason::Removed =>
@@ -452,7 +448,7 @@ impl Peers {
                 let incoming = &mut route.incoming[lane_at(caller.lane)];
                 if *incoming == Some(id) {
                     *incoming = None;
-                    // If its process is gone, so are the ways to it: that shows at once.
+                    // Redial now, to detect quickly whether its process is gone.
                     route.hurry(now.monotonic);
                 }
                 match end {
@@ -504,7 +500,7 @@ impl Peers {
         if std::mem::take(&mut route.is_joined) {
             node.member_parted(member);
             log::warn!("member {member} ({address}): connection lost: {end}; trying again");
-            // Why it cannot be reached at once is no news.
+            // Do not also log the failed redials that follow.
             route.told = Some("can not be reached".into());
         } else if !was_open && route.told.as_ref() != Some(&line) {
             log::warn!("member {member} ({address}) can not be reached: {end}; trying on");
@@ -521,9 +517,9 @@ impl Peers {
 
     fn stranger_ended(&mut self, address: &str, end: &End, now: &Now) {
         match end {
-            // Whoever looks whether the port is open, or has thought better of it.
+            // A port probe, or an abandoned attempt.
             End::Broken(_) | End::Closed => log::debug!("peer port: {address}: {end}"),
-            // While a cluster goes over to TLS, whoever has it calls the others again without it.
+            // Expected during a migration to TLS: the peer redials in plaintext.
             End::InTls => log::info!("peer port: {address}: {end}"),
             _ => {
                 let line = end.to_string();

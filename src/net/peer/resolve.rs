@@ -1,5 +1,5 @@
-//! From the address of a member to where it is. Numbers need no help; a name is looked up on a
-//! thread of its own each time it is dialed, because that may take seconds, and its host may move.
+//! Resolves member addresses. A host name is resolved at every dial, because the host may move, and
+//! on its own thread, because that may take seconds.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -10,18 +10,18 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Lane;
 use mio::Waker;
 
-/// What became of a name.
+/// The result of a name lookup.
 #[derive(Debug)]
 pub struct Resolved {
-    /// Whose address it is.
+    /// The member being dialed.
     pub member: NodeId,
-    /// For which connection.
+    /// The lane being dialed.
     pub lane: Lane,
-    /// Where it is, at least one address; or why that is not known.
+    /// At least one address, or the lookup error.
     pub addresses: io::Result<Vec<SocketAddr>>,
 }
 
-/// Looks names up beside the reactor.
+/// Resolves names off the reactor thread.
 #[derive(Debug)]
 pub struct Resolver {
     results: Arc<Mutex<Vec<Resolved>>>,
@@ -29,20 +29,20 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// A resolver that wakes the reactor with `waker` when it knows something.
+    /// Creates a resolver. `waker` interrupts the reactor's poll when there are results.
     pub fn new(waker: Arc<Waker>) -> Resolver {
         Resolver { results: Arc::default(), waker }
     }
 
-    /// The address itself, if it is a number and not a name.
+    /// Parses a numeric address. `None` for a host name.
     pub fn number(address: &str) -> Option<SocketAddr> {
         address.parse().ok()
     }
 
-    /// Begins to look `address` up; the result comes with [`take`](Resolver::take).
+    /// Starts resolving `address`; [`take`](Resolver::take) returns the result.
     ///
     /// # Errors
-    /// The operating system gives no thread.
+    /// The thread cannot be started.
     pub fn begin(&self, member: NodeId, lane: Lane, address: &str) -> io::Result<()> {
         let (results, waker) = (Arc::clone(&self.results), Arc::clone(&self.waker));
         let address = address.to_owned();
@@ -62,7 +62,7 @@ impl Resolver {
         thread::Builder::new().name("kvorum-resolve".into()).spawn(look_up).map(drop)
     }
 
-    /// What has become known since the last call.
+    /// Returns the results since the last call.
     pub fn take(&self) -> Vec<Resolved> {
         std::mem::take(&mut *self.results.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -1,4 +1,5 @@
-//! Whom this node talks to: the members by its log, and what it was told of them before it had one.
+//! The peers to connect to: the members in the log or, until the log has caught up, those from the
+//! join reply.
 
 use kvorum_protocol::{LogIndex, Member, MemberList, NodeId, Role};
 
@@ -8,33 +9,33 @@ use crate::core::Node;
 #[derive(Debug)]
 pub struct Roster {
     own: NodeId,
-    /// The list in force.
+    /// The current member list.
     list: MemberList,
-    /// The last one that is committed; another than the list in force while it changes.
+    /// The last committed list. It differs from `list` during a membership change.
     committed: MemberList,
     committed_index: LogIndex,
-    /// Where the list stands that a node which joins was told; 0 for others.
+    /// The index of the list that a joining node received; 0 for other nodes.
     told_index: LogIndex,
-    /// [`Node::members_version`] when this was looked at last.
+    /// [`Node::members_version`] at the last check.
     version: u64,
 }
 
 /// How the members have changed.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Whether the list in force is another one.
+    /// Whether the current list has changed.
     pub is_other_list: bool,
-    /// Who is there, new ones and others, by their ids.
+    /// All current peers, new or not.
     pub here: Vec<Member>,
-    /// Who is not any more.
+    /// Peers that were removed.
     pub gone: Vec<NodeId>,
     /// Learners that have become voters.
     pub promoted: Vec<NodeId>,
 }
 
 impl Roster {
-    /// The members as node `own` knows them before it has looked at its log. A node that joins was
-    /// told a list by the cluster, and where that stands in the log which it will get.
+    /// Creates the initial roster of node `own`. A joining node passes the list that it received
+    /// from the cluster, and its log index.
     pub fn new(own: NodeId, list: MemberList, told_index: LogIndex) -> Roster {
         Roster {
             own,
@@ -46,13 +47,13 @@ impl Roster {
         }
     }
 
-    /// Looks whether the core counts by another list than before.
+    /// Adopts the core's member list, and returns the changes if its version is new.
     pub fn follow(&mut self, node: &Node) -> Option<Changes> {
         if node.members_version() == self.version {
             return None;
         }
         self.version = node.members_version();
-        // A log that is still coming tells of members that are gone for long.
+        // While the log catches up, it lists members that were removed long ago.
         if node.members_index() < self.told_index {
             return None;
         }
@@ -74,8 +75,8 @@ impl Roster {
         Some(Changes { is_other_list, here, gone, promoted })
     }
 
-    /// Everybody else. Who is only in one of two lists is talked to until one is committed: it is
-    /// not certain yet which list stays.
+    /// Returns all other members of the current and the committed list, since either list may
+    /// prevail.
     pub fn others(&self) -> impl Iterator<Item = &Member> {
         let leaving = self.committed.members().iter();
         let leaving = leaving.filter(|member| self.list.get(member.id).is_none());
@@ -83,13 +84,13 @@ impl Roster {
         all.filter(|member| member.id != self.own)
     }
 
-    /// The list in force.
+    /// Returns the current list.
     pub fn list(&self) -> &MemberList {
         &self.list
     }
 
-    /// The last list that is committed, and the index of its entry: what an introduction tells.
-    /// 0 while this node does not know.
+    /// Returns the last committed list and its index, for the handshake. The index is 0 while
+    /// unknown.
     pub fn committed(&self) -> (LogIndex, &MemberList) {
         (self.committed_index, &self.committed)
     }
@@ -99,13 +100,13 @@ impl Roster {
         self.committed.is_retired(id)
     }
 
-    /// A learner has promised nothing that it could forget.
+    /// Whether this node is a voter. A learner has no votes or acknowledgements to lose.
     pub fn is_voter(&self) -> bool {
         self.list.get(self.own).is_some_and(|own| own.role == Role::Voter)
     }
 }
 
-/// The members for a person, voters and learners alike.
+/// Formats all voters and learners for a log message.
 pub fn list_members(members: &MemberList) -> String {
     let words: Vec<String> = members.members().iter().map(Member::to_string).collect();
     words.join(", ")

@@ -1,4 +1,4 @@
-//! The way to one other member: who dials it when, and which connections stand.
+//! The connection state for one member: its addresses, dial schedule and open connections.
 
 use std::time::Duration;
 
@@ -10,86 +10,85 @@ use crate::core::Instant;
 /// Both lanes, in the order of the arrays here.
 pub const LANES: [Lane; 2] = [Lane::Control, Lane::Bulk];
 
-/// How long to wait after the first, second, ... failure in a row; the last one is for all
-/// further. A process that was killed takes a moment to give its port up: at once after the break
-/// one may still reach it, so the second try follows closely.
+/// Backoff after each consecutive failure; the last value repeats. A killed process takes a moment
+/// to release its port, and the first redial may still reach it, so the second follows quickly.
 const PAUSES_MS: [u64; 8] = [5, 20, 50, 50, 100, 100, 200, 500];
 
-/// The way to one other member.
+/// The connection state for one member.
 #[derive(Debug)]
 pub struct Route {
     /// The member.
     pub member: NodeId,
-    /// Where the log says that it is, `host:port`.
+    /// Its `host:port` in the log.
     pub logged: String,
-    /// Where `--member` or `--learner` says that it is, if they name it.
+    /// Its address in `--member` or `--learner`, if any.
     pub configured: Option<String>,
-    /// Whether the node of another cluster has answered there.
+    /// Whether a node of another cluster has answered at the configured address.
     pub is_foreign: bool,
-    /// Where it says itself that it is, once it has called and proved who it is.
+    /// Its advertised address, once it has called and authenticated.
     pub said: Option<Said>,
-    /// The place where it was reached last.
+    /// The address at which it was last reached.
     pub reached: Option<String>,
-    /// Where it answers over HTTP, as it has said last; 0: nowhere.
+    /// Its last reported HTTP port; 0 for none.
     pub http_port: u16,
     /// The connections that this node dials.
     pub dials: [Dial; 2],
     /// The links that the member has opened and this node listens to.
     pub incoming: [Option<u64>; 2],
-    /// The last durable entry that the member has been told of, by this node as its leader.
+    /// The last durable index that this node, as leader, has sent to the member.
     pub told_durable: LogIndex,
-    /// Whether both dialed lanes stood when they were looked at last.
+    /// Whether both dialed lanes were open at the last check.
     pub is_joined: bool,
-    /// When the member should have called back by now.
+    /// The deadline for the member to connect back.
     pub expected_at: Instant,
-    /// What the log says of the member at the moment, so that it is said once.
+    /// The last logged error about the member, to avoid repeating it.
     pub told: Option<String>,
 }
 
-/// Where a member says that it is.
+/// A member's advertised addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// For clients; `None`: where the log says.
+    /// For clients. `None` means the address in the log.
     pub client: Option<String>,
     /// For peers.
     pub peer: String,
 }
 
-/// One dialed connection, or the lack of it.
+/// The dialing state of one lane.
 #[derive(Debug)]
 pub struct Dial {
-    /// How far it is.
+    /// Its progress.
     pub state: DialState,
-    /// How often in a row it has failed.
+    /// Consecutive failures.
     pub failures: usize,
-    /// The place that was dialed last; empty before the first time.
+    /// The address dialed last; empty before the first dial.
     pub place: String,
-    /// The version of the peer protocol that is spoken on it, or will be.
+    /// The peer protocol version in use, or to be offered.
     pub version: u16,
-    /// The member has not answered in TLS: it is called without.
+    /// Dial in plaintext, because the member did not answer in TLS.
     pub is_plain: bool,
 }
 
-/// How far a dialed connection is.
+/// The progress of a dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialState {
-    /// Not under way; to be tried again then.
+    /// Waiting to dial at this time.
     Waiting(Instant),
     /// The name of the member's host is looked up.
     Resolving,
-    /// This link connects, or gets to know the member.
+    /// This link is connecting, or in its handshake.
     Busy(u64),
     /// This link carries messages.
     Open(u64),
 }
 
 impl Route {
-    /// A way that nobody has gone yet: to be dialed at once.
+    /// Creates a route that is dialed at once.
     pub fn new(member: &Member) -> Route {
         Route::at(member.id, member.peer.clone())
     }
 
-    /// The same for a node that is known by its own word only.
+    /// Like `new`, from an id and an address.
     pub fn at(member: NodeId, logged: String) -> Route {
         let state = DialState::Waiting(Instant::default());
         let dial =
@@ -111,7 +110,7 @@ impl Route {
         }
     }
 
-    /// Where the member may be, the likeliest place first.
+    /// Returns the candidate addresses, the likeliest first.
     fn places(&self) -> Vec<&str> {
         let said = self.said.as_ref().map(|said| said.peer.as_str());
         let mut places: Vec<&str> = Vec::with_capacity(3);
@@ -122,8 +121,8 @@ impl Route {
         places
     }
 
-    /// Chooses where to dial next: after a failure it is the next place's turn, so one that drops
-    /// what is sent to it does not keep the others waiting.
+    /// Chooses the address to dial. Addresses rotate after each failure, so that one that drops
+    /// packets does not block the others.
     pub fn next_place(&mut self, lane: Lane) -> String {
         let places = self.places();
         let place = places[self.dials[lane_at(lane)].failures % places.len()].to_owned();
@@ -131,12 +130,12 @@ impl Route {
         place
     }
 
-    /// Which of `count` addresses of one name is to be dialed: they take turns, too.
+    /// Chooses among the `count` addresses of one name, also in rotation.
     pub fn turn(&self, lane: Lane, count: usize) -> usize {
         self.dials[lane_at(lane)].failures / self.places().len() % count
     }
 
-    /// The member has said where it is. Answers whether that is news.
+    /// Records the member's advertised addresses. Returns whether they are new.
     pub fn hear(&mut self, said: Said) -> bool {
         if said.peer.is_empty() || self.said.as_ref() == Some(&said) {
             return false;
@@ -146,13 +145,14 @@ impl Route {
         true
     }
 
-    /// Where the member has said that it is, if this node is connected with it there.
+    /// Returns the advertised addresses, if both lanes are connected there.
     pub fn proved(&self) -> Option<&Said> {
         let is_there = |said: &&Said| self.dials.iter().all(|dial| dial.place == said.peer);
         self.said.as_ref().filter(is_there).filter(|_| self.is_open())
     }
 
-    /// Whether a process that is not where `lane` was dialed is gone, and not only elsewhere.
+    /// Whether a refused dial on `lane` means that the member is down, rather than at another
+    /// address.
     pub fn is_only_place(&self, lane: Lane) -> bool {
         let place = self.dials[lane_at(lane)].place.as_str();
         self.reached.as_deref() == Some(place) || self.places().len() == 1
@@ -163,7 +163,7 @@ impl Route {
         &mut self.dials[lane_at(lane)]
     }
 
-    /// The link that carries the messages of a lane, if it stands.
+    /// Returns the link of a lane, if it is open.
     pub fn open_link(&self, lane: Lane) -> Option<u64> {
         match self.dials[lane_at(lane)].state {
             DialState::Open(link) => Some(link),
@@ -171,7 +171,7 @@ impl Route {
         }
     }
 
-    /// Whether both dialed lanes stand.
+    /// Whether both dialed lanes are open.
     pub fn is_open(&self) -> bool {
         LANES.iter().all(|lane| self.open_link(*lane).is_some())
     }
@@ -181,7 +181,7 @@ impl Route {
         self.incoming.iter().any(Option::is_some)
     }
 
-    /// Something has happened at the member: what waits is tried at once.
+    /// Cancels the backoff, so that waiting lanes are dialed at once.
     pub fn hurry(&mut self, now: Instant) {
         for dial in &mut self.dials {
             if let DialState::Waiting(until) = &mut dial.state {
@@ -191,7 +191,7 @@ impl Route {
         }
     }
 
-    /// When the next dial is due, or the member's.
+    /// Returns when the next dial, or the member's connection back, is due.
     pub fn deadline(&self) -> Instant {
         let due = self.dials.iter().map(|dial| match dial.state {
             DialState::Waiting(until) => until,
@@ -202,8 +202,8 @@ impl Route {
 }
 
 impl Dial {
-    /// The other side refuses the version that was spoken. If there is an older one that is tried
-    /// at once; false if there is none.
+    /// Falls back to the oldest protocol version after a rejection, and redials at once. Returns
+    /// false if that version was already in use.
     pub fn speak_older(&mut self, now: Instant) -> bool {
         let has_older = self.version > VERSION_MIN;
         if has_older {
@@ -213,23 +213,23 @@ impl Dial {
         has_older
     }
 
-    /// The other side speaks no TLS: it is called again at once without.
+    /// Falls back to plaintext, and redials at once.
     pub fn speak_plainly(&mut self, now: Instant) {
         self.is_plain = true;
         self.state = DialState::Waiting(now);
     }
 
-    /// It has failed, or has ended before it carried messages: the pauses grow.
+    /// Backs off after a failed connect or handshake.
     pub fn failed(&mut self, now: Instant) {
         (self.version, self.is_plain) = (VERSION, false);
         let pause = PAUSES_MS[self.failures.min(PAUSES_MS.len() - 1)];
         self.failures += 1;
-        // A quarter more or less, so that nodes do not dial each other in step.
+        // Add 25 % jitter, so that nodes do not dial each other in lockstep.
         let jitter = rand::random_range(750..=1250);
         self.state = DialState::Waiting(now.after(Duration::from_micros(pause * jitter)));
     }
 
-    /// It stood and broke: dialed again at once.
+    /// Redials at once after an open connection broke.
     pub fn broke(&mut self, now: Instant) {
         self.failures = 0;
         // Another release may run there by now, or one with TLS.
@@ -238,7 +238,7 @@ impl Dial {
     }
 }
 
-/// The place of a lane in arrays.
+/// Returns a lane's array index.
 pub fn lane_at(lane: Lane) -> usize {
     match lane {
         Lane::Control => 0,

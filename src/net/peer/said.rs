@@ -1,5 +1,4 @@
-//! What the log has been told of strangers: somebody who tries again every half second says
-//! nothing new.
+//! Throttles repeated log lines about unknown peers, which may retry twice a second.
 
 use std::time::Duration;
 
@@ -11,14 +10,14 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// How many lines are remembered; with more, the oldest may be repeated earlier.
 const LINES_MAX: usize = 32;
 
-/// Lines that were said not long ago.
+/// Recently logged lines.
 #[derive(Debug, Default)]
 pub struct Said {
     lines: Vec<(Instant, String)>,
 }
 
 impl Said {
-    /// Whether `line` was not said for a while; from now on it was.
+    /// Returns whether `line` should be logged now, and if so records it.
     pub fn is_new(&mut self, line: &str, now: Instant) -> bool {
         self.lines.retain(|(at, _)| now.since(*at) < PAUSE);
         if self.lines.iter().any(|(_, said)| said == line) {

@@ -1,4 +1,4 @@
-//! Files with a secret: that of the cluster, or the password of `default`.
+//! Reads secret files: the cluster secret, or the password of `default`.
 
 use std::fmt;
 use std::fs::File;
@@ -10,14 +10,14 @@ use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::peer::{SECRET_BYTES_MIN, Secret};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
 
-/// More is no secret but some other file.
+/// A larger file is probably the wrong one.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// Why there is no secret. Displays as one line.
+/// Why a secret cannot be loaded. Displays as one line.
 #[derive(Debug)]
 pub struct SecretError {
     path: PathBuf,
-    /// What the file is to hold.
+    /// The kind of secret, for the message.
     what: &'static str,
     fault: Fault,
 }
@@ -99,9 +99,9 @@ fn read(path: &Path) -> Result<Vec<u8>, Fault> {
     Ok(bytes.trim_ascii().to_vec())
 }
 
-/// Whether others may have the secret, or put another in its place. On a read-only mount nobody can
-/// change the mode: there it is the mount that keeps others out, as the secrets do that Kubernetes
-/// (mode 644) and Docker (444) give to a container.
+/// Whether other users can read or replace the secret. A world-readable file is accepted on a
+/// read-only mount, where its mode cannot be changed and the mount isolates it, as with the secrets
+/// of Kubernetes (mode 644) and Docker (444).
 fn is_exposed(mode: u32, is_read_only: bool) -> bool {
     mode & 0o002 != 0 || mode & 0o004 != 0 && !is_read_only
 }

@@ -1,10 +1,9 @@
-//! TLS between members. Both sides show a certificate that the cluster's authority has made for a
-//! server: whoever has one is a node. Which one it is, the handshake behind it tells, as without
-//! TLS.
+//! Mutual TLS between members. Both sides present a server certificate from the cluster's CA, which
+//! proves that they are nodes. The peer handshake then identifies the node, as it does without TLS.
 //!
-//! A cluster goes over to TLS node by node. Meanwhile some speak it, and others do not: a node may
-//! accept both then, and a member that does not answer in TLS is called again at once without it.
-//! That holds for one connection; the next one begins with TLS again.
+//! A cluster migrates to TLS node by node. Meanwhile a node may accept both TLS and plaintext, and
+//! at once redials in plaintext a member that does not answer in TLS. The fallback lasts for one
+//! connection; the next one tries TLS again.
 
 use super::link::{End, Link, Origin};
 use super::peers::Peers;
@@ -12,20 +11,20 @@ use super::route::lane_at;
 use crate::config::TlsMode;
 use crate::tls::{FileError, MemberConfigs, ServerFiles};
 
-/// TLS with other members, if it is spoken at all.
+/// The TLS settings for peer connections.
 #[derive(Clone, Debug)]
 pub struct Security {
-    /// What a node shows, and what it believes.
+    /// The node's certificate and trusted CA.
     pub configs: MemberConfigs,
-    /// Whether nothing else is spoken.
+    /// Whether plaintext is rejected.
     pub is_required: bool,
 }
 
 impl Security {
-    /// Reads the files, if TLS is to be spoken.
+    /// Loads the TLS files, or returns `None` if peer TLS is off.
     ///
     /// # Errors
-    /// One that cannot be used.
+    /// A file is unreadable or invalid.
     pub fn load(files: &ServerFiles, mode: TlsMode) -> Result<Option<Security>, FileError> {
         let Some(authority) = files.authority.as_ref().filter(|_| mode != TlsMode::Off) else {
             return Ok(None);
@@ -36,7 +35,7 @@ impl Security {
 }
 
 impl Peers {
-    /// Begins TLS on a connection that this node has made, unless the other side has none.
+    /// Starts TLS on a dialed connection, unless it has fallen back to plaintext.
     pub(super) fn secure_dialed(&self, link: &mut Link) -> Result<(), End> {
         let (Some(security), Origin::Dialed { member, lane, .. }) = (&self.security, &link.origin)
         else {
@@ -49,37 +48,37 @@ impl Peers {
         Ok(())
     }
 
-    /// Looks how a connection begins that was accepted. False while too little has come.
+    /// Detects TLS on an accepted connection. Returns false until enough bytes have arrived.
     pub(super) fn tell_apart(&self, link: &mut Link) -> Result<bool, End> {
         let Some(is_secured) = link.calls_in_tls()? else { return Ok(false) };
         link.is_new = false;
         match &self.security {
             Some(security) if is_secured => link.secure(security.configs.accept()?),
             None if is_secured => return Err(End::InTls),
-            // Whoever may not go on without it hears that in answer to his HELLO.
+            // If TLS is required, a plaintext peer is rejected in reply to its HELLO.
             _ => {}
         }
         Ok(true)
     }
 
-    /// Whether a connection may go on in this turn, which has room for few TLS handshakes.
+    /// Whether a connection may proceed within this turn's budget of TLS handshakes.
     pub(super) fn may_go_on(&mut self, link: &Link) -> bool {
         !link.is_securing() || self.handshakes.take()
     }
 
-    /// From now on new connections use this; those that stand go on.
+    /// Replaces the settings for new connections. Existing ones are unaffected.
     pub fn set_security(&mut self, security: Option<Security>) {
         self.security = security;
     }
 
-    /// Whether the other side of this connection has to speak TLS, and does not.
+    /// Whether TLS is required and this connection is plaintext.
     pub(super) fn lacks_tls(&self, link: &Link) -> bool {
         self.security.as_ref().is_some_and(|it| it.is_required) && !link.is_secured()
     }
 }
 
-/// Why a connection that this node has made has ended: one that is closed instead of an answer in
-/// TLS leads to a member without it.
+/// Refines why a connection ended: a dialed one that closes during the TLS handshake indicates a
+/// member without TLS.
 pub fn explained(end: End, link: &Link) -> End {
     let is_dialed = matches!(link.origin, Origin::Dialed { .. });
     match end {

@@ -1,4 +1,4 @@
-//! What peer sockets are set to.
+//! Socket options for peer connections.
 
 use std::io;
 use std::time::Duration;
@@ -6,27 +6,26 @@ use std::time::Duration;
 use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
-/// How long the other side's kernel may leave bytes unacknowledged. Without it a connection that
-/// was cut for a while waits for the next repetition of TCP, whose pauses grow to minutes; a new
-/// connection is there as soon as the network is.
+/// `TCP_USER_TIMEOUT`: how long sent bytes may stay unacknowledged. Without it, a connection would
+/// wait after a partition for TCP's retransmission backoff, which grows to minutes, while a new
+/// connection works at once.
 ///
-/// It also ends an idle connection, in place of the number of probes: as soon as it has passed
-/// since the last sign of life and one probe is unanswered (tcp(7)). So it leaves time for several.
+/// It also overrides the keepalive probe count: an idle connection ends once this time has passed
+/// and one probe is unanswered (tcp(7)). So it must leave time for several probes.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(4);
 
-/// When nothing is said, how soon the kernel asks whether the other side is there, and how soon
-/// again.
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// How many probes are lost when an idle connection is given up.
+/// Unanswered probes after which an idle connection is dropped.
 const PROBES: u32 = 3;
 
 const _: () = assert!(UNACKNOWLEDGED_MAX.as_secs() >= KEEPALIVE.as_secs() * (1 + PROBES as u64));
 
-/// Makes a socket fit for a peer: small messages leave at once, and a dead connection is noticed.
+/// Configures a peer socket to send small messages at once, and to detect a dead connection.
 ///
 /// # Errors
-/// What setsockopt(2) says.
+/// setsockopt(2) fails.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
