@@ -1,4 +1,4 @@
-//! The loop, put together from what the earlier stages of a start have prepared.
+//! Builds the reactor from the results of the earlier startup stages.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -23,42 +23,42 @@ use crate::net::signals::{Orders, ToNode};
 use crate::snapshot::SnapshotInfo;
 use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
-/// Nothing is lost on a connection that stands, so there is no hurry.
+/// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the earlier stages have prepared.
+/// The results of the earlier stages.
 pub struct Prepared {
-    /// What this node proves.
+    /// The node's credentials.
     pub credentials: Credentials,
-    /// What it has, and who is a member.
+    /// Its data and members.
     pub opened: Opened,
-    /// Where it is.
+    /// Its addresses.
     pub place: Place,
-    /// Where it listens.
+    /// Its bound ports.
     pub ports: Ports,
     /// How many clients it has descriptors for.
     pub connections_max: usize,
 }
 
-/// What the node has in common with the first thread of the process, which takes the signals.
+/// The channels between the node and the main thread, which handles signals.
 pub struct Shared {
-    /// What signals ask of the loop.
+    /// Commands from the signal thread.
     pub orders: Orders,
-    /// Somebody wants the certificates to be read again.
+    /// Requests to reload the certificates.
     pub read_certificates: Receiver<()>,
-    /// Brings them to the loop.
+    /// Sends reloaded certificates to the reactor.
     pub to_node: ToNode,
-    /// Where it is written what clients do.
+    /// The audit log.
     pub audit: Option<AuditFile>,
 }
 
 impl Prepared {
-    /// Makes the loop, and starts the threads that work for it. Nobody is served yet.
+    /// Builds the reactor and starts its threads. Serves nothing yet.
     ///
     /// # Errors
-    /// What the operating system refuses.
+    /// A system call fails.
     pub fn assemble(mut self, config: Config, shared: Shared) -> Result<Reactor, ServeError> {
-        // A lone node is where it listens; a member is where the others are told to find it.
+        // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
             None if !self.place.can_be_reached() => {
                 self.ports.lone_address().map_err(ServeError::system("learn the port"))?
@@ -106,8 +106,8 @@ impl Prepared {
         Ok(reactor)
     }
 
-    /// The other members, as the loop takes them; `None` where nobody can reach this node, which
-    /// clients find at `address`.
+    /// Builds the peer configuration, or `None` without a peer port. `address` is this node's
+    /// client address.
     fn peers_config(
         &mut self,
         config: &Config,
@@ -137,7 +137,7 @@ impl Prepared {
     }
 }
 
-/// The configuration, as the core takes it.
+/// Builds the core's configuration.
 fn node_config(config: &Config, start: Start) -> NodeConfig {
     NodeConfig {
         joins: start.joins,
@@ -162,7 +162,7 @@ fn node_config(config: &Config, start: Start) -> NodeConfig {
     }
 }
 
-/// When snapshots are taken, and what there is of them.
+/// Builds the snapshot configuration.
 fn snapshots_config(
     config: &Config,
     disk: &dyn Disk,

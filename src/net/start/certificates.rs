@@ -1,5 +1,5 @@
-//! This node's certificate, for clients and for other nodes: read at the start, and again when its
-//! files change or SIGHUP comes. Connections that are here go on with what they have.
+//! This node's certificate, for clients and peers. It is loaded at startup, and reloaded when its
+//! files change or on SIGHUP. Existing connections are unaffected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,19 +14,19 @@ use crate::tls::{
     Concern, FileError, FileStamp, Identity, ServerConfig, ServerFiles, Validity, stamps,
 };
 
-/// How often the files are looked at.
+/// The interval between checks for changed files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What new connections use.
+/// The TLS configurations for new connections.
 #[derive(Default)]
 pub struct Loaded {
-    /// Those of clients; `None`: they are served without TLS.
+    /// For clients; `None` if client TLS is off.
     pub clients: Option<Arc<ServerConfig>>,
-    /// Those with other nodes.
+    /// For peers; `None` if peer TLS is off.
     pub peers: Option<peer::Security>,
 }
 
-/// The files, and how they were when they were read.
+/// The certificate files, and their state when last loaded.
 pub struct Certificates {
     files: ServerFiles,
     client_tls: TlsMode,
@@ -35,7 +35,7 @@ pub struct Certificates {
     validity: Option<Validity>,
     /// When the loaded certificate expires, in seconds since 1970, for the monitoring endpoint.
     pub expiry_s: Arc<AtomicU64>,
-    /// What was last said about the certificate's time.
+    /// The last logged warning about the validity period.
     told: Option<Concern>,
 }
 
@@ -62,12 +62,12 @@ impl Certificates {
         })
     }
 
-    /// Reads them.
+    /// Loads the files.
     ///
     /// # Errors
-    /// A file that cannot be used.
+    /// A file is unreadable or invalid.
     pub fn load(&mut self) -> Result<Loaded, FileError> {
-        // Before they are read: what changes meanwhile is seen at the next look.
+        // Stamp before reading, so that the next check sees a concurrent change.
         self.seen = stamps(self.files.paths());
         let (clients, validity) = self.files.load()?;
         let peers = peer::Security::load(&self.files, self.peer_tls)?;
@@ -77,8 +77,8 @@ impl Certificates {
         Ok(Loaded { clients, peers })
     }
 
-    /// Looks after the files in a thread of its own, which may have to wait for a disk. Whoever
-    /// sends to `asked` wants them read again, changed or not; when nobody can any more, it ends.
+    /// Watches the files on a separate thread, which may block on the disk. A message on `asked`
+    /// forces a reload. The thread ends when that channel closes.
     pub fn watch(mut self, asked: Receiver<()>, node: ToNode) {
         let watch = move || loop {
             self.tell_concern(SystemTime::now());
@@ -96,8 +96,7 @@ impl Certificates {
         }
     }
 
-    /// Reads the files again if they have changed. With those that cannot be used everything stays
-    /// as it is.
+    /// Reloads the files if they have changed or `is_asked`. Invalid files change nothing.
     fn look(&mut self, is_asked: bool) -> Option<Loaded> {
         if !is_asked && stamps(self.files.paths()) == self.seen {
             return None;
@@ -105,7 +104,7 @@ impl Certificates {
         self.load().map_err(|error| log::error!("{error}; the certificate stays as it was")).ok()
     }
 
-    /// Says when the certificate's time ends, once for each day that is left.
+    /// Warns of the certificate's expiry, once per remaining day.
     fn tell_concern(&mut self, now: SystemTime) {
         let concern = self.validity.and_then(|validity| validity.concern(now));
         if let Some(concern) = concern.filter(|_| concern != self.told) {

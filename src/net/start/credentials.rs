@@ -1,5 +1,5 @@
-//! What this node proves to others, and what the user `default` has to know: read before anything
-//! is opened.
+//! The node's credentials: cluster secret, `default` password and certificates. They are read
+//! before anything is opened.
 
 use kvorum_protocol::peer::Secret;
 
@@ -9,23 +9,23 @@ use crate::config::Config;
 use crate::net::clients::sha256;
 use crate::net::peer::{read_password, read_secret};
 
-/// What the files hold that the configuration names.
+/// The contents of the configured credential files.
 pub struct Credentials {
-    /// What members prove to each other.
+    /// The secret with which members authenticate.
     pub cluster_secret: Option<Secret>,
-    /// The hash of what the user `default` has to know.
+    /// The hash of the `default` user's password.
     pub password: Option<String>,
-    /// The files of TLS, to be looked after.
+    /// The TLS files, to be watched for changes.
     pub certificates: Option<Certificates>,
-    /// What they hold now.
+    /// The current TLS configurations.
     pub tls: Loaded,
 }
 
 impl Credentials {
-    /// Reads them.
+    /// Reads the credential files.
     ///
     /// # Errors
-    /// A file that cannot be used.
+    /// A file is unreadable or invalid.
     pub fn read(config: &Config) -> Result<Credentials, ServeError> {
         let secret = config.cluster_secret_file.as_deref().map(read_secret).transpose();
         let cluster_secret = secret.map_err(ServeError::Secret)?;

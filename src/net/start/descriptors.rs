@@ -13,8 +13,8 @@ const RESERVED: u64 = 64;
 // Connections that are being refused must leave enough for the log to open its next segment.
 const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED);
 
-/// Allows as many descriptors as clients, `others` other members and log need; answers how many
-/// client connections that is.
+/// Raises the descriptor limit to fit the clients, `others` peers and the log. Returns how many
+/// client connections the limit allows.
 pub fn raise_limit(config: &Config, others: usize) -> usize {
     let connections_max = config.connections_max;
     let windows = config.http_listen.as_ref().map_or(0, |_| http::CONNECTIONS_MAX as u64);

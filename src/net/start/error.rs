@@ -1,4 +1,4 @@
-//! Every way in which a node can fail to start, or has to stop: one line for a person.
+//! Every error that prevents a start or stops a node, each as a one-line message.
 
 use std::fmt;
 use std::io;
@@ -36,26 +36,26 @@ pub enum ServeError {
         /// The directory.
         directory: PathBuf,
     },
-    /// The log is damaged, and nobody else has what is lost.
+    /// The log is damaged, and no other voter can have the lost entries.
     NobodyElse {
         /// The data directory.
         directory: PathBuf,
     },
-    /// Nobody can be served there.
+    /// A client or peer address cannot be bound.
     Listen {
         /// The address asked for.
         address: String,
-        /// What the system says.
+        /// The system error.
         source: io::Error,
     },
-    /// Nobody can look in there.
+    /// The HTTP address cannot be bound.
     ListenForHttp {
         /// The address asked for.
         address: String,
-        /// What the system says.
+        /// The system error.
         source: io::Error,
     },
-    /// The members that the log names are not those that this node can be one of.
+    /// This node is not in the log's member list.
     NotMember {
         /// The data directory.
         directory: PathBuf,
@@ -69,9 +69,9 @@ pub enum ServeError {
         /// The members of its cluster, as far as its log names them.
         found: Option<MemberList>,
     },
-    /// The settings do not go with what the log says.
+    /// The settings conflict with the log's membership.
     Config(ConfigError),
-    /// What is known of the other members cannot be read.
+    /// The table of known voters cannot be read.
     Known(KnownError),
     /// The data directory has lost votes or entries that the other members count on.
     Forgot {
@@ -79,16 +79,16 @@ pub enum ServeError {
         directory: PathBuf,
         /// This node.
         id: NodeId,
-        /// What another member says.
+        /// The other member's rejection.
         refusal: Rejection,
     },
-    /// Equal entries have made another state here than on most voters.
+    /// The same entries produced a different state here than on most voters.
     Outvoted {
         /// The data directory.
         directory: PathBuf,
         /// This node.
         id: NodeId,
-        /// Where, and both hashes.
+        /// The index, and both hashes.
         words: String,
     },
     /// This node was removed from its cluster.
@@ -100,18 +100,18 @@ pub enum ServeError {
     },
     /// The cluster secret cannot be used.
     Secret(SecretError),
-    /// A file of TLS cannot be used.
+    /// A TLS file cannot be used.
     Tls(FileError),
-    /// Whoever reaches the peer port could take the cluster over.
+    /// The peer port would be reachable from other machines without authentication.
     OpenPeerPort {
         /// The address.
         address: String,
     },
-    /// A file beside the log cannot be used: the note of whom to join, or the audit log.
+    /// The join file or the audit log cannot be used.
     File {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The system error.
         source: io::Error,
     },
     /// The process was asked to stop, and the disk did not take the last writes.
@@ -119,11 +119,11 @@ pub enum ServeError {
         /// How long it was waited for.
         patience: Duration,
     },
-    /// The operating system refuses something that the loop needs.
+    /// A system call that the server needs has failed.
     System {
-        /// What it was needed for.
+        /// The action that failed.
         action: &'static str,
-        /// What the system says.
+        /// The system error.
         source: io::Error,
     },
 }
@@ -219,12 +219,12 @@ impl fmt::Display for ServeError {
 impl std::error::Error for ServeError {}
 
 impl ServeError {
-    /// The operating system refuses what `action` says.
+    /// Returns a function that wraps the I/O error of `action`.
     pub(super) fn system(action: &'static str) -> impl FnOnce(io::Error) -> ServeError {
         move |source| ServeError::System { action, source }
     }
 
-    /// The note of whom to join.
+    /// Wraps an I/O error on the join file.
     pub(super) fn note(disk: &dyn Disk, source: io::Error) -> ServeError {
         ServeError::File { path: disk.path(join::NAME), source }
     }

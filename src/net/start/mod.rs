@@ -1,10 +1,9 @@
-//! From a configuration to a running node.
+//! Startup: from a configuration to a running node.
 //!
-//! Read [`serve`](mod@serve) first: it goes through the stages. The [`credentials`] are read and
-//! the [`ports`] bound that the flags name; the [`data`] is opened, and says who the members are;
-//! in [`places`] this node finds out where it is among them, and makes sure that it has enough
-//! [`descriptors`]; the [`assembly`] makes the loop of all that. An [`error`] says every way in
-//! which a start can fail.
+//! Read [`serve`](mod@serve) first: it runs the stages. It reads the [`credentials`], binds the
+//! configured [`ports`], and opens the [`data`], which determines the members. [`places`] finds
+//! this node's addresses, [`descriptors`] raises the file limit, and [`assembly`] builds the
+//! reactor. [`error`] lists every way in which a start can fail.
 
 mod assembly;
 pub mod certificates;

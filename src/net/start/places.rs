@@ -1,4 +1,4 @@
-//! Where a node listens, and where others are told to find it.
+//! A node's listen addresses and advertised addresses.
 
 use std::net::SocketAddr;
 
@@ -10,21 +10,21 @@ use crate::config::{Config, LISTEN_DEFAULT, is_wildcard};
 use crate::core::Recovery;
 use crate::net::clients::Server;
 
-/// Where this node is.
+/// This node's addresses.
 pub struct Place {
-    /// Where it listens.
+    /// The listen addresses.
     pub listens: Member,
-    /// Where others are told to find it.
+    /// The advertised addresses.
     pub told: Member,
-    /// The members know it elsewhere.
+    /// The advertised addresses differ from those in the member list.
     pub has_moved: bool,
 }
 
 impl Place {
-    /// Looks it up in the flags and in the log.
+    /// Determines the addresses from the flags and the log.
     ///
     /// # Errors
-    /// This node is no member of its cluster.
+    /// This node is not a member of its cluster.
     pub fn find(
         config: &Config,
         members: &MemberList,
@@ -38,27 +38,27 @@ impl Place {
         Ok(Place { listens, told, has_moved })
     }
 
-    /// Whether other members can find it: otherwise it is alone, and stays so.
+    /// Whether it has a peer address. Without one it remains a single node.
     pub fn can_be_reached(&self) -> bool {
         !self.told.peer.is_empty()
     }
 }
 
 impl Server {
-    /// This client is served now. A node that is alone and listens at several addresses knows none
-    /// that leads every client to it: `address` is then the one at which this client has come.
+    /// Prepares to serve a client. A single node with several addresses has none that suits every
+    /// client, so `address` becomes the local address of this connection.
     #[inline]
     pub fn serve_at(&mut self, client: &TcpStream) {
         if self.tells_local
             && let Ok(local) = client.local_addr()
         {
-            // A client that speaks IPv4 is told so, also where `[::]` serves both.
+            // Give an IPv4 client an IPv4 address, even on a dual-stack `[::]` socket.
             self.address = SocketAddr::new(local.ip().to_canonical(), local.port()).to_string();
         }
     }
 }
 
-/// A cluster of one, which others can join only if it says where.
+/// Returns the member of a single-node cluster. Others can join only if it has `--peer-listen`.
 pub fn lone(config: &Config) -> Member {
     let id = config.id;
     let unreachable =
@@ -74,8 +74,8 @@ pub fn lone(config: &Config) -> Member {
     Member { client, peer, ..unreachable() }
 }
 
-/// This node as a member. It may still be one when the last list in the log leaves it out: that may
-/// be taken back, as long as it is not known to be committed.
+/// Returns this node's member entry. A removal in the last list is ignored until it is known to be
+/// committed, because it may be rolled back.
 fn own_entry(
     config: &Config,
     members: &MemberList,
@@ -91,12 +91,12 @@ fn own_entry(
         return Ok(lone);
     }
     if let Some(own) = members.get(id).or_else(|| recovery.earlier_member(id)) {
-        // What it is the log says, and where it is the flags: it may have moved.
+        // The role comes from the log, and the addresses from the flags: the node may have moved.
         let configured = config.members.as_ref().and_then(|members| members.get(id));
         let configured = configured.filter(|it| own.peer.is_empty() || !it.peer.is_empty());
         let mut entry = Member { role: own.role, ..configured.unwrap_or(own).clone() };
         if configured.is_none() && config.advertise.is_some() {
-            // The log has what others are told.
+            // The log holds the advertised address, not the listen address.
             LISTEN_DEFAULT.clone_into(&mut entry.client);
         }
         return Ok(entry);
@@ -108,8 +108,8 @@ fn own_entry(
     })
 }
 
-/// What others are told of the node that listens at `entry`. Never a wildcard, which would lead
-/// each of them to itself.
+/// Returns the advertised addresses of the node that listens at `entry`. A member never advertises
+/// a wildcard, which would lead each peer to itself.
 pub fn told(config: &Config, entry: &Member) -> Member {
     if entry.peer.is_empty() {
         let client = config.advertise.as_ref().unwrap_or(&entry.client).clone();
@@ -127,8 +127,7 @@ pub fn told(config: &Config, entry: &Member) -> Member {
     Member { client, peer, ..entry.clone() }
 }
 
-/// The address itself, or instead of a wildcard the host of the other port; if that is one, too,
-/// this machine as it sees itself.
+/// Replaces a wildcard host with the host of `other`, or with loopback if that is a wildcard too.
 fn beside(address: &str, other: &str) -> String {
     if !is_wildcard(address) {
         return address.to_owned();

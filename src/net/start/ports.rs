@@ -1,4 +1,4 @@
-//! The ports of a node: for clients, for RESP alone, for HTTP and for the other members.
+//! A node's ports: client, RESP-only, HTTP and peer.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,45 +12,45 @@ use crate::config::Config;
 use crate::net::http::{self, Informant};
 use crate::net::listener::Listener;
 
-/// How long a name that leads nowhere is looked up again: where containers start together, names
-/// may come later than processes.
+/// How long to retry an unresolvable listen address. When containers start together, DNS may lag
+/// behind the processes.
 const LOOK_UP_MAX: Duration = Duration::from_secs(30);
 
-/// Between two looks.
+/// The pause between lookups.
 const LOOK_UP_PAUSE: Duration = Duration::from_millis(500);
 
-/// Those that the configuration names for others than members. They are bound first: an address
-/// that is taken should be known before the log is read.
+/// The non-peer ports that the flags name. They are bound first, so that an address in use is
+/// reported before the log is read.
 pub struct EarlyPorts {
     clients: Option<Listener>,
     resp: Option<Listener>,
     http: Option<HttpPort>,
 }
 
-/// All of them.
+/// All bound ports.
 pub struct Ports {
-    /// Where clients are served.
+    /// The client port.
     pub clients: Listener,
-    /// Where clients are served that speak RESP from the first byte.
+    /// The RESP-only port.
     pub resp: Option<Listener>,
-    /// Where metrics, health and the page are.
+    /// The monitoring endpoint.
     pub http: Option<HttpPort>,
-    /// Where members call; `None` where nobody can reach this node.
+    /// The peer port, if this node has a peer address.
     pub peers: Option<Listener>,
 }
 
 /// A port that answers over HTTP, on a thread of its own.
 pub struct HttpPort {
-    /// Tells the thread what there is to tell.
+    /// The reactor's channel to the HTTP thread.
     pub informant: Informant,
     local: SocketAddr,
 }
 
 impl EarlyPorts {
-    /// Binds them. HTTP is answered from now on, also while the log is read.
+    /// Binds the ports. HTTP is served from now on, also during recovery.
     ///
     /// # Errors
-    /// An address that cannot be had.
+    /// An address cannot be bound.
     pub fn bind(
         config: &Config,
         certificates: Option<&Certificates>,
@@ -66,10 +66,10 @@ impl EarlyPorts {
         })
     }
 
-    /// Binds what is still missing, now that this node knows its place.
+    /// Binds the remaining ports, now that this node's addresses are known.
     ///
     /// # Errors
-    /// An address that cannot be had, or that others could use to take the cluster over.
+    /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, place: &Place) -> Result<Ports, ServeError> {
         let EarlyPorts { clients, resp, http } = self;
         let clients = match clients {
@@ -88,11 +88,10 @@ impl EarlyPorts {
 }
 
 impl Ports {
-    /// What clients are told of a node that is alone: a wildcard when it listens at several
-    /// addresses.
+    /// Returns a single node's client address: a wildcard if it listens on several.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// getsockname(2) fails.
     pub fn lone_address(&self) -> io::Result<String> {
         Ok(match self.clients.local_addrs()?[..] {
             [only] => only.to_string(),
@@ -126,8 +125,7 @@ impl HttpPort {
         opened.map_err(ServeError::system("serve HTTP"))
     }
 
-    /// The port that other members are told, who look for it where this node serves its clients, at
-    /// `client`; 0 if they do not find it there.
+    /// Returns the HTTP port to advertise, or 0 if it is not reachable on the host of `client`.
     pub fn told(&self, client: &str) -> u16 {
         let is_loopback = |address: SocketAddr| address.ip().is_loopback();
         let is_found = !is_loopback(self.local) || client.parse().is_ok_and(is_loopback);
@@ -140,7 +138,7 @@ fn bind(address: &str) -> Result<Listener, ServeError> {
     let mut is_told = false;
     loop {
         match Listener::bind(address) {
-            // The resolver's errors have no number.
+            // Resolver errors have no errno.
             Err(source) if source.raw_os_error().is_none() && start.elapsed() < LOOK_UP_MAX => {
                 if !std::mem::replace(&mut is_told, true) {
                     log::warn!("cannot listen on {address} yet: {source}; trying on");

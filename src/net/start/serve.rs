@@ -1,4 +1,4 @@
-//! The stages of a node, from its configuration to its end.
+//! The life cycle of a node, from configuration to shutdown.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -24,20 +24,20 @@ use crate::net::logs::AuditFile;
 use crate::net::reactor::{Fatal, Reactor};
 use crate::net::signals;
 
-/// A cluster may grow while it runs: at least this many other members find descriptors.
+/// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;
 
-/// As much as the system gives to the first thread of a process.
+/// The node thread's stack size, equal to that of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
-/// How long the node waits until the line is read that says that it is ready.
+/// How long the node waits for its ready line to be written.
 const ANNOUNCE_MAX: Duration = Duration::from_millis(250);
 
-/// Runs a node until a signal stops it. To be called by the first thread of the process: it is the
-/// one that takes the signals, and the node has another.
+/// Runs a node until a signal stops it. Call it on the main thread, which then handles signals
+/// while the node runs on another.
 ///
 /// # Errors
-/// One line for a person: what could not be done, where, and what to do.
+/// A one-line message with the failure, its location and the remedy.
 pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     if config.is_memory_tight() {
         crate::allocator::save_memory();
@@ -67,7 +67,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     })
 }
 
-/// Goes through the stages.
+/// Runs the startup stages, then the node.
 fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeError> {
     crate::crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(&config)?;
@@ -94,21 +94,21 @@ fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeE
     service.run(prepared.assemble(config, shared)?)
 }
 
-/// What is said of a node while it serves, and noted when it has to stop.
+/// The details that a running node logs, or records when it must stop.
 struct Service {
     id: NodeId,
-    /// Where clients are served.
+    /// The client address.
     listen: SocketAddr,
-    /// The members know it elsewhere.
+    /// The new advertised addresses, if they differ from the member list.
     moved_to: Option<Member>,
-    /// Promises that the configuration gives up.
+    /// The guarantees that the configuration relaxes.
     relaxed: Vec<Relaxed>,
     directory: PathBuf,
     disk: Arc<dyn Disk>,
 }
 
 impl Service {
-    /// Serves until a signal stops the node, or something that it cannot go on with.
+    /// Serves until a stop signal or a fatal error.
     fn run(self, mut reactor: Reactor) -> Result<(), ServeError> {
         let served = reactor.run_until_ready().and_then(|is_ready| {
             for relaxed in &self.relaxed {
@@ -132,8 +132,8 @@ impl Service {
     }
 }
 
-/// The line that scripts and tests wait for. A program that starts the node without reading its
-/// output can do without it, and must not hold the node up.
+/// Prints the ready line that scripts and tests wait for. Uses a separate thread, so that a parent
+/// that does not read stdout cannot block the node.
 fn announce(id: NodeId, listen: SocketAddr) {
     let line = format!("kvorum ready id={id} listen={listen}\n");
     let (hangs_up, written) = channel::<()>();

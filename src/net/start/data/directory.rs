@@ -1,4 +1,4 @@
-//! What a data directory holds: the newest sound snapshot, and the log behind it.
+//! Recovers a data directory: the newest valid snapshot, and the log after it.
 
 use std::num::NonZero;
 use std::path::{self, Path};
@@ -21,14 +21,14 @@ use crate::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::storage::hash_secret;
 use crate::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
 
-/// Reading that takes longer says how far it is, this often.
+/// The interval between progress messages during a long recovery.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What was found.
+/// The recovered data.
 pub struct Data {
-    /// Goes on with the log.
+    /// The log writer.
     pub writer: Writer,
-    /// What snapshot and log add up to.
+    /// The state recovered from the snapshot and the log.
     pub recovery: Recovery,
     /// The snapshots, newest first.
     pub snapshots: Vec<SnapshotInfo>,
@@ -36,11 +36,11 @@ pub struct Data {
     pub log_bytes: u64,
 }
 
-/// Reads everything, or begins a log in an empty directory, which then belongs to `cluster`. What
-/// is damaged is repaired, if the configuration says so.
+/// Recovers the directory, or starts a log for `cluster` in an empty one. Repairs damage if
+/// `--repair-from-peers` is set.
 ///
 /// # Errors
-/// What was durable is not there any more, or cannot be read.
+/// Durable data is missing or unreadable.
 pub fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
@@ -56,8 +56,8 @@ pub fn open(
     read(config, disk, cluster)
 }
 
-/// Where the data is, and whether there is any: a node that was started in another folder than the
-/// last time has not lost it.
+/// Describes the directory's location and contents, so that a start in the wrong working directory
+/// is not mistaken for data loss.
 pub fn whereabouts(directory: &Path, last: LogIndex) -> String {
     let absolute = path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
     let place = format!("data directory {}", absolute.display());
@@ -103,7 +103,7 @@ fn read(
     let opened = wal::open(Arc::clone(disk), wal_config, &mut replay);
     let (writer, recovered) = match (opened, &mut damaged) {
         (Ok(opened), _) => opened,
-        // The log begins behind a snapshot that cannot be used: that one is the matter.
+        // The log starts after a damaged snapshot, so report the snapshot as the cause.
         (Err(WalError::Missing { .. }), Some(_)) => {
             let (_, error) = damaged.take().expect("there is one");
             return Err(ServeError::Snapshot(error));
@@ -120,7 +120,7 @@ fn read(
         );
     }
     replay.finish();
-    // It may be the only one here that knew of entries which others count on.
+    // The damaged snapshot may be the only local record of acknowledged entries.
     if let Some((info, damaged)) = damaged {
         if info.index > replay.recovery.claimed_index() {
             return Err(ServeError::Snapshot(damaged));
@@ -133,16 +133,16 @@ fn read(
 
 /// The snapshots of a directory.
 struct Loaded {
-    /// The newest sound one, and all older ones.
+    /// The newest valid snapshot, and all older ones.
     snapshots: Vec<SnapshotInfo>,
-    /// What it holds.
+    /// The contents of the newest valid snapshot.
     newest: Option<(SnapshotHead, State)>,
     /// The newest one, when it cannot be used, and why.
     damaged: Option<(SnapshotInfo, SnapshotError)>,
 }
 
-/// A damaged snapshot is passed over: the log may reach back to the one before, or to the
-/// beginning.
+/// Loads the newest valid snapshot. Skips damaged ones, since the log may reach back to an older
+/// snapshot or to its start.
 fn load_newest(disk: &Arc<dyn Disk>, secret: HashSecret) -> Result<Loaded, ServeError> {
     let disk = &**disk;
     let mut snapshots = snapshot::list(disk).map_err(ServeError::Snapshot)?;
@@ -176,7 +176,7 @@ fn load_newest(disk: &Arc<dyn Disk>, secret: HashSecret) -> Result<Loaded, Serve
     Ok(Loaded { snapshots, newest: None, damaged })
 }
 
-/// Feeds the core with the log, and says how far it is when that takes long.
+/// Replays the log into the core, and logs progress if that takes long.
 struct Replay {
     recovery: Recovery,
     snapshot_index: LogIndex,

@@ -1,5 +1,5 @@
-//! Who is in the cluster, when a node starts: the log knows it, or on first boot the flags, or the
-//! cluster that the node joins.
+//! Determines the members at startup: from the log, from the cluster being joined, or on first boot
+//! from the flags.
 
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 
@@ -10,29 +10,29 @@ use crate::net::peer::list_members;
 use crate::net::start::error::ServeError;
 use crate::net::start::places::{lone, told};
 
-/// What a node goes by until its log says more.
+/// The membership that a node uses until its log has a newer one.
 #[derive(Debug)]
 pub struct Start {
     /// The members.
     pub members: MemberList,
-    /// Where the list stands in the log of the cluster that the node joins; 0 for others.
+    /// The log index of the list, if the node is joining; otherwise 0.
     pub told_index: LogIndex,
-    /// Its first entries come from others.
+    /// Whether the node is joining, and gets its first entries from the cluster.
     pub joins: bool,
 }
 
-/// Whether a node that has begun to join has not come, in its log, to the entry that adds it: so
-/// its own log says nothing of it yet.
+/// Whether the log does not mention node `id` yet, as when a joining node has not received the
+/// entry that adds it.
 pub fn may_be_joining(id: NodeId, recovery: &Recovery) -> bool {
     let is_told = |list: &MemberList| list.get(id).is_some() || list.is_retired(id);
     !recovery.members().is_some_and(is_told) && recovery.earlier_member(id).is_none()
 }
 
-/// The members that the log says, or the cluster, or on first boot the flags. `cluster` is the one
-/// that the directory belongs to.
+/// Returns the members from the log, the invitation or, on first boot, the flags. `cluster` is the
+/// directory's cluster.
 ///
 /// # Errors
-/// The node is none of them, or they are another cluster's.
+/// The members belong to another cluster.
 pub fn at_start(
     config: &Config,
     recovery: &Recovery,
@@ -48,8 +48,8 @@ pub fn at_start(
     match (logged, invitation, &config.members) {
         (Some(logged), _, configured) => {
             if let Some(configured) = configured.as_ref().filter(|list| *list != logged) {
-                // The list of the first boot, or one that has grown old or been edited, names some
-                // of the members where they are. One that names others elsewhere is about another
+                // An initial, outdated or edited list still shares some members or addresses with
+                // the log. A list with unknown members and no shared address describes another
                 // cluster.
                 let has_been = |member: &Member| {
                     logged.get(member.id).is_some() || logged.is_retired(member.id)
@@ -86,8 +86,8 @@ pub fn at_start(
     }
 }
 
-/// Whether the flags name the members all elsewhere than the list in force. Then the cluster has
-/// moved, or the directory is that of another one: it shows when others are met.
+/// Whether the flags share no address with the current list. Then either the cluster has moved or
+/// the directory belongs to another one; the peer handshake decides.
 pub fn is_doubtful(config: &Config, members: &MemberList, cluster: ClusterId) -> bool {
     let configured = config.members.as_ref();
     configured.is_some_and(|configured| {
@@ -95,7 +95,7 @@ pub fn is_doubtful(config: &Config, members: &MemberList, cluster: ClusterId) ->
     })
 }
 
-/// Whether some node of one list is where a node of the other is.
+/// Whether two lists share a client or peer address.
 fn have_a_place_in_common(one: &MemberList, other: &MemberList) -> bool {
     let is_there = |member: &Member| {
         let at = |there: &Member| {

@@ -1,4 +1,4 @@
-//! Joining a cluster that runs: a node with an empty directory asks it whose log it shall get.
+//! Joining a running cluster: a node with an empty directory requests the cluster's id and members.
 
 use std::io;
 use std::thread;
@@ -8,27 +8,27 @@ use kvorum_protocol::{ClusterId, LogIndex, MemberList, MembersLine, NodeId};
 
 use crate::disk::Disk;
 
-/// Notes in the directory whom to ask, until there is a log: the process may be killed before, and
-/// be started without the flag.
+/// The file that records the servers to join, in case the process is killed before it has a log and
+/// restarts without the flag.
 pub const NAME: &str = "join";
 
-/// Between two questions.
+/// The pause between requests.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// As long as nothing changes, this often it is said what is waited for.
+/// The interval at which an unchanged waiting message is logged again.
 const REMINDER: Duration = Duration::from_secs(60);
 
-/// Asks one of these servers who is in its cluster.
+/// Requests the member list from one of the given servers.
 pub type AskMembers<'a> = &'a (dyn Fn(&[String]) -> Result<MembersLine, String> + Sync);
 
-/// What a cluster tells a new member.
+/// The cluster's reply to a new member.
 #[derive(Clone, Debug)]
 pub struct Invitation {
     /// The cluster.
     pub cluster: ClusterId,
     /// Its members, the new one among them.
     pub members: MemberList,
-    /// Where that list stands in the log.
+    /// The log index of that list.
     pub index: LogIndex,
 }
 
@@ -51,7 +51,7 @@ pub fn wait_for_invitation(id: NodeId, servers: &[String], ask: AskMembers<'_>) 
     }
 }
 
-/// Whether the node is a member by now; if not, what is missing.
+/// Returns the invitation if the node is a member, or else the message to log.
 fn judge(id: NodeId, line: MembersLine) -> Result<Invitation, String> {
     let (Some(cluster), Some(index)) = (line.cluster, line.index) else {
         return Err("the cluster to join runs an older release, which takes no members".into());
@@ -65,19 +65,19 @@ fn judge(id: NodeId, line: MembersLine) -> Result<Invitation, String> {
     Ok(Invitation { cluster, members: line.members, index })
 }
 
-/// Notes whom to ask.
+/// Durably records the servers to join.
 ///
 /// # Errors
-/// What the disk refuses.
+/// An I/O operation fails.
 pub fn note(disk: &dyn Disk, servers: &[String]) -> io::Result<()> {
     disk.write_file(NAME, (servers.join(",") + "\n").as_bytes())?;
     disk.sync_dir()
 }
 
-/// Whom to ask, if the directory was first used to join a cluster.
+/// Returns the recorded servers, if the directory was created to join a cluster.
 ///
 /// # Errors
-/// The note cannot be read.
+/// The file cannot be read.
 pub fn noted(disk: &dyn Disk) -> io::Result<Option<Vec<String>>> {
     let bytes = match disk.read(NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

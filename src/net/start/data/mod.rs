@@ -1,9 +1,9 @@
-//! What this node has, and who the members of its cluster are: the log knows it, or the cluster
-//! that the node joins, or on first boot the flags.
+//! Opens this node's data and determines the members: from the log, from the cluster being joined,
+//! or on first boot from the flags.
 //!
-//! [`open`] asks, in this order, whether the node was [`outvoted`], whom it has to [`join`], what
-//! the [`directory`] holds, and who the [`first_members`] are. A directory whose log is damaged can
-//! be [repaired](mod@repair).
+//! [`open`] checks, in order, whether the node was [`outvoted`], whether it must [`join`] a
+//! cluster, what the [`directory`] holds, and which are the [`first_members`]. A directory with a
+//! damaged log can be [repaired](mod@repair).
 
 pub mod directory;
 pub mod first_members;
@@ -26,13 +26,13 @@ use join::{AskMembers, Invitation};
 /// Whether log writes bypass the page cache. See `wal/FORMAT.md`.
 const DIRECT_IO: bool = true;
 
-/// A data directory that the node can go on with.
+/// An opened data directory.
 pub struct Opened {
     /// The directory.
     pub disk: Arc<dyn Disk>,
-    /// What it holds.
+    /// The recovered data.
     pub data: Data,
-    /// What the node goes by until its log says more.
+    /// The initial membership.
     pub start: Start,
 }
 
@@ -45,14 +45,14 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
     let servers = servers_to_join(config, &*disk)?;
     let mut invitation = None;
     if let Some(servers) = &servers {
-        // The directory gets the name of its cluster when it is first used.
+        // The directory records its cluster id on first use.
         if wal::read_identity(&*disk).map_err(ServeError::Log)?.is_none() {
             join::note(&*disk, servers).map_err(|source| ServeError::note(&*disk, source))?;
             invitation = Some(join::wait_for_invitation(config.id, servers, ask));
         }
     }
-    // Nodes that boot with the same list are of one cluster; a lone one is its own. Whether a
-    // directory that is in use belongs to the configured cluster, `first_members` judges.
+    // Nodes that boot with the same list share a cluster id; a single node gets its own.
+    // `first_members` checks whether an existing directory belongs to the configured cluster.
     let configured = config.members.as_ref().filter(|members| members.members().len() > 1);
     let invited = invitation.as_ref().map(|invitation: &Invitation| invitation.cluster);
     let cluster = invited.or(configured.map(MemberList::cluster_id));
@@ -82,7 +82,7 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
     Ok(Opened { disk, data, start })
 }
 
-/// Locks the directory, unless its node has been found to be wrong.
+/// Locks the directory, and refuses it if its node was outvoted.
 fn open_disk(config: &Config) -> Result<Arc<dyn Disk>, ServeError> {
     let disk = FileDisk::open(&config.data, DIRECT_IO).map_err(ServeError::Disk)?;
     match outvoted::noted(&disk).map_err(ServeError::system("look at the notes"))? {
@@ -93,8 +93,7 @@ fn open_disk(config: &Config) -> Result<Arc<dyn Disk>, ServeError> {
     }
 }
 
-/// Servers of the cluster that this node joins, if it does: by the flag, or by what an earlier
-/// start has noted.
+/// Returns the servers to join, if any: from the flag, or as recorded by an earlier start.
 fn servers_to_join(config: &Config, disk: &dyn Disk) -> Result<Option<Vec<String>>, ServeError> {
     if !config.join.is_empty() {
         return Ok(Some(config.join.clone()));

@@ -1,26 +1,26 @@
-//! A node whose state was found to be wrong serves nobody again, not even when something starts it
-//! again by itself.
+//! Marks a node whose state diverged from the majority's, so that it never serves again, even after
+//! an automatic restart.
 
 use std::io;
 
 use crate::disk::Disk;
 
-/// What the node has said when it stopped.
+/// The marker file, which holds the error message.
 const NAME: &str = "outvoted";
 
-/// Writes it down, durably.
+/// Writes the marker durably.
 ///
 /// # Errors
-/// The disk does not take it.
+/// An I/O operation fails.
 pub fn note(disk: &dyn Disk, words: &str) -> io::Result<()> {
     disk.write_file(NAME, words.as_bytes())?;
     disk.sync_dir()
 }
 
-/// What was written down, if it was.
+/// Returns the marker's message, if there is one.
 ///
 /// # Errors
-/// The disk cannot be read.
+/// The file cannot be read.
 pub fn noted(disk: &dyn Disk) -> io::Result<Option<String>> {
     match disk.read(NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,5 +1,5 @@
-//! Repairing a member's data directory: what is damaged is given up, and the cluster fills it
-//! again.
+//! Repairs a member's data directory by dropping the damaged data, which the cluster then
+//! replicates again.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::net::start::error::ServeError;
 use crate::snapshot::{self, Reader, SnapshotInfo, snapshot_name};
 use crate::wal::{self, Identity, WalConfig, WalError};
 
-/// What was done.
+/// The result of a repair.
 #[derive(Debug)]
 pub struct Repaired {
     /// The data directory.
@@ -22,7 +22,7 @@ pub struct Repaired {
     pub damage: Option<WalError>,
     /// The last entry that is still there; 0 when there is none.
     pub last: LogIndex,
-    /// The last entry that once was.
+    /// The last entry before the repair.
     pub former_end: EntryId,
 }
 
@@ -42,12 +42,12 @@ impl fmt::Display for Repaired {
     }
 }
 
-/// Repairs the directory of `disk`, whose lock is held. `configured` is whom the flags name.
-/// `None` when nothing is damaged that is needed.
+/// Repairs the directory of `disk`, whose lock is held. `configured` is the member list from the
+/// flags. Returns `None` if no needed data is damaged.
 ///
 /// # Errors
-/// It cannot be repaired, and nothing was changed: what is damaged may hold a promise, or nobody
-/// has what is lost.
+/// Repair is unsafe, and nothing was changed: the damage may hide a vote or an acknowledgement, or
+/// no other voter can have the lost data.
 pub fn repair(
     disk: &Arc<dyn Disk>,
     directory: &Path,
@@ -61,7 +61,7 @@ pub fn repair(
     let claimed = damaged.first().map_or(LogIndex(0), |newest| newest.index);
     let found = wal::diagnose(files, snapshot_index, claimed).map_err(ServeError::Log)?;
     let Some(found) = found else { return Ok(None) };
-    // The list that the node will go by when it starts: it has to find the others.
+    // The list that the node will start with must name other voters.
     let members = match &sound {
         Some(sound) if sound.index >= found.kept => Some(members_of(files, sound, &identity)?),
         _ => found.members.clone(),
@@ -72,7 +72,7 @@ pub fn repair(
         return Err(ServeError::NobodyElse { directory: directory.to_owned() });
     }
     found.order(files).map_err(ServeError::Log)?;
-    // Only now: as long as nothing is decided, they are what the log begins behind.
+    // Only now: until the repair is recorded, the log depends on these snapshots.
     for info in &damaged {
         snapshot::set_aside(files, info).map_err(ServeError::Snapshot)?;
     }
@@ -81,7 +81,7 @@ pub fn repair(
     Ok(Some(Repaired { directory: directory.to_owned(), damage: found.damage, last, former_end }))
 }
 
-/// Does what was decided.
+/// Executes the recorded repair by opening the log.
 fn finish_repair(disk: &Arc<dyn Disk>, snapshot_index: LogIndex) -> Result<(), ServeError> {
     let identity = wal::read_identity(&**disk).map_err(ServeError::Log)?.expect("it was read");
     let config = WalConfig { snapshot_index, ..WalConfig::new(identity) };
