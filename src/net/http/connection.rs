@@ -1,4 +1,4 @@
-//! One connection: requests one after the other, each within its time.
+//! One HTTP connection: sequential requests, each with a timeout.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use mio::net::TcpStream;
 use super::request::{HEAD_BYTES_MAX, Refused, Request, parse};
 use super::response::Response;
 
-/// How long a request may take to come, and its answer to be taken.
+/// The timeout for receiving a request, and for sending its response.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a connection may wait for its next request: longer than the pause between two scrapes.
@@ -17,8 +17,7 @@ const IDLE_MAX: Duration = Duration::from_secs(150);
 /// How long a client may take to close its end, too.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
-/// What its client has sent behind the end is not read further than this, so that closing does not
-/// take the answer back.
+/// The most input discarded while closing. Draining it keeps a reset from losing the response.
 const FAREWELL_BYTES_MAX: usize = 256 << 10;
 
 /// A connection.
@@ -28,19 +27,19 @@ pub struct Connection {
     outbox: Vec<u8>,
     /// So much of `outbox` was sent.
     sent: usize,
-    /// What is asked, until it is answered.
+    /// The current request, until it is answered.
     pub request: Option<Request>,
     /// It ends when everything is sent.
     is_last: bool,
-    /// So much was read and thrown away since then.
+    /// Bytes discarded while closing.
     ignored_bytes: usize,
-    /// When it has to be at its next step.
+    /// The timeout of the current step.
     pub deadline: Instant,
-    /// When it came to where it is: whoever waits longest goes first when there are too many.
+    /// When the current step began. The oldest connection is closed first at the limit.
     pub since: Instant,
 }
 
-/// It is over.
+/// The connection has ended.
 #[derive(Debug)]
 pub struct Over;
 
@@ -65,10 +64,10 @@ impl Connection {
         &mut self.stream
     }
 
-    /// Sends and reads what it can, up to the next request.
+    /// Sends and reads as much as possible, up to the next request.
     ///
     /// # Errors
-    /// It is over.
+    /// The connection has ended.
     pub fn advance(&mut self, now: Instant) -> Result<(), Over> {
         loop {
             self.send(now)?;
@@ -96,7 +95,7 @@ impl Connection {
         }
     }
 
-    /// Brings the answer to its request on its way.
+    /// Queues the response to the current request.
     pub fn answer(&mut self, response: &Response, now: Instant) {
         let Some(request) = self.request.take() else { return };
         response.print(Some(&request), &mut self.outbox);
@@ -160,8 +159,8 @@ impl Connection {
         }
     }
 
-    /// Says that nothing more comes, and waits for its client to do the same. What that sends is
-    /// read: otherwise the kernel would reset the connection, and take the answer back.
+    /// Shuts down the write side, and drains input until the client closes. Unread input would make
+    /// the kernel reset the connection and discard the response.
     fn take_leave(&mut self) -> Result<(), Over> {
         self.stream.shutdown(std::net::Shutdown::Write).map_err(|_| Over)?;
         let mut buffer = [0; 4096];

@@ -10,13 +10,13 @@ use std::thread;
 
 use crate::config::Config;
 
-/// The data directory.
+/// The cached disk usage of the data directory.
 pub struct Files {
     known: Arc<Known>,
     look: SyncSender<()>,
 }
 
-/// What was seen last; 0 for what is not known.
+/// The last measurement; 0 if unknown.
 #[derive(Default)]
 struct Known {
     free_bytes: AtomicU64,
@@ -24,13 +24,13 @@ struct Known {
 }
 
 impl Files {
-    /// Looks for the first time.
+    /// Starts the thread, and requests the first measurement.
     ///
     /// # Errors
-    /// When the operating system gives no thread.
+    /// The thread cannot be started.
     pub fn start(config: &Config) -> io::Result<Files> {
         let known = Arc::new(Known::default());
-        // One look is enough for all who want it meanwhile.
+        // Requests coalesce: one pending measurement serves them all.
         let (look, looks) = sync_channel(1);
         let theirs = Arc::clone(&known);
         let directory = config.data.clone();
@@ -41,13 +41,13 @@ impl Files {
         Ok(files)
     }
 
-    /// Has them looked at again.
+    /// Requests a new measurement.
     pub fn look(&self) {
-        // When the thread is busy, it has not answered the last time either.
+        // A full channel means that a request is already pending.
         let _ = self.look.try_send(());
     }
 
-    /// Free bytes of the disk, and all of them.
+    /// Returns the disk's free and total bytes.
     pub fn room(&self) -> Option<(u64, u64)> {
         let all = self.known.all_bytes.load(Relaxed);
         (all > 0).then(|| (self.known.free_bytes.load(Relaxed), all))
@@ -58,7 +58,7 @@ impl Known {
     fn see(&self, directory: &Path) {
         // The directory may not be made yet.
         if let Ok(found) = rustix::fs::statvfs(directory) {
-            // The system keeps some of the blocks for root: nobody else can fill them.
+            // `f_bavail` excludes the blocks reserved for root.
             self.free_bytes.store(found.f_bavail.saturating_mul(found.f_frsize), Relaxed);
             self.all_bytes.store(found.f_blocks.saturating_mul(found.f_frsize), Relaxed);
         }

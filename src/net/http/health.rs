@@ -1,5 +1,5 @@
-//! Whether the process should live, and whether clients should come: two questions, never one. A
-//! node without a majority is alive, and starting it again would make nothing better.
+//! Liveness and readiness, which are separate checks. A node without a majority is not ready but
+//! alive, since restarting it would not help.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use super::response::Response;
 use crate::core::Refusal;
 use crate::net::reactor::Ending;
 
-/// A loop that has not turned for so long is held to be stuck for good.
+/// A reactor that has not responded for this long counts as stuck.
 const STUCK: Duration = Duration::from_secs(5);
 
-/// One thing that was looked at: its name, and what is wrong with it.
+/// A check's name and result.
 pub type Check = (&'static str, Result<String, String>);
 
-/// Whether the loop turns. Before there is one, the log is read, however long that takes.
+/// Checks that the reactor responds. A starting node is alive however long its recovery takes.
 pub fn live(view: &View) -> Vec<Check> {
     let found = match view.silent_for {
         _ if !view.has_begun => Ok("the node is starting".to_owned()),
@@ -55,7 +55,8 @@ pub fn ready(view: &View) -> Vec<Check> {
     vec![("stays", stays), ("leader", leader), ("read", read)]
 }
 
-/// 200 if all is well. The reason stands in the first line, and all checks if that is asked for.
+/// Returns 200 if all checks pass, else 503 with the reason in the first line. `is_verbose` lists
+/// every check.
 pub fn answer(name: &str, checks: &[Check], is_verbose: bool) -> Response {
     let wrong = checks.iter().find_map(|(_, found)| found.as_ref().err());
     let mut text = match wrong {

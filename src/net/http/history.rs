@@ -1,4 +1,4 @@
-//! The last hour, in steps of some seconds: what the page draws.
+//! Samples of the last hour, for the status page's charts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub const STEP: Duration = Duration::from_secs(5);
 /// An hour of them.
 const SAMPLES_MAX: usize = 720;
 
-/// What a sample consists of, in this order.
+/// The columns of a sample.
 const COLUMNS: [&str; 11] = [
     "at",
     "reads",
@@ -33,27 +33,26 @@ const COLUMNS: [&str; 11] = [
 
 type Sample = [f64; COLUMNS.len()];
 
-/// A moment to compare with.
+/// The cumulative counters at one moment.
 #[derive(Clone)]
 pub struct Moment {
     /// When it was, by the clock of this process.
     pub at: Instant,
     /// In seconds since 1970.
     pub unix_s: u64,
-    /// What the reactor has told.
+    /// The reactor's status.
     pub sight: Arc<Sight>,
-    /// How long syncs of the log have taken by then.
+    /// The cumulative sync latencies.
     pub syncs: Histogram,
 }
 
-/// The samples, and what the next one is compared with.
+/// The samples, and the baseline for the next one.
 #[derive(Default)]
 pub struct History {
     samples: VecDeque<Sample>,
     /// The last two moments of which there are samples.
     last: VecDeque<Moment>,
-    /// The last entry of the log and the bytes written to it, at each sample: how much the entries
-    /// take that somebody lacks.
+    /// The last log index and the appended bytes at each sample, to estimate lag in bytes.
     lengths: VecDeque<(u64, u64)>,
 }
 
@@ -79,20 +78,20 @@ impl History {
         }
     }
 
-    /// What has happened since one of the last samples, as a sample: over some seconds, so that the
-    /// figures are calm.
+    /// Returns a sample from a recent moment to `now`. It spans several seconds, to smooth the
+    /// figures.
     pub fn lately(&self, now: &Moment) -> Value {
         let before = self.last.front().filter(|before| before.at < now.at);
         before.map_or(Value::Null, |before| row(&sample(before, now)))
     }
 
-    /// About how many bytes of the log are behind an entry.
+    /// Estimates the bytes of log after `index`.
     pub fn bytes_behind(&self, index: u64, now: &Sight) -> u64 {
         let (last, written) = (now.report.last, now.snapshots.appended_bytes);
         if index >= last {
             return 0;
         }
-        // The two moments between which it was written; what is older counts as the first.
+        // Interpolate between the two surrounding samples. An older index counts as the whole log.
         let at = self.lengths.partition_point(|(last, _)| *last <= index);
         let (low, low_bytes) = match at.checked_sub(1) {
             Some(before) => self.lengths[before],
@@ -111,13 +110,13 @@ impl History {
         json!({ "step": STEP.as_secs(), "columns": COLUMNS, "rows": rows })
     }
 
-    /// The last one.
+    /// Returns the latest sample.
     pub fn last_row(&self) -> Value {
         self.samples.back().map_or(Value::Null, row)
     }
 }
 
-/// Rounded, as nobody sees more of it.
+/// Rounds a sample to the precision that the page shows.
 fn row(sample: &Sample) -> Value {
     sample.iter().map(|value| json!((value * 10.0).round() / 10.0)).collect()
 }

@@ -1,7 +1,7 @@
-//! What the windows ask the reactor, and how it answers. It is asked by a flag, which costs it one
-//! look a turn, and never waits for whoever has asked. There is one question of each kind at a
-//! time, and an answer serves everybody who comes soon after it: however many look through the
-//! windows, the reactor has no more to do.
+//! Status queries from the HTTP thread to the reactor. A query sets a flag, which costs the reactor
+//! one load per turn, and the reactor never waits for the HTTP thread. One query per topic is
+//! outstanding at a time, and its answer is cached briefly, so the reactor's load does not depend
+//! on the HTTP request rate.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -18,47 +18,47 @@ use crate::net::reactor::Ending;
 use crate::net::watchdog::Activity;
 use crate::storage::SnapshotCounts;
 
-/// For so long an answer is as good as a new one.
+/// How long an answer is cached.
 const FRESH: Duration = Duration::from_millis(100);
 
-/// For so long an answer is waited for. Whoever asks for health gives up after a second, as a rule.
+/// How long a request waits for the reactor. Health probes usually time out after one second.
 const PATIENCE: Duration = Duration::from_millis(600);
 
-/// How long the read may take that shows whether the node can serve.
+/// The timeout of the readiness check's read.
 pub const READ_MAX: Duration = Duration::from_millis(500);
 
-/// What can be asked.
+/// The kind of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
-    /// All facts; also whether the loop turns.
+    /// The full status, which also shows that the reactor responds.
     Report = 0,
     /// Whether a linearizable read can be served.
     Read = 1,
 }
 
-/// What the reactor says.
+/// The reactor's answer to a query.
 #[derive(Debug)]
 pub enum News {
-    /// The facts.
+    /// The status.
     Report(Box<Sight>),
-    /// What became of the read.
+    /// The result of the read.
     Read(Result<(), Refusal>),
 }
 
-/// A node as its reactor sees it.
+/// The node's status, as the reactor reports it.
 #[derive(Debug)]
 pub struct Sight {
-    /// What its clients could ask for, and more.
+    /// The general report.
     pub report: Report,
-    /// Of its snapshots and its log.
+    /// Snapshot and log statistics.
     pub snapshots: SnapshotCounts,
-    /// How often another node, or nobody, came to lead since the process began.
+    /// Leader changes since the process started, including changes to no leader.
     pub leader_changes: u64,
-    /// Why it serves nobody any more, if that is so.
+    /// Why the node no longer serves clients, if so.
     pub ending: Option<Ending>,
 }
 
-/// What the reactor brings when it begins.
+/// The handles that the reactor provides when it starts.
 struct Beginning {
     waker: Arc<Waker>,
     times: Arc<SyncTimes>,
@@ -72,7 +72,7 @@ struct Shared {
     beginning: OnceLock<Beginning>,
 }
 
-/// The reactor's end.
+/// The reactor's side of the channel.
 pub struct Informant {
     shared: Arc<Shared>,
     news: Sender<News>,
@@ -82,27 +82,27 @@ pub struct Informant {
     pub leader_changes: u64,
 }
 
-/// The windows' end.
+/// The HTTP thread's side of the channel.
 pub struct Inquirer {
     shared: Arc<Shared>,
     news: Receiver<News>,
     topics: [State; 2],
-    /// The last facts, and when they came.
+    /// The last status, and when it arrived.
     pub sight: Option<(Instant, Arc<Sight>)>,
-    /// What became of the last read.
+    /// The result of the last read.
     pub read: Result<(), Refusal>,
 }
 
-/// How far a question is.
+/// The state of one topic's query.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
-    /// Since when it has no answer.
+    /// When the outstanding query was sent.
     asked_at: Option<Instant>,
     /// When it was answered last.
     told_at: Option<Instant>,
 }
 
-/// Both ends. `bell` wakes up the windows.
+/// Creates both sides of the channel. `bell` wakes the HTTP thread.
 pub fn inquiry(bell: Arc<Waker>) -> (Informant, Inquirer) {
     let shared = Arc::new(Shared::default());
     let (sender, news) = channel();
@@ -112,13 +112,13 @@ pub fn inquiry(bell: Arc<Waker>) -> (Informant, Inquirer) {
 }
 
 impl Informant {
-    /// From now on there is somebody to ask.
+    /// Announces that the reactor has started and accepts queries.
     pub fn begin(&self, waker: Arc<Waker>, times: Arc<SyncTimes>, activity: Arc<Activity>) {
         // There is one reactor, and it begins once.
         let _ = self.shared.beginning.set(Beginning { waker, times, activity });
     }
 
-    /// Takes note of who leads in this turn.
+    /// Records the current leader, and counts changes.
     #[inline]
     pub fn note_leader(&mut self, leader: Option<NodeId>) {
         if leader != self.leader {
@@ -127,21 +127,21 @@ impl Informant {
         }
     }
 
-    /// Whether anything is asked.
+    /// Whether a query is pending.
     #[inline]
     pub fn is_asked(&self) -> bool {
         self.shared.asked.load(Ordering::Relaxed) != 0
     }
 
-    /// What is asked, each thing once.
+    /// Takes the pending queries, one flag per topic.
     pub fn take(&self) -> [bool; 2] {
         let asked = self.shared.asked.swap(0, Ordering::Acquire);
         [Topic::Report, Topic::Read].map(|topic| asked & 1 << topic as u8 != 0)
     }
 
-    /// Answers.
+    /// Sends an answer.
     pub fn tell(&self, news: News) {
-        // Without windows nobody hears it.
+        // The HTTP thread may have ended.
         let _ = self.news.send(news);
         if let Err(error) = self.bell.wake() {
             log::error!("can not wake the thread for HTTP: {error}");
@@ -150,7 +150,7 @@ impl Informant {
 }
 
 impl Inquirer {
-    /// Whether the node has come so far that there is a loop.
+    /// Whether the reactor has started.
     pub fn has_begun(&self) -> bool {
         self.shared.beginning.get().is_some()
     }
@@ -160,12 +160,12 @@ impl Inquirer {
         self.shared.beginning.get().is_some_and(|beginning| beginning.activity.is_busy())
     }
 
-    /// How long its disk takes.
+    /// Returns the disk latency statistics.
     pub fn times(&self) -> Option<&SyncTimes> {
         self.shared.beginning.get().map(|beginning| &*beginning.times)
     }
 
-    /// Asks, unless there is a fresh answer or one is on its way.
+    /// Sends a query, unless an answer is cached or one is outstanding.
     pub fn ask(&mut self, topic: Topic, now: Instant) {
         let Some(beginning) = self.shared.beginning.get() else { return };
         let state = &mut self.topics[topic as usize];
@@ -179,7 +179,7 @@ impl Inquirer {
         }
     }
 
-    /// Hears what the reactor has said.
+    /// Receives the reactor's answers.
     pub fn listen(&mut self, now: Instant) {
         while let Ok(news) = self.news.try_recv() {
             let topic = match news {
@@ -196,14 +196,14 @@ impl Inquirer {
         }
     }
 
-    /// Until when whoever needs this has to wait; `None`: there is no more to wait for.
+    /// Returns until when a request must wait for this topic, or `None` if it need not wait.
     pub fn waits_until(&self, topic: Topic, now: Instant) -> Option<Instant> {
         let state = self.topics[topic as usize];
         let until = state.asked_at? + PATIENCE;
         (until > now && !state.is_fresh(now)).then_some(until)
     }
 
-    /// For how long a question has had no answer, if that is longer than anybody waits for it.
+    /// Returns how long a query has been unanswered, if that exceeds `PATIENCE`.
     pub fn silent_for(&self, topic: Topic, now: Instant) -> Option<Duration> {
         let silent_for = now.saturating_duration_since(self.topics[topic as usize].asked_at?);
         (silent_for >= PATIENCE).then_some(silent_for)

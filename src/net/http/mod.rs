@@ -1,14 +1,11 @@
-//! Windows: metrics for Prometheus, health for whoever starts processes and sends them clients, and
-//! a page for people, on a port of their own (`--http-listen`).
+//! The monitoring endpoint (`--http-listen`): Prometheus metrics, health checks and a status page.
 //!
-//! A thread with its own poll does all of it ([`server`]), so nothing that comes to this port makes
-//! the reactor wait, and there is an answer also when that does not turn. It asks the reactor for
-//! its facts ([`inquiry`]), at most ten times a second, keeps a [`history`] of the last hour, and
-//! chooses by the path what to tell ([`pages`]): [`metrics`], [`health`], the page and its
-//! [`status`], with [`warnings`].
+//! A thread with its own poll serves it ([`server`]), so HTTP never blocks the reactor, and
+//! responds even if the reactor is stuck. It queries the reactor at most ten times a second
+//! ([`inquiry`]), keeps a [`history`] of the last hour, and routes by path ([`pages`]) to
+//! [`metrics`], [`health`], or the page with its [`status`] and [`warnings`].
 //!
-//! Whoever reaches the port may read all of it, without a login. So nothing here tells keys, values
-//! or where clients are.
+//! The port has no authentication, so it never exposes keys, values or client addresses.
 
 mod connection;
 mod files;

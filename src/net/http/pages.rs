@@ -1,4 +1,4 @@
-//! What there is to see, by its path.
+//! Routes HTTP requests by path.
 
 use std::time::Duration;
 
@@ -11,43 +11,43 @@ use super::response::Response;
 use super::{health, metrics, status};
 use crate::core::Refusal;
 
-/// The page, with a place for the word that its own script and style are known by.
+/// The status page, with a placeholder for the CSP nonce of its script and style.
 const PAGE: &str = include_str!("page.html");
 const NONCE: &str = "{nonce}";
 
-/// A node as it is now.
+/// The node's current state, as the HTTP thread sees it.
 pub struct View {
-    /// The node has come so far that there is a loop to ask.
+    /// The reactor has started.
     pub has_begun: bool,
-    /// The loop does not answer, for so long.
+    /// How long the reactor has not responded, if it is overdue.
     pub silent_for: Option<Duration>,
     /// The loop is executing a long command that makes progress.
     pub is_busy: bool,
-    /// What it has told last.
+    /// The reactor's last status.
     pub moment: Option<Moment>,
-    /// What became of the last linearizable read.
+    /// The result of the last linearizable read.
     pub read: Result<(), Refusal>,
-    /// How long the disk has been busy with what the log gave it last.
+    /// How long the log's current disk operation has been running.
     pub disk_busy_for: Duration,
-    /// Free bytes of the disk, and all of them.
+    /// The disk's free and total bytes.
     pub room: Option<(u64, u64)>,
-    /// When the certificate of this node ends, in seconds since 1970.
+    /// When this node's certificate expires, in seconds since 1970.
     pub certificate_ends_s: Option<u64>,
-    /// Since when the process runs.
+    /// The uptime.
     pub runs_for: Duration,
-    /// When that was, in seconds since 1970.
+    /// The start time, in seconds since 1970.
     pub start_unix_s: u64,
 }
 
 impl View {
-    /// What the reactor has told, if that is what it would tell now.
+    /// Returns the reactor's status, unless it is stale.
     pub fn sight(&self) -> Option<&Sight> {
         let is_now = self.has_begun && self.silent_for.is_none();
         self.moment.as_ref().filter(|_| is_now).map(|moment| &*moment.sight)
     }
 }
 
-/// What an answer needs to know of the reactor.
+/// Returns the reactor queries that a path needs.
 pub fn topics(path: &str) -> &'static [Topic] {
     match path {
         "/metrics" | "/livez" | "/status.json" => &[Topic::Report],
@@ -80,7 +80,8 @@ fn json_response(value: &serde_json::Value) -> Response {
     response
 }
 
-/// The page may do nothing but run its own script and ask this port, and stands in no other page.
+/// Returns the status page. Its CSP allows only its own script and requests to this port, and
+/// forbids framing.
 fn page() -> Response {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let mut response = Response::text("200 OK", PAGE.replace(NONCE, &nonce));

@@ -1,4 +1,4 @@
-//! The head of a request: GET and HEAD, which change nothing and bring nothing.
+//! Parses HTTP request heads. Only GET and HEAD without a body are accepted.
 
 use httparse::{EMPTY_HEADER, Status};
 
@@ -7,20 +7,20 @@ pub const HEAD_BYTES_MAX: usize = 16 << 10;
 
 const HEADERS_MAX: usize = 100;
 
-/// What is asked for.
+/// A parsed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// What stands before a `?`.
+    /// The target before the `?`.
     pub path: String,
-    /// What stands behind it.
+    /// The target after the `?`.
     pub query: String,
-    /// It wants the head of the answer alone.
+    /// Whether the method is HEAD.
     pub is_head: bool,
     /// Another request may follow on the same connection.
     pub keeps_alive: bool,
 }
 
-/// Why bytes are no request that is served here; the connection is closed behind the answer.
+/// Why a request is refused. The connection closes after the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
     /// 400.
@@ -33,11 +33,11 @@ pub enum Refused {
     TooLarge,
 }
 
-/// Reads the head at the front of `input`, and answers how long it is; `None`: there is more to
-/// come.
+/// Parses the head at the front of `input`, and returns it with its length. `None` if it is
+/// incomplete.
 ///
 /// # Errors
-/// It is none, or not for here.
+/// The request is malformed or unsupported.
 pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);
@@ -77,7 +77,7 @@ pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
     Ok(Some((Request { path, query, is_head, keeps_alive }, length)))
 }
 
-/// Proxies may name the whole address.
+/// Strips the scheme and host, which proxies may include.
 fn path_of(target: &str) -> &str {
     match target.split_once("://") {
         Some(("http" | "https", rest)) => rest.find('/').map_or("/", |at| &rest[at..]),

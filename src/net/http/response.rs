@@ -1,4 +1,4 @@
-//! Answers, and what all of them say of themselves.
+//! HTTP responses and their common headers.
 
 use std::fmt::{self, Write as _};
 
@@ -6,27 +6,27 @@ use jiff::Timestamp;
 
 use super::request::{Refused, Request};
 
-/// An answer that is not printed yet.
+/// A response that is not yet encoded.
 #[derive(Debug)]
 pub struct Response {
     /// Such as `200 OK`.
     pub status: &'static str,
-    /// What the body is.
+    /// The `Content-Type`.
     pub content_type: &'static str,
-    /// Header lines that only this one has, each with its end.
+    /// Extra header lines, each ending in CRLF.
     pub more: String,
-    /// What is asked for.
+    /// The body.
     pub body: String,
 }
 
 impl Response {
-    /// Words for a person.
+    /// Creates a plain text response.
     pub fn text(status: &'static str, body: impl Into<String>) -> Response {
         let content_type = "text/plain; charset=utf-8";
         Response { status, content_type, more: String::new(), body: body.into() }
     }
 
-    /// What `refused` is told.
+    /// Creates the response to a refused request.
     pub fn refusal(refused: Refused) -> Response {
         match refused {
             Refused::BadRequest(why) => Response::text("400 Bad Request", format!("{why}\n")),
@@ -44,10 +44,10 @@ impl Response {
         }
     }
 
-    /// Prints it for `request`; without one the connection ends behind it.
+    /// Encodes the response to `request`. Without a request, it announces that the connection
+    /// closes.
     ///
-    /// Nothing may be stored, as it is old after a moment; and no page of another site may show it,
-    /// or read it.
+    /// The headers forbid caching, since the data is soon stale, and cross-origin use.
     pub fn print(&self, request: Option<&Request>, out: &mut Vec<u8>) {
         let mut head = format!(
             "HTTP/1.1 {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\

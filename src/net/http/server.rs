@@ -1,5 +1,4 @@
-//! The thread that answers over HTTP: a poll of its own, so that nothing that comes to this port
-//! ever waits for the reactor, or makes it wait.
+//! The HTTP thread. It has its own poll, so HTTP clients and the reactor never block each other.
 
 use std::io;
 use std::sync::Arc;
@@ -20,24 +19,24 @@ use crate::core::Refusal;
 use crate::net::listener::{Accepted, Listener};
 use crate::net::log_io::SyncTimes;
 
-/// Connections at once. When more come, the one goes that has waited longest: whoever has something
-/// to ask does so at once.
+/// The connection limit. Beyond it the longest-waiting connection is closed, since a real client
+/// sends its request at once.
 pub const CONNECTIONS_MAX: usize = 128;
 
 const BELL: Token = Token(usize::MAX);
 const LISTENER: Token = Token(usize::MAX - 1);
 
-/// When accepting fails for a reason that only time can mend.
+/// Delay before accepting again after an error.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// A sample that is due and can not be taken is tried again after this.
+/// Delay before retrying a sample that could not be taken.
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);
 
-/// Everything that the thread has.
+/// The state of the HTTP thread.
 struct Windows {
     poll: Poll,
     listener: Listener,
-    /// When to accept again; `None` while nobody is known to wait.
+    /// When to accept next; `None` while no connection is known to be pending.
     accept_at: Option<Instant>,
     connections: Slab<Connection>,
     inquirer: Inquirer,
@@ -46,14 +45,14 @@ struct Windows {
     /// When the certificate that is being served expires, in seconds since 1970.
     certificate_expiry_s: Option<Arc<AtomicU64>>,
     start: Instant,
-    /// The same in seconds since 1970.
+    /// The start time, in seconds since 1970.
     start_unix_s: u64,
 }
 
-/// Begins to answer at `listener`; the reactor gets the other end of the inquiry.
+/// Starts serving `listener`. Returns the reactor's side of the query channel.
 ///
 /// # Errors
-/// What the operating system refuses.
+/// A system call fails.
 pub fn open(
     mut listener: Listener,
     config: &Config,
@@ -112,14 +111,14 @@ impl Windows {
         }
     }
 
-    /// When there is something to do although nothing happens.
+    /// Returns the next timer deadline.
     fn deadline(&self) -> Instant {
         let now = Instant::now();
         let samples = self.history.due().unwrap_or(now + STEP);
         let connections = self.connections.iter().map(|(_, connection)| connection.deadline);
         let topics = [Topic::Report, Topic::Read].into_iter();
         let answers = topics.filter_map(|topic| self.inquirer.waits_until(topic, now));
-        // The answer to what a sample needs rings the bell.
+        // No need to spin for an overdue sample: the reactor's answer wakes the poll.
         let samples = samples.max(now + SAMPLE_RETRY);
         connections.chain(answers).chain(self.accept_at).fold(samples, Instant::min)
     }
@@ -132,7 +131,7 @@ impl Windows {
             match self.listener.accept() {
                 Ok(Accepted::Connection(stream, _)) => {
                     let mut connection = Connection::new(stream, now);
-                    // It is gone already, as probes are, or the answer waits a moment longer.
+                    // On failure the client is already gone, or its response is slightly delayed.
                     let _ = connection.source().set_nodelay(true);
                     if self.connections.len() == CONNECTIONS_MAX {
                         let oldest = self.connections.iter().min_by_key(|(_, other)| other.since);
@@ -169,7 +168,7 @@ impl Windows {
         let _ = self.poll.registry().deregister(connection.source());
     }
 
-    /// Lets a connection read and send. What it asks for is asked of the reactor.
+    /// Lets a connection read and send, and queries the reactor for its request.
     fn advance(&mut self, key: usize, now: Instant) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.advance(now).is_err() {
@@ -182,7 +181,7 @@ impl Windows {
         }
     }
 
-    /// Answers whoever need not wait any more, and ends those whose time is over.
+    /// Answers the requests that need not wait any longer, and closes timed-out connections.
     fn answer(&mut self, now: Instant) {
         let mut view = None;
         loop {
@@ -205,7 +204,7 @@ impl Windows {
         late.into_iter().for_each(|key| self.end(key));
     }
 
-    /// What all answers of this moment tell.
+    /// Returns the state from which the current responses are built.
     fn view(&self, now: Instant) -> View {
         View {
             has_begun: self.inquirer.has_begun(),
@@ -224,7 +223,7 @@ impl Windows {
         }
     }
 
-    /// The last facts that the reactor has told.
+    /// Returns the reactor's last status.
     fn moment(&self) -> Option<Moment> {
         let (at, sight) = self.inquirer.sight.clone()?;
         let syncs = self.inquirer.times().map(SyncTimes::histogram).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The facts that the page shows, as JSON. Times are in seconds, sizes in bytes.
+//! The status page's data, as JSON. Times are in seconds, sizes in bytes.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use super::pages::View;
 use super::warnings::warnings;
 use crate::net::clients::MemberReport;
 
-/// Everything but the last hour.
+/// Returns the current status, without the history.
 pub fn status(view: &View, history: &History) -> Value {
     let warnings: Vec<Value> = warnings(view)
         .iter()

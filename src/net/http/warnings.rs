@@ -1,20 +1,20 @@
-//! What should not stay as it is, and the way out. The alerts in `docs/prometheus-alerts.yml` tell
-//! the same to whoever does not look.
+//! The status page's warnings and their remedies. The alerts in `docs/prometheus-alerts.yml` cover
+//! the same conditions.
 
 use std::time::Duration;
 
 use super::pages::View;
 use crate::net::http::inquiry::Sight;
 
-/// The log needs room to go on, and a snapshot beside the old one.
+/// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
 const MEMORY_PERCENT_MAX: u64 = 90;
 
-/// Under load a member that keeps up lacks some thousand entries at any moment.
+/// Under load, even a healthy member lags by some thousand entries.
 const LAG_ENTRIES_MAX: u64 = 100_000;
 
-/// Clocks that differ by more are not kept by anybody.
+/// A larger clock skew means that the clocks are not synchronized.
 const CLOCK_APART_MAX_MS: u64 = 1000;
 
 /// A disk that takes longer for one write of the log holds all writes up.
@@ -23,15 +23,15 @@ const DISK_BUSY_MAX: Duration = Duration::from_secs(1);
 /// Time to order a new certificate.
 const CERTIFICATE_LEFT_MIN_S: u64 = 14 * 86_400;
 
-/// One of them.
+/// A warning and its remedy.
 pub struct Warning {
-    /// What is wrong.
+    /// The problem.
     pub what: String,
-    /// What to do.
+    /// The remedy.
     pub remedy: String,
 }
 
-/// All that there is to say.
+/// Returns all current warnings.
 pub fn warnings(view: &View) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let mut warn = |what: String, remedy: &str| {
@@ -155,7 +155,7 @@ fn warn_of_members(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
     }
 }
 
-/// For a person.
+/// Formats a size with a binary unit.
 fn size(bytes: u64) -> String {
     let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
     let unit = units.iter().find(|(_, shift)| bytes >> shift > 0);

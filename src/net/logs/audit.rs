@@ -1,9 +1,8 @@
-//! The audit log: who did what, on which keys, with what outcome. A JSON object a line, in a file
-//! of its own. Values and passwords never stand in it.
+//! The audit log: the user, command, keys and outcome of requests, as JSON lines in a separate
+//! file. It never contains values or passwords.
 //!
-//! The thread that serves clients does not wait for this file: lines go through a queue to a thread
-//! that writes them. Where the disk is too slow or full, lines are lost, and the next line that is
-//! written says how many; the node goes on.
+//! The reactor does not wait for this file: lines go through a queue to a writer thread. If the
+//! disk is too slow or full, lines are dropped, and the next written line gives their count.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -34,45 +33,45 @@ const TURN_BYTES_MAX: usize = 64 << 10;
 /// How long the last lines may take when the process ends.
 const LAST_LINES_MAX: Duration = Duration::from_millis(250);
 
-/// Something that a client did.
+/// One audited command.
 pub struct Entry<'a> {
     /// When, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Who.
+    /// The user.
     pub user: &'a str,
-    /// From where.
+    /// The client's address.
     pub address: SocketAddr,
-    /// In which protocol.
+    /// The protocol.
     pub protocol: &'static str,
-    /// What.
+    /// The command.
     pub command: Observed<'a>,
-    /// What came of it at once.
+    /// The immediate outcome.
     pub outcome: &'a str,
 }
 
-/// The file, as the thread that serves clients has it.
+/// The reactor's handle of the audit log.
 #[derive(Debug)]
 pub struct AuditLog {
     file: AuditFile,
-    /// Whether commands that only read are told, too.
+    /// Whether reads are logged too.
     has_reads: bool,
-    /// Those of this turn: the thread is woken once for all of them.
+    /// This turn's lines, batched to wake the writer once.
     lines: Vec<u8>,
     /// The time of the last line, in milliseconds since 1970 and as it is printed.
     time: (u64, String),
 }
 
-/// The file, for those who have it opened again.
+/// A shared handle of the audit file.
 #[derive(Clone, Debug)]
 pub struct AuditFile {
     queue: Arc<LineQueue>,
 }
 
 impl AuditFile {
-    /// Opens the file, or makes it, and starts the thread that writes to it.
+    /// Opens or creates the file, and starts its writer thread.
     ///
     /// # Errors
-    /// What the operating system refuses.
+    /// The file cannot be opened, or the thread cannot be started.
     pub fn open(path: &Path) -> io::Result<AuditFile> {
         let file = open(path)?;
         let queue = Arc::new(LineQueue::new(WAITING_BYTES_MAX, lost_line));
@@ -87,7 +86,7 @@ impl AuditFile {
         Ok(AuditFile { queue })
     }
 
-    /// Has the file opened again under its name: the old one was moved away.
+    /// Reopens the file by name, after log rotation.
     pub fn reopen(&self) {
         self.queue.call();
     }
@@ -99,12 +98,12 @@ impl AuditFile {
 }
 
 impl AuditLog {
-    /// Tells changes, logins, refusals and what administrators do; reads only if `has_reads`.
+    /// Creates a log of writes, logins, refusals and administration, and of reads if `has_reads`.
     pub fn new(file: AuditFile, has_reads: bool) -> AuditLog {
         AuditLog { file, has_reads, lines: Vec::new(), time: (0, time(0)) }
     }
 
-    /// Notes what a client did, if that is of interest.
+    /// Logs a command, if it is of an audited kind.
     pub fn note(&mut self, entry: &Entry<'_>) {
         let is_refused = !matches!(entry.outcome, "done" | "accepted");
         let is_told = match entry.command.deed() {
@@ -124,7 +123,7 @@ impl AuditLog {
         }
     }
 
-    /// Hands on what this turn has brought.
+    /// Passes this turn's lines to the writer.
     pub fn end_turn(&mut self) {
         if !self.lines.is_empty() {
             self.file.queue.push(&self.lines);
@@ -133,7 +132,8 @@ impl AuditLog {
     }
 }
 
-/// By hand: it is written for each command, by the thread that serves them.
+/// Appends an entry as JSON. Formatted directly for speed, since the reactor does it for each
+/// command.
 fn put_line(entry: &Entry<'_>, time: &str, out: &mut Vec<u8>) {
     const MEMORY: &str = "memory takes everything";
     let Entry { user, address, protocol, command, outcome, .. } = entry;
@@ -182,9 +182,9 @@ struct Writer {
     path: PathBuf,
     file: File,
     queue: Arc<LineQueue>,
-    /// Lines that the disk has not taken since the last one that it did.
+    /// Lines lost since the last successful write.
     lost: u64,
-    /// The last line in the file is a part of one.
+    /// The file ends with a partial line.
     is_torn: bool,
 }
 
@@ -224,7 +224,7 @@ impl Writer {
         }
     }
 
-    /// Writes all of it, or says how much there was room for, and why it was not more.
+    /// Writes all bytes, or returns how many were written and the error.
     fn put(&mut self, bytes: &[u8]) -> Result<(), (usize, io::Error)> {
         let mut written = 0;
         while written < bytes.len() {

@@ -1,5 +1,5 @@
-//! Events of the log as lines: one event is one line, whatever stands in it. A name or a key with a
-//! line break must not pass for an event of its own.
+//! Formats log events, one per line. Control characters are escaped, so that a name or key with a
+//! line break cannot forge an event.
 
 use std::fmt::{self, Display, Write as _};
 use std::sync::OnceLock;
@@ -16,26 +16,26 @@ pub enum Style {
     /// For people.
     #[default]
     Plain,
-    /// The same, for a terminal that shows colors.
+    /// Like `Plain`, with terminal colors.
     Colored,
     /// For programs: one JSON object a line.
     Json,
 }
 
-/// Chosen once, when the log begins. Before that, and in programs without a log, it is plain.
+/// Set once when logging starts. The default is `Plain`.
 pub(super) static STYLE: OnceLock<Style> = OnceLock::new();
 
-/// What kind of line something is that is said beside the log.
+/// The kind of a message that bypasses the log filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// Why the process ends, or what it has lost.
+    /// A fatal error, or a notice of lost lines.
     Error,
     /// A message between members.
     Trace,
 }
 
-/// Says what is no event of the log: with a word in front as text, and as an event in JSON, so that
-/// there is one kind of line for those who read it.
+/// Prints a message that bypasses the log filter: with a prefix in text, and as an ordinary event
+/// in JSON, so that parsers see one format.
 pub fn say_event(tone: Tone, message: &str) {
     say(&line_of(style(), tone, Timestamp::now(), message));
 }
@@ -44,7 +44,7 @@ pub(super) fn style() -> Style {
     STYLE.get().copied().unwrap_or_default()
 }
 
-/// The line for something beside the log.
+/// Formats a message that bypasses the log filter.
 pub(super) fn line_of(style: Style, tone: Tone, now: Timestamp, message: &str) -> Vec<u8> {
     let (level, word) = match tone {
         Tone::Error => (Level::Error, "kvorum:"),

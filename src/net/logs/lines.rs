@@ -1,5 +1,5 @@
-//! Lines on their way to a thread that writes them, for threads that must not wait for it. What
-//! does not fit is lost, and a line before the next one that does fit says how much that was.
+//! A bounded, non-blocking queue of lines for a writer thread. Lines that do not fit are dropped,
+//! and their count precedes the next line that fits.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,7 @@ pub struct LineQueue {
     said: Condvar,
     written: Condvar,
     bytes_max: usize,
-    /// The line that tells how many were lost.
+    /// Formats the notice of dropped lines.
     lost_line: fn(u64) -> Vec<u8>,
 }
 
@@ -19,16 +19,16 @@ pub struct LineQueue {
 struct State {
     /// Whole lines.
     lines: Vec<u8>,
-    /// Lines that found no room since the last one that did.
+    /// Lines dropped since the last one that fit.
     lost: u64,
     /// The thread has taken lines, and is not done with them.
     is_writing: bool,
-    /// The thread is to look after something else, too.
+    /// The thread was woken by `call`.
     is_called: bool,
 }
 
 impl LineQueue {
-    /// An empty queue with room for `bytes_max`.
+    /// Creates an empty queue with a capacity of `bytes_max`.
     pub const fn new(bytes_max: usize, lost_line: fn(u64) -> Vec<u8>) -> LineQueue {
         let state = State { lines: Vec::new(), lost: 0, is_writing: false, is_called: false };
         LineQueue {
@@ -41,7 +41,7 @@ impl LineQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Also a thread that panics has something to say.
+        // Ignore poisoning: a panicking thread must still log.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,7 +82,7 @@ impl LineQueue {
         (std::mem::take(&mut state.lines), std::mem::take(&mut state.is_called))
     }
 
-    /// Gives the thread so much time to write what there is.
+    /// Waits at most `patience` for the queued lines to be written.
     pub fn finish(&self, patience: Duration) {
         let is_unsaid = |state: &mut State| state.is_writing || !state.lines.is_empty();
         drop(self.written.wait_timeout_while(self.lock(), patience, is_unsaid));

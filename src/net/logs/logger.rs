@@ -1,4 +1,4 @@
-//! Which events are told, and the door through which the `log` crate brings them.
+//! The backend of the `log` crate, and its level filter.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::{self, PanicHookInfo};
@@ -12,8 +12,8 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use super::events::{STYLE, Style, event, style};
 use super::standard_error::{self, finish, say};
 
-/// What is told; `None` before the log begins. Each event takes it for itself: what an event says
-/// is put together without a lock.
+/// The filter; `None` before logging starts. Each event clones it, so that formatting holds no
+/// lock.
 static FILTER: RwLock<Option<Arc<Filter>>> = RwLock::new(None);
 
 struct Logger;
@@ -43,14 +43,14 @@ fn set_filter(builder: &mut Builder) {
     *FILTER.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(filter));
 }
 
-/// Begins the log: from here on nothing that the process says waits for a reader. `directives` are
-/// those of `RUST_LOG`; where they say nothing, `level` is in force.
+/// Starts non-blocking logging. `directives` are those of `RUST_LOG`; `level` applies where they
+/// specify nothing.
 ///
 /// # Errors
-/// What the operating system refuses.
+/// A system call fails.
 pub fn start(style: Style, level: Option<LevelFilter>, directives: Option<&str>) -> io::Result<()> {
     standard_error::start()?;
-    // A second log can only come from a program that calls this twice.
+    // These fail only if `start` is called twice.
     let _ = STYLE.set(style);
     let _ = log::set_logger(&Logger);
     let mut builder = Builder::new();
@@ -68,18 +68,18 @@ pub fn start(style: Style, level: Option<LevelFilter>, directives: Option<&str>)
     Ok(())
 }
 
-/// The most that is told of anything.
+/// Returns the most verbose enabled level.
 pub fn level() -> LevelFilter {
     log::max_level()
 }
 
-/// Tells events of this level, and of all above it, whatever was said before.
+/// Sets the level for all targets, replacing any earlier filter.
 pub fn set_level(level: LevelFilter) {
     set_filter(Builder::new().filter_level(level));
 }
 
-/// A panic is an event like others. Only the backtrace, which is there when `RUST_BACKTRACE` asks
-/// for it, has lines of its own, where people read them.
+/// Logs a panic as an ordinary event. In the text styles, a backtrace (with `RUST_BACKTRACE`)
+/// follows on separate lines.
 fn tell_panic(info: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("?");

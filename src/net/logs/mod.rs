@@ -1,6 +1,5 @@
-//! What the process says of itself: `logger` decides what is told, `events` puts it into lines, and
-//! `standard_error` brings those to whoever reads them, without waiting. `audit` is a file of its
-//! own for what clients do.
+//! Logging. `logger` filters events, `events` formats them, and `standard_error` writes them
+//! without blocking. `audit` logs client commands to a separate file.
 
 mod audit;
 mod events;

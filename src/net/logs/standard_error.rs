@@ -1,8 +1,8 @@
-//! Standard error, for threads that must not wait for whoever reads it.
+//! Non-blocking output to standard error.
 //!
-//! A log that nobody reads any more, of a container or a terminal that hangs, would stop every
-//! thread that has something to say. So the lines go through a queue, and a thread that does
-//! nothing else waits for the reader.
+//! If the reader of standard error hangs, as a container runtime or a terminal may, every thread
+//! that logs would block. So lines go through a queue, and only a dedicated thread waits for the
+//! reader.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
@@ -20,7 +20,7 @@ use super::lines::LineQueue;
 /// Lines that may wait for the reader: enough for seconds of `--trace-peers`.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// How long the last words of a process may take.
+/// The time limit for flushing at exit.
 const LAST_WORDS_MAX: Duration = Duration::from_millis(250);
 
 static QUEUE: LineQueue = LineQueue::new(WAITING_BYTES_MAX, |lost| {
@@ -31,13 +31,12 @@ static QUEUE: LineQueue = LineQueue::new(WAITING_BYTES_MAX, |lost| {
 /// Whether there is a thread that writes.
 static IS_SERVED: AtomicBool = AtomicBool::new(false);
 
-/// Starts the thread that writes. Before that, and in a program that never does it, [`say`] writes
-/// by itself.
+/// Starts the writer thread. Until then [`say`] writes directly.
 ///
 /// # Errors
-/// What the operating system refuses.
+/// A system call fails.
 pub fn start() -> io::Result<()> {
-    // Not by the handle of the standard library: its lock would be held while the reader sleeps.
+    // Use a duplicate descriptor: the standard library's lock would be held while a write blocks.
     let output = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     if !IS_SERVED.load(Ordering::Acquire) {
         thread::Builder::new().name("kvorum-stderr".into()).spawn(move || serve(output))?;
@@ -46,17 +45,17 @@ pub fn start() -> io::Result<()> {
     Ok(())
 }
 
-/// Says a whole line, with its end, and does not wait for who reads it.
+/// Queues a complete line, including its newline, without blocking.
 pub fn say(line: &[u8]) {
     if IS_SERVED.load(Ordering::Acquire) {
         QUEUE.push(line);
     } else {
-        // With standard error gone there is nobody left to tell.
+        // A failed write to standard error cannot be reported.
         let _ = io::stderr().write_all(line);
     }
 }
 
-/// Gives what was said a little time to be written: the process is about to end.
+/// Waits briefly for the queued lines to be written before the process exits.
 pub fn finish() {
     QUEUE.finish(LAST_WORDS_MAX);
 }
@@ -64,7 +63,7 @@ pub fn finish() {
 fn serve(mut output: File) {
     loop {
         let (lines, _) = QUEUE.take();
-        // One by one: others may write to the same pipe, which keeps only short writes together.
+        // Write line by line: other processes may share the pipe, and only short writes are atomic.
         lines.split_inclusive(|byte| *byte == b'\n').for_each(|line| write(&mut output, line));
     }
 }
@@ -77,7 +76,7 @@ fn write(output: &mut File, mut line: &[u8]) {
             Ok(0) => return,
             Ok(count) => line = &line[count..],
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            // Another process that shares it has made it so.
+            // Another process that shares the descriptor has made it non-blocking.
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 let _ = poll(&mut [PollFd::new(&*output, PollFlags::OUT)], None);
             }

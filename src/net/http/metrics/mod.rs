@@ -1,5 +1,5 @@
-//! Metrics for Prometheus, in its text format, version 0.0.4: [`table`] says what there is, this
-//! file how it is printed.
+//! Prometheus metrics in text format 0.0.4. [`table`] defines the metrics, and this file formats
+//! them.
 
 mod table;
 
@@ -10,7 +10,7 @@ use super::pages::View;
 use crate::net::histogram::{BOUNDS_US, Histogram};
 use crate::net::process::{ProcessUse, descriptors};
 
-/// What a metric is.
+/// A metric type.
 #[derive(Clone, Copy)]
 enum Kind {
     /// It only grows, until the process ends.
@@ -24,11 +24,11 @@ struct Metric {
     name: &'static str,
     kind: Kind,
     help: &'static str,
-    /// Prints its values; none, if nothing is known of it now.
+    /// Prints its samples, or none if the value is currently unknown.
     print: fn(&Source<'_>, &mut Samples<'_>),
 }
 
-/// What they are made from.
+/// The data from which metrics are computed.
 struct Source<'a> {
     view: &'a View,
     history: &'a History,
@@ -37,13 +37,13 @@ struct Source<'a> {
     descriptors: (u64, u64),
 }
 
-/// Takes the values of one metric.
+/// Writes the samples of one metric.
 struct Samples<'a> {
     name: &'static str,
     out: &'a mut String,
 }
 
-/// All metrics, as they are now.
+/// Formats all metrics.
 pub fn print(view: &View, history: &History) -> String {
     let (process, descriptors) = (ProcessUse::read(), descriptors());
     let source = Source { view, history, process, descriptors };
@@ -67,12 +67,12 @@ fn line(out: &mut String, words: std::fmt::Arguments<'_>) {
 }
 
 impl Samples<'_> {
-    /// The only value.
+    /// Writes an unlabeled sample.
     fn one(&mut self, value: impl Display) {
         line(self.out, format_args!("{} {value}", self.name));
     }
 
-    /// One of several. Labels are words of this program, or numbers: nothing in them is escaped.
+    /// Writes a labeled sample. Label values are constants or numbers, so they are not escaped.
     fn of(&mut self, label: &str, word: impl Display, value: impl Display) {
         line(self.out, format_args!("{}{{{label}=\"{word}\"}} {value}", self.name));
     }
@@ -94,7 +94,7 @@ impl Samples<'_> {
     }
 }
 
-/// The base unit.
+/// Converts to seconds, Prometheus's base unit.
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }

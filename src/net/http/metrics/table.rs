@@ -1,5 +1,5 @@
-//! Every metric: its name, what it is, and where it comes from. The table in `docs/monitoring.md`
-//! is made from what this prints.
+//! Every metric's name, type, help text and source. The table in `docs/monitoring.md` is generated
+//! from this output.
 
 use super::{Kind, Metric, Samples, Source, seconds};
 use crate::net::clients::{Group, Report, reason};
@@ -30,18 +30,18 @@ const fn histogram(
 }
 
 impl Source<'_> {
-    /// What the reactor tells now; nothing while it does not answer.
+    /// Yields the reactor's current status, or nothing while it does not respond.
     fn sight(&self) -> impl Iterator<Item = &Sight> {
         self.view.sight().into_iter()
     }
 
-    /// The facts of the node in it.
+    /// Yields the report in that status.
     fn report(&self) -> impl Iterator<Item = &Report> {
         self.sight().map(|sight| &sight.report)
     }
 }
 
-/// All of them, by what they are about.
+/// All metrics, by topic.
 pub const METRICS: [&[Metric]; 5] = [&CLUSTER, &REQUESTS, &MEMORY, &DISK, &PROCESS];
 
 const CLUSTER: [Metric; 17] = [
@@ -145,7 +145,7 @@ const CLUSTER: [Metric; 17] = [
     ),
 ];
 
-/// What a leader knows of the others.
+/// Yields each replica's progress, on the leader.
 fn copies<'a>(
     source: &'a Source<'_>,
 ) -> impl Iterator<Item = (kvorum_protocol::NodeId, crate::net::clients::CopyReport)> + 'a {
