@@ -161,11 +161,11 @@ impl GroupWriter {
         }
     }
 
-    /// Ends the log: writes and syncs what is left, and marks the end.
+    /// Closes the log: writes and syncs the remaining records, and marks the end.
     ///
     /// # Errors
-    /// What was written since the last sync may not be durable. With `--fsync never` or some
-    /// milliseconds it was acknowledged nevertheless.
+    /// Writes since the last sync may not be durable, although a relaxed `--fsync` acknowledged
+    /// them.
     pub fn close(self) -> Result<(), WalError> {
         self.writer.close().map(drop)
     }

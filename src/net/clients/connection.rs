@@ -70,7 +70,7 @@ enum Ending {
     Lingering,
 }
 
-/// What the reactor has to do with a connection after serving it.
+/// The reactor's next step for a connection after serving it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Wait for its socket, or for an answer of the core.

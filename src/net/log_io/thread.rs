@@ -147,11 +147,11 @@ impl LogThread {
         self.shared.lock().tempo
     }
 
-    /// Ends the log: writes what is left, syncs it, marks the end, and waits for that.
+    /// Closes the log, and waits until the remaining records are synced and the end is marked.
     ///
     /// # Errors
-    /// What was written since the last sync may not be durable. With `--fsync never` or some
-    /// milliseconds it was acknowledged nevertheless.
+    /// Writes since the last sync may not be durable, although a relaxed `--fsync` acknowledged
+    /// them.
     pub fn stop(&mut self) -> Result<(), WalError> {
         let Some(thread) = self.thread.take() else { return Ok(()) };
         self.shared.lock().stop = true;
