@@ -309,11 +309,7 @@ impl Reactor {
         if self.node.deadline() <= now.monotonic && !self.node.is_alone() {
             // This thread may have been descheduled since the poll. Receive pending peer messages
             // before checking timeouts, so that live peers do not appear silent.
-            match self.poll.poll(events, Some(Duration::ZERO)) {
-                Ok(()) => self.note_events(events, &now),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(Fatal::Poll(error)),
-            }
+            self.poll_again(events, &now)?;
         }
         // Process log completions first, so that durable writes do not time out. But when writers
         // are halved, read one half first: the disk writes it while the other is answered.
@@ -322,7 +318,10 @@ impl Reactor {
         if half.is_none() || self.queue.is_empty() || self.node.deadline() <= now.monotonic {
             let applied = self.node.applied();
             self.hear_log(&now)?;
-            self.skip_long_command(&mut now);
+            if self.skip_long_command(&mut now) {
+                // The timers below must see the messages that arrived during the command.
+                self.poll_again(events, &now)?;
+            }
             has_answered_half = half.is_some() && self.node.applied() > applied;
         }
         self.hear_peers(&now)?;
@@ -363,6 +362,16 @@ impl Reactor {
         self.tell_observers(&now);
         self.take_snapshot(&now, is_idle);
         self.sweep(&now);
+        Ok(())
+    }
+
+    /// Adds the events that have occurred since the turn's poll, without waiting.
+    fn poll_again(&mut self, events: &mut Events, now: &Now) -> Result<(), Fatal> {
+        match self.poll.poll(events, Some(Duration::ZERO)) {
+            Ok(()) => self.note_events(events, now),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(Fatal::Poll(error)),
+        }
         Ok(())
     }
 

@@ -55,6 +55,27 @@ fn long_entries_and_reads_cause_no_election() {
     assert!(cluster.terminate(leader).stderr.contains(BLOCKED));
 }
 
+/// The follower does not sync, so the leader's own sync completes each quorum. The entry is then
+/// applied before the turn has received anything.
+#[test]
+fn a_leader_that_commits_a_long_entry_by_its_own_sync_stays_the_leader() {
+    let mut cluster = Cluster::prepare(2, 0, &["--election-timeout-ms", "1000"]);
+    cluster.start_node(1);
+    cluster.start_node_with(2, &["--fsync", "never"]);
+    until("node 1 leads", || {
+        let leader = cluster.leader();
+        let mut transfer = crate::support::server::kvorum();
+        let servers = cluster.address(leader);
+        transfer.args(["transfer", "--to", "1", "--servers", servers]).output().unwrap();
+        (leader == 1).then_some(())
+    });
+    let term = cluster.node(1).status_number("term");
+    let mut admin = Resp::connect(cluster.address(1));
+    assert_eq!(ask(&mut admin, &["SET", "k", "v"]), "+OK ");
+    run_long(&mut admin, &mut Resp::connect(cluster.address(1)), "EVAL");
+    assert_eq!((cluster.leader(), cluster.node(1).status_number("term")), (1, term));
+}
+
 /// Starts a script that outlasts the test, and waits until the node executes it.
 fn occupy(server: &Server) -> Resp {
     let mut client = Resp::connect(server.address());

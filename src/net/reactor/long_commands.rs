@@ -26,11 +26,12 @@ impl Reactor {
     }
 
     /// Advances the turn's time if a long command has run since `now`. Otherwise the rest of the
-    /// turn would give old timestamps to heartbeats, deadlines and log entries.
+    /// turn would give old timestamps to heartbeats, deadlines and log entries. Returns whether
+    /// one has run.
     #[inline]
-    pub(super) fn skip_long_command(&mut self, now: &mut Now) {
+    pub(super) fn skip_long_command(&mut self, now: &mut Now) -> bool {
         if !self.activity.take_long() {
-            return;
+            return false;
         }
         let before = std::mem::replace(now, clock::now());
         let took = now.monotonic.since(before.monotonic);
@@ -39,5 +40,6 @@ impl Reactor {
             let seconds = took.as_secs_f64();
             log::warn!("long commands blocked all clients of this node for {seconds:.1} s");
         }
+        true
     }
 }
