@@ -69,12 +69,13 @@ impl Node {
         let Some(first) = first else { return };
         let has_writes = self.log.next_index() > self.removal.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
-        let (mut bytes, mut keys) = (0, 0);
+        let (mut bytes, mut lease_keys) = (0, 0);
         // A lease expires atomically, however many keys it has.
         let leases = leases_until.into_iter().flat_map(|time| self.state.store.due_leases(time));
         let leases = leases.take_while(|item| {
-            let fits = keys < removed_max;
-            keys += 1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
+            let fits = lease_keys < removed_max;
+            lease_keys +=
+                1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
             fits
         });
         let due = leases.chain(self.state.store.due_items(time)).take(removed_max);
@@ -96,6 +97,11 @@ impl Node {
         match self.push_own(&Command::new(Op::Remove(removal))) {
             Some(index) => self.removal = index,
             None => self.removes_later = true,
+        }
+        if lease_keys > 0 {
+            // The entry's log time decides whether a lease has expired. It must be the time of this
+            // tick, and not the time after a long command, whose pause is not recorded yet.
+            self.seal_open(self.raft.term(), now);
         }
     }
 

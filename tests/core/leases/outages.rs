@@ -132,3 +132,18 @@ fn an_idle_leader_writes_rarely_with_a_lease_and_never_without() {
     world.say(&format!("LEASE REVOKE {id}"));
     assert_eq!(entries_in_an_hour(&mut world), 0);
 }
+
+/// After a pause the stored deadline has passed, so the next tick names the lease in an entry.
+#[test]
+fn a_long_command_between_a_tick_and_the_end_of_its_turn_ends_no_lease() {
+    let mut world = World::new();
+    world.lease();
+    world.run(900);
+    world.skip(600);
+    world.settle();
+    world.skip(10);
+    world.node.tick(&world.now);
+    world.skip(5000);
+    world.settle();
+    assert!(world.has("with-lease"));
+}
