@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 
 use kvorum_protocol::NodeId;
+use kvorum_protocol::cluster_version::HARDENED;
 
 use crate::core::node::Node;
+use crate::core::state::scripts;
 
 /// The versions that members have reported since this process started.
 #[derive(Debug, Default)]
@@ -36,6 +38,14 @@ impl Node {
     #[must_use]
     pub fn supports(&self, version: u16) -> bool {
         self.state.charter.version >= version || self.oldest_members(version).next().is_none()
+    }
+
+    /// Returns the step limit of the next script that writes, which raises the cluster version if
+    /// it can.
+    #[must_use]
+    pub fn script_steps_max(&self) -> i64 {
+        let version = if self.supports(HARDENED) { HARDENED } else { self.state.charter.version };
+        scripts::steps_max(version, &self.state.store)
     }
 
     /// Returns the other voters and learners that are not known to support `version`, in ID order.

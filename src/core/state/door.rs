@@ -346,7 +346,7 @@ impl Keyspace for Door<'_> {
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.limited(self.store).look(script, self, reply);
+        self.scripts.limited(self.store).look_in_entry(script, self, reply);
     }
 
     fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {

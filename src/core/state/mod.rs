@@ -130,12 +130,6 @@ impl State {
         self.store.bytes() + self.sessions.bytes() + self.replies.bytes()
     }
 
-    /// Returns the step limit of scripts that is in force.
-    #[must_use]
-    pub fn script_steps_max(&self) -> i64 {
-        scripts::steps_max(self.charter.version, &self.store)
-    }
-
     /// Returns the total steps executed by scripts, including read-only ones.
     #[inline]
     #[must_use]
@@ -212,7 +206,8 @@ impl State {
         self.chance.set(chance);
         let chance = digest::mix(chance, chance.rotate_left(32) | 1);
         let time = self.store.time().max(self.read_time);
-        self.scripts.begin(self.charter.version);
+        // No other member repeats a read, so its scripts need not wait for the cluster version.
+        self.scripts.begin(cluster_version::NEWEST);
         View::new(&self.store, &self.charter, &self.scripts, database, time, chance)
     }
 }

@@ -63,7 +63,7 @@ pub fn with_facts<R>(
             client_output_max: turn.server.output_bytes_max(),
             log_level: log_level(),
             notices: turn.node.notices(),
-            script_steps_max: turn.node.state().script_steps_max(),
+            script_steps_max: turn.node.script_steps_max(),
             subscription_room_bytes: turn.audience.subscribers.room_bytes(),
         })
     })

@@ -1,5 +1,6 @@
 //! Commands that iterate over keys in scripts, and the limits of scripts.
 
+use kvorum::core::state::settings;
 use kvorum_protocol::cluster_version::COUNTED_LOOPS;
 use kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT;
 
@@ -136,9 +137,9 @@ fn the_step_limit_is_a_setting_of_cluster_version_4() {
     for (name, value) in [("script-steps-max", "0"), ("script-steps-max", "x"), ("port", "1")] {
         assert!(node.say(&["CONFIG", "REPLICATE", name, value]).starts_with("-ERR CONFIG SET"));
     }
-    assert_eq!(node.state.script_steps_max(), 100_000);
+    assert_eq!(settings::script_steps_max(&node.state.store), 100_000);
     assert_eq!(node.say(&["FLUSHALL"]), r"+OK\r\n");
-    assert_eq!(node.state.script_steps_max(), 100_000);
+    assert_eq!(settings::script_steps_max(&node.state.store), 100_000);
 
     let mut old = Node::of_version(COUNTED_LOOPS, 1);
     let reply = old.say(&["CONFIG", "REPLICATE", "script-steps-max", "100000"]);
@@ -153,4 +154,52 @@ fn a_script_that_writes_too_much_applies_nothing() {
     let script = "for i = 1, 130 do redis.call('SETRANGE', 'k' .. i, 4 * 2 ^ 20, 'x') end";
     assert!(eval(&mut node, script).starts_with(OVER));
     assert_eq!(node.say(&["DBSIZE"]), r":0\r\n");
+}
+
+#[test]
+fn keyspace_events_count_against_the_write_limit_whether_or_not_they_are_published() {
+    let mut node = Node::new(1);
+    node.set_steps_max(SCRIPT_STEPS_DEFAULT);
+    let script = "local key = ('k'):rep(60000) for i = 1, 4000 do redis.call('SET', key, 'v') end";
+    assert!(eval(&mut node, script).starts_with(OVER));
+}
+
+#[test]
+fn a_read_only_script_in_an_entry_does_not_see_the_order_of_the_table() {
+    let library = "#!lua name=lib
+        redis.register_function{function_name = 'list', flags = {'no-writes'}, callback = function()
+            redis.call('SELECT', 0)
+            return {redis.call('KEYS', '*'), redis.call('SCAN', 0), redis.call('RANDOMKEY')}
+        end}";
+    let [one, other] = [1, 2].map(|secret| {
+        let mut node = Node::new(secret);
+        node.state.store.rekey(secret.into());
+        fill(&mut node, 0, "k", 50);
+        node.say(&["FUNCTION", "LOAD", library]);
+        node.say(&["FCALL", "list", "0"])
+    });
+    assert!(one.starts_with(r"*3\r\n*50"), "{one}");
+    assert_eq!(one, other);
+}
+
+#[test]
+fn a_script_of_cluster_version_3_reads_the_summaries_of_its_release() {
+    let reply =
+        eval(&mut Node::of_version(COUNTED_LOOPS, 1), "return redis.call('CONFIG', 'HELP')");
+    assert!(reply.contains("until it starts again; all of them or none."), "{reply}");
+}
+
+#[test]
+fn a_read_only_script_has_the_newest_rules_before_the_cluster_version_is_raised() {
+    let mut node = Node::of_version(COUNTED_LOOPS, 1);
+    assert!(node.say(&["EVAL_RO", "string.len = 1", "0"]).contains("readonly table"));
+    assert_eq!(eval(&mut node, "string.len = 1"), r"$-1\r\n");
+}
+
+#[test]
+fn a_rule_for_config_set_covers_config_replicate() {
+    let mut node = Node::new(1);
+    node.say(&["ACL", "SETUSER", "app", "on", "+@all", "-config|set"]);
+    let reply = node.say(&["ACL", "DRYRUN", "app", "CONFIG", "REPLICATE", "script-steps-max", "1"]);
+    assert!(reply.contains("no permissions"), "{reply}");
 }

@@ -297,7 +297,9 @@ fn speaks_of(name: &str, row: &Row, args: Arguments<'_>) -> bool {
         let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));
         return row.is_in(name) || parent().is_some_and(|parent| parent.is_in(name));
     }
-    if name == row.name || Some(name) == parent {
+    // `CONFIG REPLICATE` does a part of what `CONFIG SET` does, so it must not bypass its rule.
+    let is_config_set = row.name == "config|replicate" && name == "config|set";
+    if name == row.name || Some(name) == parent || is_config_set {
         return true;
     }
     let first = name.strip_prefix(row.name).and_then(|rest| rest.strip_prefix('|'));

@@ -246,7 +246,7 @@ pub(super) fn help<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'
     reply.simple(&format!("{name} <subcommand> [<arg> ...]. Subcommands are:"));
     for sub in subcommands {
         reply.simple(&sub.last_word().to_ascii_uppercase());
-        reply.simple(&format!("    {}", sub.summary));
+        reply.simple(&format!("    {}", sub.reported_summary(reply.cluster_version)));
     }
     Ok(())
 }
@@ -331,7 +331,7 @@ fn doc(reply: &mut Reply<'_>, row: &Row) {
     let subcommands = row.subcommands(reply.cluster_version);
     let lists = [!about.arguments.is_empty(), !subcommands.is_empty()];
     reply.map(4 + lists.into_iter().filter(|list| *list).count());
-    field(reply, "summary", row.summary);
+    field(reply, "summary", row.reported_summary(reply.cluster_version));
     field(reply, "since", about.since);
     field(reply, "group", about.group);
     field(reply, "complexity", about.complexity);

@@ -88,7 +88,7 @@ pub(super) const NO_TOUCH: Row = Row {
     name: "client|no-touch",
     arity: 3,
     run: Run::Answer(switch),
-    summary: "Does nothing: reads leave no trace at a key.",
+    summary: "Does nothing: every read counts for LRU and LFU eviction.",
     about: About { since: "7.2.0", arguments: SWITCH, ..CLIENT },
 };
 

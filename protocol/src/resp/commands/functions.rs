@@ -150,7 +150,7 @@ const FUNCTION: &[Row] = &[
         name: "function|kill",
         arity: 2,
         run: Run::Answer(kill),
-        summary: "Always an error: no function runs for long, and nothing else runs meanwhile.",
+        summary: "Always an error: a function cannot be killed, and ends at the step limit.",
         about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
     },
     Row {

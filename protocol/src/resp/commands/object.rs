@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[Row] = &[
         name: "object|freq",
         arity: 3,
         run: Run::Look(freq),
-        summary: "Always an error for a key that exists: uses are not counted.",
+        summary: "Always an error for a key that exists: access counts are not reported.",
         about: About { since: "4.0.0", ..ABOUT_KEY },
     },
     Row {

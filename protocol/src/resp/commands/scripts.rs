@@ -156,7 +156,7 @@ const SCRIPT: &[Row] = &[
         name: "script|kill",
         arity: 2,
         run: Run::Answer(kill),
-        summary: "Always an error: no script runs for long, and nothing else runs meanwhile.",
+        summary: "Always an error: a script cannot be killed, and ends at the step limit.",
         about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..ABOUT_SCRIPTS },
     },
     Row {

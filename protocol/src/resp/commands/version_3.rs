@@ -1,4 +1,4 @@
-//! Key specifications as they were up to cluster version 3, where they differed from Redis's.
+//! Key specifications and summaries as they were up to cluster version 3, where they differed.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
 use super::flag::Flag;
@@ -23,6 +23,25 @@ impl Row {
             "move" => const { &[KeySpec::one(1, KeyUse::ReadDelete)] },
             _ if self.has(Flag::MovableKeys) => &[],
             _ => self.about.keys,
+        }
+    }
+
+    /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
+    pub(super) fn reported_summary(&self, cluster_version: u16) -> &'static str {
+        match self.name {
+            _ if cluster_version >= HARDENED => self.summary,
+            "client|no-touch" => "Does nothing: reads leave no trace at a key.",
+            "config|set" => {
+                "Changes settings of this node until it starts again; all of them or none."
+            }
+            "function|kill" => {
+                "Always an error: no function runs for long, and nothing else runs meanwhile."
+            }
+            "object|freq" => "Always an error for a key that exists: uses are not counted.",
+            "script|kill" => {
+                "Always an error: no script runs for long, and nothing else runs meanwhile."
+            }
+            _ => self.summary,
         }
     }
 

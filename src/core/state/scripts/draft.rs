@@ -14,6 +14,7 @@ use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
 use kvorum_protocol::resp::table_work;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
+use super::base::Base;
 use super::scan_index::ScanIndex;
 use crate::core::state::digest::mix;
 
@@ -105,7 +106,7 @@ impl<'a> Layer<'a> {
         };
         if !self.place.is_flushed {
             self.charge_table();
-            self.state.each(&mut |key| {
+            self.state.range(b"", None, &mut |key, _| {
                 while let Some((new, change)) = changes.next_if(|(new, _)| &***new < key) {
                     change.iter().for_each(|_| tell(new));
                 }
@@ -113,6 +114,7 @@ impl<'a> Layer<'a> {
                     Some((_, None)) => {}
                     Some((_, Some(_))) | None => tell(key),
                 }
+                ControlFlow::Continue(())
             });
         }
         changes.filter(|(_, change)| change.is_some()).for_each(|(new, _)| tell(new));
@@ -225,7 +227,7 @@ const CHANGE_BYTES: usize = 128;
 /// The state with the changes of a script.
 pub struct Draft<'a> {
     /// Its database is the place of `database`.
-    state: &'a mut dyn KeyspaceMut,
+    state: Base<'a>,
     /// What the script has chosen.
     database: u8,
     /// Which database of the state has the keys of each.
@@ -246,7 +248,7 @@ pub struct Draft<'a> {
 impl<'a> Draft<'a> {
     /// Nothing is changed yet. `version` is that of the entry that runs the script.
     pub fn new(
-        state: &'a mut dyn KeyspaceMut,
+        state: Base<'a>,
         version: LogIndex,
         seed: u64,
         effort: &'a Cell<usize>,
@@ -273,7 +275,7 @@ impl<'a> Draft<'a> {
 
     /// Gives the changes to the state.
     pub fn keep(self) {
-        let Draft { state, changed, swaps, said, .. } = self;
+        let Draft { state: Base::Write(state), changed, swaps, said, .. } = self else { return };
         for (number, place) in (0..).zip(changed.0) {
             let is_changed = |place: &Place| place.is_flushed || !place.changes.is_empty();
             let Some(place) = place.into_inner().filter(|place| is_changed(place)) else {
@@ -460,11 +462,17 @@ impl KeyspaceMut for Draft<'_> {
     }
 
     fn has_locks(&self, database: u8) -> bool {
-        self.state.has_locks(self.places[usize::from(database)])
+        let place = self.places[usize::from(database)];
+        matches!(&self.state, Base::Write(state) if state.has_locks(place))
     }
 
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
-        if self.state.is_notified(class) {
+        if self.cluster_version() >= HARDENED {
+            // Counted even if this node publishes no events, since all nodes must agree. The key is
+            // copied here, into the history and to the subscribers.
+            self.hold(CHANGE_BYTES + 3 * key.len(), 0);
+        }
+        if matches!(&self.state, Base::Write(state) if state.is_notified(class)) {
             self.said.push((self.database, Said::Named { class, name, key: key.into() }));
         }
     }

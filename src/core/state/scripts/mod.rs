@@ -4,6 +4,7 @@
 //! nothing else: it begins with the same memory (`lua`), its time is log time, and its limits are
 //! counted in steps and bytes. What it changes is a `draft` until it has ended within them.
 
+mod base;
 mod draft;
 mod json;
 mod lua;
@@ -17,9 +18,11 @@ use std::cell::Cell;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, OUT_OF_MEMORY, ScriptKeys, Writes};
 use rustix::io::Errno;
 
+use base::Base;
 use draft::Draft;
 use lua::{Ended, Machine, Start};
 use shebang::{LibraryHead, Shebang};
@@ -52,6 +55,8 @@ pub struct Scripts {
     machine: Cell<Option<Box<Machine>>>,
     /// The steps left to the entry or the read; `None` until its first script.
     steps: Cell<Option<i64>>,
+    /// The length of the replies of its scripts so far.
+    reply_bytes: Cell<usize>,
     /// How many all scripts have taken.
     steps_total: Cell<u64>,
     /// The cluster version in force.
@@ -85,6 +90,7 @@ impl Scripts {
     pub fn limited(&self, store: &Store) -> &Scripts {
         if self.steps.get().is_none() {
             self.steps.set(Some(steps_max(self.cluster_version.get(), store)));
+            self.reply_bytes.set(0);
         }
         self
     }
@@ -152,6 +158,19 @@ impl Scripts {
         self.run(script, source, Some(look), keys.chance(), &Cell::new(0), out);
     }
 
+    /// Runs a read-only script in a log entry. Unlike a read it must not see the order of this
+    /// node's table, because its steps and its reply affect the rest of the entry.
+    pub fn look_in_entry(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
+        if self.cluster_version.get() < HARDENED {
+            return self.look(script, keys, out);
+        }
+        let Some(Shebang { source, .. }) = shebang(script, out) else { return };
+        let (version, effort) = (keys.version(), Cell::new(0));
+        let mut draft = Draft::new(Base::read(keys), version, self.seed(version.0), &effort);
+        let keys = ScriptKeys::Change(&mut draft, Writes::None);
+        self.run(script, source, Some(keys), version.0, &effort, out);
+    }
+
     /// Runs a script in the entry `version`. Answers whether its source could be run.
     pub fn change(
         &self,
@@ -186,7 +205,8 @@ impl Scripts {
         });
         let (steps, cluster_version) = (self.steps_left(), self.cluster_version.get());
         let start = Start { cluster_version, steps, random: self.seed(chance) };
-        let (ended, left) = machine.run(script, source, keys, effort, start, out);
+        let (ended, left) =
+            self.bound_reply(out, |out| machine.run(script, source, keys, effort, start, out));
         self.machine.set(Some(machine));
         self.steps.set(Some(left));
         self.steps_total.update(|total| total + steps.abs_diff(left));
@@ -194,6 +214,28 @@ impl Scripts {
             out.extend_from_slice(if cluster_version < HARDENED { OVER } else { OVER_SETTING });
         }
         ended
+    }
+
+    /// Runs a script, and ends it if the replies of the entry's scripts exceed their limit. The
+    /// replies of other commands must not count, because a `SCAN` page differs between nodes.
+    fn bound_reply(
+        &self,
+        out: &mut Vec<u8>,
+        run: impl FnOnce(&mut Vec<u8>) -> (Ended, i64),
+    ) -> (Ended, i64) {
+        if self.cluster_version.get() < HARDENED {
+            return run(out);
+        }
+        let (start, mut own) = (out.len(), Vec::new());
+        let (ended, left) = run(if start == 0 { out } else { &mut own });
+        out.append(&mut own);
+        let bytes = self.reply_bytes.get() + out.len() - start;
+        if bytes > REPLY_BYTES_MAX {
+            out.truncate(start);
+            return (Ended::Over, left);
+        }
+        self.reply_bytes.set(bytes);
+        (ended, left)
     }
 }
 
@@ -205,10 +247,12 @@ fn with_draft(
     run: impl FnOnce(ScriptKeys<'_>, &Cell<usize>) -> Ended,
 ) -> Ended {
     let (database, effort) = (keys.database(), Cell::new(0));
-    let mut draft = Draft::new(keys, version, seed, &effort);
+    let mut draft = Draft::new(Base::Write(keys), version, seed, &effort);
     let ended = run(ScriptKeys::Change(&mut draft, writes), &effort);
     if ended == Ended::Answered {
         draft.keep();
+    } else {
+        drop(draft);
     }
     keys.select(database);
     ended

@@ -30,7 +30,6 @@ use std::ffi::c_int;
 
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST};
 use kvorum_protocol::keyspace::{Function, Script};
-use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, ScriptKeys};
 use rustix::io::Errno;
 
@@ -190,10 +189,6 @@ impl Machine {
         }
         self.room = Room { args, reply, text };
         self.room.args.trim();
-        // The earlier replies of a transaction count too.
-        if self.arena.header().is_hardened && out.len() > REPLY_BYTES_MAX {
-            ended = Ended::Over;
-        }
         if ended == Ended::Over {
             out.truncate(before);
         }
