@@ -218,3 +218,15 @@ fn the_previous_command_line_receives_a_snapshot_that_it_can_parse() {
     fs::write(&path, snapshot).unwrap();
     assert!(lines(&server, &format!("export --from {path} -")) == lines(&server, "export -"));
 }
+
+#[test]
+fn an_export_includes_the_earlier_writes_of_its_pipeline() {
+    let server = Server::start(&[]);
+    let mut client = server.raw();
+    let commands = [&["SET", "fresh", "1"][..], &["EXPORT", "BEGIN"], &["VERSION", "fresh"]];
+    client.send(commands.map(crate::support::resp::spell).concat().as_bytes());
+    assert_eq!(client.line().unwrap().trim_end(), "+OK");
+    let [export, version] =
+        [(); 2].map(|()| client.line().unwrap()[1..].trim_end().parse::<u64>().unwrap());
+    assert!(export >= version, "the export of index {export} lacks version {version}");
+}

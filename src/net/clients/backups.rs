@@ -3,7 +3,7 @@
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::resp::ExportCommand;
-use kvorum_protocol::{ErrorCode, Response, SnapshotRead};
+use kvorum_protocol::{ErrorCode, Read, Request, Response, SnapshotRead};
 
 use super::latencies::Group;
 use super::requests::ClientState;
@@ -24,6 +24,15 @@ pub enum SnapshotForm {
     Old,
     /// A [`Downgrade`] of the file.
     Downgraded,
+}
+
+/// Whether a request is served from a snapshot.
+#[inline]
+pub(super) fn needs_snapshot(request: &Request<'_>) -> bool {
+    match request {
+        Request::Read(Read::Call(call)) => ExportCommand::is_named_by(*call),
+        other => matches!(other, Request::Snapshot),
+    }
 }
 
 impl ClientState {

@@ -13,6 +13,7 @@ use kvorum_protocol::{
 };
 
 use super::audience::{Target, TooMany};
+use super::backups::needs_snapshot;
 use super::backups::{OLD_BACKUP_KEY, SnapshotForm};
 use super::latencies::{Group, reason_of};
 use super::opening::TOO_MANY_OF_USER;
@@ -213,7 +214,15 @@ impl ClientState {
     ) -> Outcome {
         let response = match request {
             Request::Read(Read::Call(call)) if terms.asks_node => status::answer(self, turn, *call),
+            // A snapshot must include the connection's earlier writes.
+            _ if needs_snapshot(request) && turn.node.applied() < self.last_write => {
+                match self.later(turn, terms.timeout) {
+                    Ok(()) => return Outcome::Later,
+                    Err(refusal) => refusal.response(turn.node.members()),
+                }
+            }
             Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
+                self.later_until = None;
                 match self.export(turn, tag, *call) {
                     Ok(()) => return waits(turn),
                     Err(response) => response,
@@ -249,6 +258,7 @@ impl ClientState {
                 }
             }
             Request::Snapshot => {
+                self.later_until = None;
                 self.take_snapshot(turn, tag);
                 return waits(turn);
             }
