@@ -93,10 +93,15 @@ pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
     }
     supervisor::lock(&waiting).take();
     let holder = Holder { flags, lock, is_removed, supervisor };
-    let Outcome { status, is_lost } = holder.run_command().map_err(failed)?;
+    let Outcome { status, mut is_lost } = holder.run_command().map_err(failed)?;
     if let Some(time) = flags.hold_at_least.filter(|_| !is_lost) {
         // SIGTERM or SIGINT, now or while the command ran, ends the wait.
         let _ = terminations.recv_timeout(time.saturating_sub(acquired_at.elapsed()));
+        is_lost = holder.lock.is_lost() || holder.is_removed.load(Ordering::Relaxed);
+        if is_lost {
+            let line = "the lock was lost before --hold-at-least was over; the job may run again";
+            net::say_event(Tone::Error, line);
+        }
     }
     drop(holder);
     let code = status.and_then(|it| it.code().or(it.signal().map(|signal| SIGNAL_CODE + signal)));

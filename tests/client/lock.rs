@@ -231,6 +231,16 @@ fn hold_at_least_keeps_the_lock_after_the_command() {
 }
 
 #[test]
+fn a_lock_that_is_lost_after_the_command_but_within_hold_at_least_is_a_failure() {
+    let server = Server::start(&[]);
+    let (mut child, _lines, _watchdog, ids) =
+        begin(locked(&server, &["--ttl", "5s", "--hold-at-least", "8s"], "echo $$ $PPID"));
+    until("the command and its supervisor exit", || (!any_runs(&ids)).then_some(()));
+    assert_eq!(server.text().ask("DELETE job"), "OK");
+    assert_eq!(end_of(&mut child).code(), Some(1));
+}
+
+#[test]
 fn an_interactive_command_gets_the_terminal_and_job_control() {
     let server = Server::start(&[]);
     let mut shell = Command::new("setsid");
