@@ -17,12 +17,8 @@ pub(super) fn name(line: &[u8]) -> Option<String> {
         _ if line.starts_with(&MAGIC) => {
             ("a backup of kvorum", "kvorum export --from reads it, kvorum restore starts from it")
         }
-        _ if line.starts_with(b"REDIS") => {
-            ("an RDB file of Redis", "redis-cli --pipe sends a file of commands (AOF) instead")
-        }
-        [b'*', b'0'..=b'9', ..] => {
-            ("a file of Redis commands (AOF)", "redis-cli --pipe sends it to a node")
-        }
+        _ if line.starts_with(b"REDIS") => ("an RDB file of Redis", WANTED),
+        [b'*', b'0'..=b'9', ..] => ("a file of Redis commands (AOF)", WANTED),
         [b'{' | b'[' | b'"', ..] => return None,
         _ if text.starts_with("---") || text.contains(": ") || text.ends_with(':') => {
             ("YAML", WANTED)
@@ -44,7 +40,7 @@ mod tests {
             (b"PK\x03\x04", "ZIP"),
             (b"KVS1\0\0", "kvorum export --from"),
             (b"REDIS0011", "RDB"),
-            (b"*3\r\n", "redis-cli --pipe"),
+            (b"*3\r\n", "AOF"),
             (b"key,value\r\n", "CSV"),
             (b"key\tvalue\n", "CSV"),
             (b"---\n", "YAML"),

@@ -107,7 +107,7 @@ fn warn_of_node(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
              --memory-max. When it is full, writes are refused.",
         );
     }
-    if report.stats.connected_clients > report.connections_max / 100 * MEMORY_PERCENT_MAX {
+    if report.stats.connected_clients * 100 > report.connections_max * MEMORY_PERCENT_MAX {
         warn(
             format!("{} of {} connections are in use", report.stats.connected_clients, {
                 report.connections_max

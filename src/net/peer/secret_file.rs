@@ -27,7 +27,8 @@ enum Fault {
     Read(io::Error),
     /// The permissions.
     Exposed(u32),
-    Long,
+    /// Longer than this many bytes.
+    Long(u64),
     Short,
     Empty,
 }
@@ -42,9 +43,7 @@ impl fmt::Display for SecretError {
                 "{path}: everybody on this machine may read or change the {what} (mode \
                  {mode:03o}): chmod 600 it, or mount it read-only, as Kubernetes does with secrets"
             ),
-            Fault::Long => {
-                write!(f, "{path}: a {what} has at most {FILE_BYTES_MAX} bytes")
-            }
+            Fault::Long(max) => write!(f, "{path}: a {what} has at most {max} bytes"),
             Fault::Empty => write!(
                 f,
                 "{path}: there is no {what} in it: `head -c 18 /dev/urandom | base64` makes \
@@ -79,7 +78,7 @@ pub fn read_password(path: &Path) -> Result<Vec<u8>, SecretError> {
     let password = read(path).and_then(|bytes| match bytes.len() {
         0 => Err(Fault::Empty),
         1..=PASSWORD_BYTES_MAX => Ok(bytes),
-        _ => Err(Fault::Long),
+        _ => Err(Fault::Long(PASSWORD_BYTES_MAX as u64)),
     });
     password.map_err(|fault| SecretError { path: path.to_owned(), what: "password", fault })
 }
@@ -94,7 +93,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Fault> {
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Fault::Read)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(Fault::Long);
+        return Err(Fault::Long(FILE_BYTES_MAX));
     }
     Ok(bytes.trim_ascii().to_vec())
 }
