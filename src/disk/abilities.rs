@@ -1,5 +1,4 @@
-//! What not every file system can do, and what is done there instead. Each is said once in the life
-//! of the process.
+//! Fallbacks for features that some file systems lack. Each warning is logged once per process.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -17,27 +16,26 @@ use super::BLOCK_BYTES;
 /// `BTRFS_SUPER_MAGIC` of statfs(2).
 const BTRFS: FsWord = 0x9123_683e;
 
-/// Whether the error says that the file system does not know such an operation.
+/// Returns whether the error means that the file system does not support the operation.
 pub(super) fn is_unknown_operation(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS))
 }
 
-/// Whether there are no locks where the file is.
+/// Returns whether the error means that the file system does not support file locks.
 #[must_use]
 pub fn knows_no_locks(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP))
 }
 
-/// Makes the names in a directory durable, where its file system lets anybody ask for that. Others
-/// (vboxsf, older CIFS) keep no promise about names that a sync could ask for: what they do at a
-/// power cut is theirs, and nothing here is the worse for going on.
+/// Syncs a directory to make its entries durable. On file systems without directory sync (vboxsf,
+/// older CIFS), logs a warning and succeeds, since they offer no stronger guarantee.
 ///
 /// # Errors
-/// Any other.
+/// Any other I/O error.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     static SAID: Once = Once::new();
     match File::open(path)?.sync_all() {
-        // The descriptor is good: EBADF is what some say for a directory.
+        // The descriptor is valid, but some file systems return EBADF for a directory.
         Err(error)
             if is_unknown_operation(&error)
                 || Errno::from_io_error(&error) == Some(Errno::BADF) =>
@@ -55,8 +53,8 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens for direct I/O; `None` where the file system has none. One that only says so when the file
-/// is written or read is found out there.
+/// Opens a file for direct I/O, or returns `None` if that is unsupported. `write_all` and `read`
+/// handle file systems that reject it only on first use.
 pub(super) fn open_direct(path: &Path, options: &mut OpenOptions) -> io::Result<Option<File>> {
     let flags = (OFlags::NOFOLLOW | OFlags::DIRECT).bits().cast_signed();
     match options.custom_flags(flags).open(path) {
@@ -82,7 +80,7 @@ pub(super) fn read(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usi
     }
 }
 
-/// The error may be about direct I/O: the file goes on without it. False when it had none.
+/// Disables direct I/O on the file if it may have caused the error. Returns whether it did so.
 fn gives_up_direct_io(file: &File, error: &io::Error) -> bool {
     static SAID: Once = Once::new();
     if !is_unknown_operation(error) {
@@ -101,14 +99,13 @@ fn gives_up_direct_io(file: &File, error: &io::Error) -> bool {
     true
 }
 
-/// Has an empty file overwritten in place from now on. btrfs writes elsewhere otherwise, so that
-/// the space which a segment has taken would be none for what is written to it later. The checksums
-/// that the file loses with that the log has itself.
+/// Disables copy-on-write for an empty file on btrfs, where preallocation would otherwise not
+/// guarantee space for later writes. This also disables data checksums, but the log has its own.
 pub(super) fn overwrite_in_place(file: &File) {
     if !fstatfs(file).is_ok_and(|found| found.f_type == BTRFS) {
         return;
     }
-    // Where it is refused, a full disk is noticed later: when it is written to.
+    // If this fails, a full disk is only detected later, on write.
     if let Ok(flags) = ioctl_getflags(file) {
         let _ = ioctl_setflags(file, flags | IFlags::NOCOW);
     }
@@ -121,7 +118,7 @@ pub(super) fn read_whole(mut file: &File) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The contents of a file on a medium that may be damaged: what it does not read is zero.
+/// Reads a file from a possibly damaged medium. Unreadable blocks are filled with zeros.
 pub(super) fn read_around_faults(file: &File) -> io::Result<Vec<u8>> {
     let length =
         usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;

@@ -1,4 +1,4 @@
-//! What a person can do about an error of the file system.
+//! Remedies to suggest for file system errors.
 
 use std::io::{Error, ErrorKind};
 
@@ -6,14 +6,14 @@ use rustix::io::Errno;
 
 use super::abilities::{is_unknown_operation, knows_no_locks};
 
-/// Whether the process or the system has too many files open, so that it is not about the disk.
+/// Returns whether the error is EMFILE or ENFILE (too many open files) rather than a disk fault.
 #[must_use]
 pub fn is_out_of_descriptors(error: &Error) -> bool {
     let limits = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     error.raw_os_error().is_some_and(|code| limits.contains(&code))
 }
 
-/// The end of a message about `error`: what to do.
+/// Returns the remedy to append to a message about `error`.
 #[must_use]
 pub fn advice(error: &Error) -> &'static str {
     match error.kind() {

@@ -2,14 +2,14 @@
 
 use super::BLOCK_BYTES;
 
-/// What is kept for the next use, so that one large record does not hold its memory for ever: twice
-/// the largest group of the log.
+/// The capacity retained by `clear`, so that one large record does not pin its memory. Twice the
+/// size of the log's largest group.
 const KEEP_BYTES: usize = 16 << 20;
 
 /// Bytes that start at a multiple of [`BLOCK_BYTES`] in memory, as `O_DIRECT` asks (`open(2)`).
 #[derive(Default)]
 pub struct AlignedBuffer {
-    /// Never grows by itself, which would move its start.
+    /// Must never reallocate implicitly, which would break the alignment.
     storage: Vec<u8>,
     /// Where in `storage` the aligned bytes start.
     start: usize,
@@ -28,18 +28,18 @@ impl AlignedBuffer {
         &self.storage[self.start..]
     }
 
-    /// The bytes, to change them.
+    /// Returns the bytes as a mutable slice.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.storage[self.start..]
     }
 
-    /// How many bytes there are.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.storage.len() - self.start
     }
 
-    /// Whether there are none.
+    /// Returns whether the buffer is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -73,7 +73,7 @@ impl AlignedBuffer {
         self.storage.drain(self.start..self.start + count);
     }
 
-    /// Drops all bytes, and the memory if it is much.
+    /// Empties the buffer, and frees its memory if the capacity exceeds `KEEP_BYTES`.
     pub fn clear(&mut self) {
         self.truncate(0);
         if self.storage.capacity() > KEEP_BYTES + BLOCK_BYTES {
@@ -81,7 +81,7 @@ impl AlignedBuffer {
         }
     }
 
-    /// Makes room for `more` bytes.
+    /// Reserves capacity for `more` bytes.
     fn reserve(&mut self, more: usize) {
         if self.storage.capacity() - self.storage.len() >= more {
             return;

@@ -1,4 +1,4 @@
-//! The real disk: a locked directory.
+//! The `Disk` implementation for a real directory, guarded by a lock file.
 
 use std::fmt;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
@@ -14,7 +14,7 @@ use super::abilities::{
 };
 use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, advice};
 
-/// A directory that this process has for itself, or only looks at.
+/// A data directory, opened either exclusively or read-only.
 pub struct FileDisk {
     directory: PathBuf,
     access: Access,
@@ -27,27 +27,27 @@ enum Access {
         direct_io: bool,
     },
     ReadOnly,
-    /// Nobody writes there as long as the file is open; `None` when there is none to lock.
+    /// The shared lock excludes writers. `None` without a lock file or support for locks.
     Stopped {
         lock: Option<File>,
     },
 }
 
-/// Why a data directory can not be used.
+/// An error opening a data directory.
 #[derive(Debug)]
 pub enum DiskError {
-    /// Another process has it.
+    /// Another process holds the lock.
     Locked {
         /// The directory.
         directory: PathBuf,
     },
-    /// It can not be made, opened or locked.
+    /// The directory cannot be created, opened or locked.
     Io {
-        /// What was tried, as `"open"`.
+        /// The failed operation, such as `"open"`.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
 }
@@ -78,14 +78,14 @@ impl std::error::Error for DiskError {
 }
 
 impl FileDisk {
-    /// The file whose lock is the directory's.
+    /// The name of the directory's lock file.
     pub const LOCK_NAME: &str = "LOCK";
 
-    /// Makes the directory if it is missing (mode 0700) and locks it for this process. With
-    /// `direct_io`, files opened for writing bypass the page cache where the file system can.
+    /// Creates the directory if needed (mode 0700) and locks it exclusively. With `direct_io`,
+    /// files opened for writing bypass the page cache if the file system supports it.
     ///
     /// # Errors
-    /// [`DiskError::Locked`] when another process has the directory.
+    /// [`DiskError::Locked`] if another process holds the lock.
     pub fn open(directory: &Path, direct_io: bool) -> Result<FileDisk, DiskError> {
         let fail = |action, path: &Path| {
             let path = path.to_owned();
@@ -96,7 +96,7 @@ impl FileDisk {
         let missing: Vec<&Path> = missing.collect();
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(fail("create directory", directory))?;
-        // The new names must not vanish in a power cut, and the log with them.
+        // Sync the parents, or a power failure could lose the new directories and the log.
         for parent in missing.into_iter().filter_map(Path::parent) {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             sync_directory(parent).map_err(fail("sync directory", parent))?;
@@ -110,8 +110,8 @@ impl FileDisk {
             Err(TryLockError::WouldBlock) => return Err(locked()),
             Err(TryLockError::Error(source)) => return Err(fail("lock", &path)(source)),
         }
-        // Whoever had the directory may have given it up just now, and have taken the file away
-        // that they had made: then the lock keeps nobody out.
+        // The previous holder may have just unlinked the lock file, and a lock on an unlinked file
+        // excludes no other process.
         let own = lock.metadata().map_err(fail("lock", &path))?;
         let is_own = |named: Metadata| (named.dev(), named.ino()) == (own.dev(), own.ino());
         if !fs::symlink_metadata(&path).is_ok_and(is_own) {
@@ -121,18 +121,18 @@ impl FileDisk {
         Ok(FileDisk { directory: directory.to_owned(), access })
     }
 
-    /// Looks at a directory, perhaps one in use, without locking it. Nothing can be written, and
-    /// files are read instead of mapped, because another process may be writing them.
+    /// Opens a directory read-only without locking it. Files are read instead of mapped, because
+    /// another process may be writing them.
     #[must_use]
     pub fn open_read_only(directory: &Path) -> FileDisk {
         FileDisk { directory: directory.to_owned(), access: Access::ReadOnly }
     }
 
-    /// Looks at the directory of a node that does not run, and keeps one from starting there.
-    /// Nothing can be written; what the medium does not read back is read as zeros.
+    /// Opens a stopped node's directory read-only, and prevents a node from starting there.
+    /// Unreadable blocks read as zeros.
     ///
     /// # Errors
-    /// [`DiskError::Locked`] when a process has the directory.
+    /// [`DiskError::Locked`] if another process holds the exclusive lock.
     pub fn open_stopped(directory: &Path) -> Result<FileDisk, DiskError> {
         let path = directory.join(FileDisk::LOCK_NAME);
         let io = |action| {
@@ -140,16 +140,16 @@ impl FileDisk {
             move |source| DiskError::Io { action, path, source }
         };
         let lock = match options().write(false).open(&path) {
-            // A copy may lack it.
+            // A copy of the directory may have no lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             opened => Some(opened.map_err(io("open"))?),
         };
-        // Shared, because that needs no right to write.
+        // A shared lock needs no write permission.
         let lock = match lock.as_ref().map(File::try_lock_shared) {
             Some(Err(TryLockError::WouldBlock)) => {
                 return Err(DiskError::Locked { directory: directory.to_owned() });
             }
-            // No node runs where there are no locks.
+            // A node cannot run on a file system without locks.
             Some(Err(TryLockError::Error(error))) if knows_no_locks(&error) => None,
             Some(Err(TryLockError::Error(source))) => return Err(io("lock")(source)),
             Some(Ok(())) | None => lock,
@@ -175,7 +175,7 @@ impl Disk for FileDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
-            // A name that is no UTF-8 is none of ours.
+            // kvorum creates only UTF-8 names, so skip any others.
             names.extend(entry?.file_name().into_string().ok());
         }
         Ok(names)
@@ -230,7 +230,7 @@ impl Disk for FileDisk {
 
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn ReadFile>> {
         let path = self.path(name);
-        // As the writer does: the two kinds of I/O would make each other flush the page cache.
+        // Match the writer: mixing direct and buffered I/O forces page cache flushes.
         if matches!(self.access, Access::Exclusive { direct_io: true, .. })
             && let Some(direct) = open_direct(&path, options().write(false))?
         {
@@ -238,7 +238,7 @@ impl Disk for FileDisk {
         }
         let file = options().write(false).open(&path)?;
         for advice in [Advice::Sequential, Advice::NoReuse] {
-            // Advice, and nothing is lost where it is not taken.
+            // Only a hint, so errors are harmless.
             let _ = fadvise(&file, 0, None, advice);
         }
         Ok(Box::new(file))
@@ -256,7 +256,7 @@ impl Disk for FileDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let space = rustix::fs::statvfs(&self.directory)?;
-        // Not the blocks that are reserved for root, who may be running this.
+        // Exclude the blocks reserved for root, even when running as root.
         Ok(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
@@ -285,7 +285,7 @@ impl DiskFile for File {
             Ok(named) => Some((named.dev(), named.ino()) == (own.dev(), own.ino())),
             Err(error) => match error.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Some(false),
-                // Whoever may not look does not know.
+                // Other errors, such as EACCES, do not prove that the file is gone.
                 _ => Some(true),
             },
         }
@@ -316,7 +316,7 @@ fn writable(path: &Path, file: File, direct_io: bool) -> io::Result<Box<dyn Disk
     Ok(Box::new(direct.unwrap_or(file)))
 }
 
-/// Files are for this user only, and a symbolic link in the place of one is a trick.
+/// Returns options that create files with mode 0600 and refuse to follow symbolic links.
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600).custom_flags(flags(OFlags::NOFOLLOW));

@@ -35,11 +35,11 @@ impl From<Vec<u8>> for Contents {
 }
 
 impl Contents {
-    /// Maps a file for reading, and brings its first blocks in. Where the file system has no maps
-    /// (FUSE with direct I/O, virtiofs), it is read as a whole.
+    /// Maps a file read-only and prefaults its first blocks. Reads the whole file instead if the
+    /// file system lacks `mmap` (FUSE with direct I/O, virtiofs).
     ///
-    /// The caller holds the lock of the file's directory and does not write the file before the
-    /// `Contents` is dropped.
+    /// The caller must hold the directory lock and must not write the file until the `Contents` is
+    /// dropped.
     pub(super) fn map(file: &File) -> io::Result<Contents> {
         if file.metadata()?.len() == 0 {
             return Ok(Contents::from(Vec::new()));
@@ -60,22 +60,21 @@ impl Contents {
         Ok(Contents(Source::Mapped(map)))
     }
 
-    /// Brings all of it into memory, if it is not there yet. Done ahead of use, and on another
-    /// thread, it overlaps the disk with the work on what came before.
+    /// Prefaults the whole file. Calling this early on another thread overlaps I/O with processing.
     ///
     /// # Errors
-    /// A part of the file can not be read from the medium.
+    /// Part of the file is unreadable.
     pub fn read_ahead(&self) -> io::Result<()> {
         self.read_ahead_of(0..self.len())
     }
 
-    /// The same for some of it.
+    /// Prefaults a range of the file.
     ///
     /// # Errors
-    /// A part of that can not be read from the medium.
+    /// Part of the range is unreadable.
     ///
     /// # Panics
-    /// When the range reaches beyond the end.
+    /// If the range extends past the end of the file.
     pub fn read_ahead_of(&self, range: Range<usize>) -> io::Result<()> {
         assert!(range.end <= self.len(), "behind the end");
         match &self.0 {
@@ -84,8 +83,7 @@ impl Contents {
         }
     }
 
-    /// Takes all of it out of this process's memory. What is looked at again has to be read ahead
-    /// again.
+    /// Drops the mapped pages from this process. Call `read_ahead` again before further access.
     pub fn release(&self) {
         if let Source::Mapped(map) = &self.0 {
             // SAFETY: the map is shared and read-only, so the same bytes come back from the file.
@@ -95,12 +93,11 @@ impl Contents {
     }
 }
 
-/// What is looked at to decide whether the rest is needed.
+/// The prefix that callers inspect to decide whether they need the rest.
 const FIRST_BYTES: usize = 2 * BLOCK_BYTES;
 
-/// Brings a range in. This also turns a sector that can not be read into an error, where
-/// a plain access would be a SIGBUS: EFAULT of MADV_POPULATE_READ (madvise(2), Linux 5.14). An
-/// older kernel says EINVAL, and the pages come in when they are used.
+/// Prefaults a range with `MADV_POPULATE_READ` (Linux 5.14), which reports a bad sector as EFAULT
+/// instead of a later SIGBUS. Older kernels return EINVAL, and pages then fault in on access.
 fn populate(map: &Mmap, range: Range<usize>) -> io::Result<()> {
     match map.advise_range(Advice::PopulateRead, range.start, range.len()) {
         Err(error) if error.kind() != io::ErrorKind::InvalidInput => {

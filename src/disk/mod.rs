@@ -1,12 +1,12 @@
-//! The only door to the file system: one directory, behind a trait small enough to be simulated
-//! completely. The log and the snapshots run unchanged on [`FileDisk`] and on the memory disk of
-//! the tests, which loses, tears and reorders whatever was not synced.
+//! The file system interface: one directory, accessed through a trait small enough to simulate
+//! completely. The log and the snapshots run unchanged on [`FileDisk`] and on the tests' in-memory
+//! disk, which loses, tears and reorders unsynced writes.
 //!
-//! What a [`Disk`] promises is what POSIX and `fsync(2)` promise, and no more:
-//! - bytes are durable when [`DiskFile::sync`] has returned, not before;
-//! - a name is durable when [`Disk::sync_dir`] has returned, not before;
-//! - [`Disk::rename`] is atomic: after a crash the old or the new name stands, never half;
-//! - a 512-byte sector is written whole or not at all.
+//! A [`Disk`] gives only the guarantees of POSIX and `fsync(2)`:
+//! - data is durable only after [`DiskFile::sync`] returns;
+//! - a directory entry is durable only after [`Disk::sync_dir`] returns;
+//! - [`Disk::rename`] is atomic: a crash leaves either the old or the new name;
+//! - a write of a 512-byte sector is atomic.
 
 mod abilities;
 mod advice;
@@ -23,58 +23,58 @@ pub use aligned::AlignedBuffer;
 pub use file::{DiskError, FileDisk};
 pub use map::Contents;
 
-/// What is written at once: the block of the file system, and the alignment of direct I/O.
+/// The unit of writes: the file system's block size and the alignment for direct I/O.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// A directory of files. Shared with the thread that prepares segments.
 pub trait Disk: Send + Sync {
-    /// Where `name` stands, for messages.
+    /// Returns the full path of `name`, for messages.
     fn path(&self, name: &str) -> PathBuf;
 
-    /// The names in the directory, in no order.
+    /// Returns the file names in arbitrary order.
     ///
     /// # Errors
-    /// The directory can not be read.
+    /// The directory cannot be read.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// The whole contents of a file that nobody writes while they are used. More than the first
-    /// two blocks is to be looked at after [`Contents::read_ahead`] only.
+    /// Returns a file's contents. The file must not be written while they are in use. Call
+    /// [`Contents::read_ahead`] before accessing more than the first two blocks.
     ///
     /// # Errors
-    /// The file is not there, or its bytes can not be read from the medium.
+    /// The file is missing or unreadable.
     fn read(&self, name: &str) -> io::Result<Contents>;
 
-    /// Writes a small file whole and syncs it; what stood under that name is gone.
+    /// Creates or replaces a small file and syncs it.
     ///
     /// # Errors
-    /// Any; the file may then hold anything.
+    /// Any I/O error. The file's contents are then undefined.
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes a file of `bytes` zeros that are really written, not only reserved: overwriting them
-    /// later needs no metadata. Not synced. What stood under that name is gone. A long file is made
-    /// of its first zeros, and the others are written behind them.
+    /// Creates or replaces a file with `bytes` zeros, without syncing it. The zeros are written
+    /// rather than only allocated, so overwriting them needs no metadata update. For a long file,
+    /// callers create a short one and append the remaining zeros.
     ///
     /// # Errors
-    /// Any; the file may then be there in part.
+    /// Any I/O error. A partial file may remain.
     fn create_zeroed(&self, name: &str, bytes: u64) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens an existing file for writing.
     ///
     /// # Errors
-    /// The file is not there or may not be written.
+    /// The file is missing or not writable.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Opens an existing file for reading while it is written elsewhere in this process. What is
-    /// read so leaves as little as possible behind in the page cache, where others need the room.
+    /// Opens for reading a file that this process may be writing concurrently. Reads use as little
+    /// of the page cache as possible, to avoid evicting other data.
     ///
     /// # Errors
-    /// The file is not there or may not be read.
+    /// The file is missing or not readable.
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn ReadFile>>;
 
-    /// Gives a file another name, taking the place of what stood there.
+    /// Renames a file, replacing any file named `to`.
     ///
     /// # Errors
-    /// Any; the old name then stands.
+    /// Any I/O error. The file then keeps its old name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
@@ -83,17 +83,17 @@ pub trait Disk: Send + Sync {
     /// Any; the file may then still be there.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// How many bytes of new files the file system would take now. Others may take them first,
-    /// and a quota may allow less.
+    /// Returns the free space in bytes. Other processes may use it first, and a quota may allow
+    /// less.
     ///
     /// # Errors
-    /// The file system does not tell.
+    /// The file system does not report its free space.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// Makes all renames and removals, and the names of new files, durable.
+    /// Makes all file creations, renames and removals durable.
     ///
     /// # Errors
-    /// Any; nothing is known of the names since the last call then.
+    /// Any I/O error. Changes since the last call may or may not be durable.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
@@ -115,16 +115,16 @@ pub trait DiskFile: Send {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Makes everything written before this call durable (`fdatasync(2)`).
+    /// Makes all previous writes durable (`fdatasync(2)`).
     ///
     /// # Errors
-    /// Any. **Never to be called again on the same data**: the kernel marks the pages clean, so
-    /// the second call would succeed with nothing on the disk (Rebello et al., "Can Applications
-    /// Recover from fsync Failures?", ATC 2020).
+    /// Any I/O error. **Never retry a failed sync**: the kernel marks the pages clean, so a retry
+    /// would succeed without writing them (Rebello et al., "Can Applications Recover from fsync
+    /// Failures?", ATC 2020).
     fn sync(&self) -> io::Result<()>;
 
-    /// Whether this is the file that stands at `path`, and nobody has removed it, or put another in
-    /// its place. `None` on a disk where that cannot happen.
+    /// Returns whether `path` still refers to this file, which has not been removed or replaced.
+    /// Returns `None` on a disk where that cannot happen.
     fn stands_at(&self, _path: &Path) -> Option<bool> {
         None
     }
@@ -132,19 +132,19 @@ pub trait DiskFile: Send {
 
 /// A file that is open for reading.
 pub trait ReadFile: Send {
-    /// Reads from `offset` on into `bytes`, until they are full or the file ends; returns how many
-    /// were read. Both `offset` and the length are multiples of [`BLOCK_BYTES`], and `bytes` comes
+    /// Reads at `offset` until `bytes` is full or the file ends, and returns the number of bytes
+    /// read. `offset` and the length must be multiples of [`BLOCK_BYTES`], and `bytes` must come
     /// from an [`AlignedBuffer`].
     ///
-    /// A block that is being written meanwhile may come back old, new, or mixed of both.
+    /// A block that is written concurrently may read as old data, new data or a mix of both.
     ///
     /// # Errors
-    /// The medium does not read.
+    /// The medium is unreadable.
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize>;
 
-    /// How long the file is.
+    /// Returns the file size in bytes.
     ///
     /// # Errors
-    /// The file system does not tell.
+    /// The file's metadata cannot be read.
     fn bytes(&self) -> io::Result<u64>;
 }

@@ -1,5 +1,5 @@
-//! Looking at a log: every record as text, or only whether all of it is sound. Nothing is written
-//! and nothing locked, so it works beside a running node, and on a copy.
+//! Dumps a log as text, or verifies it. Neither writes nor locks anything, so both work on a
+//! running node's directory and on a copy.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -21,26 +21,26 @@ use crate::disk::{BLOCK_BYTES, Disk, FileDisk};
 /// Longer keys and values are shortened to this many bytes.
 const SHOWN_BYTES: usize = 64;
 
-/// How often a damaged log is looked at before it is called so: beside a running node, a record
-/// may be half written, or a segment recycled, at one look, and not at the next.
+/// The number of read attempts before a log is reported as damaged. On a running node, one attempt
+/// may see a partly written record or a recycled segment.
 const LOOKS: usize = 3;
 
-/// What a log holds.
+/// A summary of a log's contents.
 #[derive(Clone, Debug)]
 pub struct Summary {
     /// Segments in use.
     pub segments: usize,
-    /// Records, marks not counted.
+    /// The number of records, excluding marks.
     pub records: u64,
-    /// Batches among them.
+    /// The number of batch records.
     pub batches: u64,
-    /// Entries in those.
+    /// The number of entries in all batches.
     pub entries: u64,
     /// The last record.
     pub last_lsn: Lsn,
     /// The current term.
     pub term: Term,
-    /// Who got the vote in it.
+    /// The candidate voted for in the current term.
     pub voted_for: Option<NodeId>,
     /// The last entry.
     pub last_index: LogIndex,
@@ -59,8 +59,8 @@ pub struct Tail {
     pub path: PathBuf,
     /// Where in it the log ends.
     pub offset: u64,
-    /// What is wrong with the record there; `None` when there is none. It was never acknowledged:
-    /// a crash has torn it, or it is being written just now. Recovery cuts it off.
+    /// The fault of a torn record at the end, if any. Such a record was never acknowledged: a crash
+    /// interrupted its write, or the write is in progress. Recovery truncates it.
     pub torn: Option<Fault>,
 }
 
@@ -89,11 +89,11 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Prints every record of the log in `directory`, one a line, and the entries of a batch below it;
-/// at the end the summary.
+/// Prints each record of the log in `directory` on one line, each batch followed by its entries,
+/// and then the summary.
 ///
 /// # Errors
-/// The log is damaged: after what stands before the damage was printed.
+/// The log is damaged. The records before the damage are still printed.
 pub fn dump(directory: &Path, out: &mut dyn Write) -> Result<Summary, WalError> {
     print_all(directory, Dumper { entries: true, ..Dumper::to(out) })
 }
@@ -110,7 +110,7 @@ fn print_all(directory: &Path, mut dumper: Dumper<'_>) -> Result<Summary, WalErr
     let summary = match look(directory, &mut dumper) {
         Ok(summary) => summary,
         Err(error @ WalError::Output { .. }) => return Err(error),
-        // The reading may only have been overtaken by the node that writes this log.
+        // The read may just have raced with the node that writes this log.
         Err(_) => {
             let summary = look_again(directory)?;
             let note = "the log was written while it was read: not all of it is above";
@@ -155,7 +155,7 @@ fn look(directory: &Path, dumper: &mut Dumper<'_>) -> Result<Summary, WalError> 
         return Err(WalError::NoLog { directory: directory.to_owned() });
     }
     let identity = identity.ok_or_else(|| WalError::Missing { path: disk.path(IDENTITY_NAME) })?;
-    // Whether there is a snapshot of what is missing at the start is not asked here.
+    // Do not check that a snapshot covers the entries before the first segment.
     let everything = LogIndex(u64::MAX);
     let log = read_segments(&disk, &identity, &files.sequences, everything, dumper)?;
     Ok(summary(&disk, &log, &dumper.count))
@@ -197,7 +197,7 @@ struct Dumper<'a> {
     /// Whether the entries of batches are printed.
     entries: bool,
     count: Count,
-    /// The last entry before the record that comes next.
+    /// The index of the last entry before the next record.
     last_index: LogIndex,
 }
 
@@ -235,7 +235,7 @@ impl Visitor for Dumper<'_> {
     }
 
     fn record(&mut self, found: &FoundRecord<'_>) -> Result<(), VisitError> {
-        // The state that a group of records ends with is what they add up to.
+        // A group's closing state record only repeats the result of the preceding records.
         let is_repetition = repeats(found.header.kind);
         let is_shown = !is_repetition || found.offset.is_multiple_of(BLOCK_BYTES);
         if let Some(out) = self.out.as_mut().filter(|_| is_shown) {
@@ -262,7 +262,7 @@ impl Visitor for Dumper<'_> {
     fn progress(&mut self, _: u64, _: u64) {}
 }
 
-/// Prints a record that comes where the log ends with `last_index`.
+/// Prints a record. `last_index` is the end of the log before it.
 fn print(
     out: &mut dyn Write,
     found: &FoundRecord<'_>,
@@ -361,7 +361,7 @@ fn print_entry(out: &mut dyn Write, index: LogIndex, command: &Command<'_>) -> i
                 write!(out, " {}", Word(removed.key))?;
             }
         }
-        // The secret that stands beside it is nobody's business.
+        // Never print the secret that this entry also holds.
         Op::Raise { version, .. } => write!(out, "RAISE cluster_version={version}")?,
         Op::OpenSession { window } => write!(out, "OPEN_SESSION window={window}")?,
         Op::Membership(bytes) => {

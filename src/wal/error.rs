@@ -1,5 +1,5 @@
-//! What can go wrong with the log. Every message is one line that names the file and says what to
-//! do; none of these may be answered by starting with less data.
+//! Log errors. Each message is one line that names the file and the remedy. Callers must never
+//! handle one by starting with less data.
 
 use std::fmt;
 use std::io;
@@ -12,41 +12,41 @@ use super::state::Discontinuity;
 use crate::core::ReplayError;
 use crate::disk::advice;
 
-/// Why the log can not be opened, written or read.
+/// An error opening, writing or reading the log.
 #[derive(Debug)]
 pub enum WalError {
-    /// The system refused an operation. On the log being written this is final: what was not
-    /// synced before may or may not be on the disk.
+    /// An I/O operation failed. This is fatal for the writer, because unsynced data may or may not
+    /// be on disk.
     Io {
-        /// What was tried, as `"sync"`.
+        /// The failed operation, such as `"sync"`.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The disk has no space for what is staged. Nothing is lost, or counts though it is half
-    /// written: it stays staged, and writing works again when there is space.
+    /// The disk is full. The records stay staged, a partial write has no effect, and the write can
+    /// be retried once there is space.
     NoRoom {
-        /// The segment that could not be made, or written to.
+        /// The segment that could not be created or written.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The segment that is written is not found under its name any more: it was removed, with its
-    /// directory or without, or something else has taken the directory's place.
+    /// The active segment's path no longer refers to it: the file or its directory was removed or
+    /// replaced.
     Lost {
         /// The segment.
         path: PathBuf,
     },
-    /// What was read can not be printed.
+    /// The dump cannot be written to the output.
     Output {
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// An earlier error was final.
+    /// The writer stopped after an earlier fatal error.
     Stopped,
-    /// Bytes that were once durable can not be read back.
+    /// Durable data is corrupt.
     Corrupt {
         /// The segment.
         path: PathBuf,
@@ -59,7 +59,7 @@ pub enum WalError {
         /// What is wrong.
         fault: Fault,
     },
-    /// A record is whole, but makes no sense to this program.
+    /// A record has valid checksums but cannot be interpreted.
     NotUnderstood {
         /// The segment.
         path: PathBuf,
@@ -77,7 +77,7 @@ pub enum WalError {
         /// Its version.
         found: u32,
     },
-    /// The end of the log is damaged: nobody can tell what the node has promised last.
+    /// The end of the log is damaged, so the node's latest vote and acknowledgements are unknown.
     EndLost {
         /// The last segment.
         path: PathBuf,
@@ -86,17 +86,17 @@ pub enum WalError {
         /// What is wrong.
         fault: Fault,
     },
-    /// The file that says what a repair has to do holds something else.
+    /// The file that describes a pending repair is corrupt.
     OrderDamaged {
         /// The file.
         path: PathBuf,
     },
-    /// No node has a log there.
+    /// The directory contains no log.
     NoLog {
-        /// Where it was looked for.
+        /// The directory.
         directory: PathBuf,
     },
-    /// A file that must be there is not.
+    /// A required file is missing.
     Missing {
         /// The file.
         path: PathBuf,
@@ -106,7 +106,7 @@ pub enum WalError {
         /// The file.
         path: PathBuf,
     },
-    /// The identity file holds something else.
+    /// The identity file is corrupt.
     IdentityDamaged {
         /// The file.
         path: PathBuf,
@@ -115,18 +115,18 @@ pub enum WalError {
     OtherNode {
         /// The identity file.
         path: PathBuf,
-        /// Whose it is.
+        /// The node ID in the file.
         found: NodeId,
-        /// Who wants it.
+        /// The configured node ID.
         expected: NodeId,
     },
     /// The directory belongs to another cluster.
     OtherCluster {
         /// The identity file.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster ID in the file.
         found: ClusterId,
-        /// Who wants it.
+        /// The configured cluster ID.
         expected: ClusterId,
     },
     /// A segment came from another directory.
@@ -136,7 +136,7 @@ pub enum WalError {
     },
 }
 
-/// Why bytes are not the record that should be there.
+/// The reason why the expected record could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// There is no record at all.
@@ -145,7 +145,7 @@ pub enum Fault {
     HeaderChecksum,
     /// It is a record of another segment, from before this file was recycled.
     OtherSegment,
-    /// It is another record than the one that follows the last.
+    /// The record does not follow its predecessor: its LSN or chained checksum is wrong.
     Chain,
     /// Its length reaches beyond the segment.
     Length,
@@ -153,11 +153,11 @@ pub enum Fault {
     BodyChecksum,
     /// The segment's first block is damaged.
     SegmentHeader,
-    /// The file is not as long as its first block says; in bytes.
+    /// The file size differs from the size in the segment header.
     FileLength {
-        /// What it says.
+        /// The size in the header, in bytes.
         expected: u64,
-        /// What it is.
+        /// The actual size, in bytes.
         found: u64,
     },
     /// The next segment starts at a later record.
@@ -167,14 +167,14 @@ pub enum Fault {
     },
 }
 
-/// Why a whole record makes no sense.
+/// The reason why a record with valid checksums cannot be interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Oddity {
     /// Its kind is not known.
     Kind(u8),
-    /// It has a flag without a meaning.
+    /// The record has an unknown flag.
     Flags(u8),
-    /// Its body is not what its kind asks for.
+    /// The body is invalid for the record's kind.
     Body(DecodeError),
     /// It does not follow from the records before.
     Order(Discontinuity),
@@ -183,13 +183,13 @@ pub enum Oddity {
 }
 
 impl WalError {
-    /// Whether the process has to stop. What is not fatal can be tried again later.
+    /// Returns whether the process must stop. Other errors can be retried later.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         !matches!(self, WalError::NoRoom { .. })
     }
 
-    /// Whether something was on the disk once, and is not any more as it was.
+    /// Returns whether previously stored data is corrupt or missing.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(
@@ -203,7 +203,7 @@ impl WalError {
         )
     }
 
-    /// What is wrong, without what to do about it.
+    /// Describes the problem without the remedy.
     #[must_use]
     pub fn finding(&self) -> String {
         match self {

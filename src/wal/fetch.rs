@@ -1,32 +1,31 @@
-//! Reading entries back from a log that is being written, for members that lack what is not in
-//! memory any more.
+//! Reads entries from the live log for lagging members that need entries no longer in memory.
 //!
-//! # Where an entry stands
-//! Files only grow: a truncation is one more record, and the batches that it voids stay where they
-//! are. So an index can stand in a log several times, and a leader wants the last one, which it
-//! never truncated: the *valid* batch. Two things find it.
+//! # Locating an entry
+//! The log is append-only: a truncation is another record, and the truncated batches stay in place.
+//! An index can therefore occur several times. The leader needs the last occurrence, which was
+//! never truncated: the *valid* batch. Two facts locate it.
 //!
-//! *Its term.* Within a term one leader makes one batch for an index and no other, so batches of
-//! the same first index and term are the same bytes, wherever they stand. The core says which term
-//! each index has ([`Fetch::terms`]); a batch of another term is a leftover, and skipped.
+//! *The term.* A term's leader creates only one batch per index, so batches with the same first
+//! index and term are identical. The core supplies the term of each index ([`Fetch::terms`]), and
+//! batches of any other term are stale and skipped.
 //!
-//! *Where to begin.* The header of a segment holds the end of the log before its first record. In
-//! a segment that starts with an end before `from`, or behind it, stands the valid batch of `from`:
-//! had it been written earlier, then the log would have reached `from` when the segment began,
-//! because what is valid was never cut off again. The last such segment is the one to begin in;
-//! each earlier one would do as well, with more to skip. Ends may go up and down from segment to
-//! segment, because of truncations, so they are searched from the last one backwards.
+//! *The first segment to read.* A segment header records the end of the log before the segment's
+//! first record. If that end is less than `from`, the valid batch for `from` is in this segment or
+//! a later one: had it been written earlier, the end would be at least `from`, because valid
+//! batches are never truncated. The scan starts in the last such segment; an earlier one would only
+//! mean more to skip. Truncations make the ends non-monotonic, so the search is linear, from the
+//! newest segment backwards.
 //!
-//! From there the valid batches come in the order of their indexes: each was written when the log
-//! ended with the one before it, which was valid then already, in this or in another copy. For
-//! the same reason a place stays good: whatever is valid behind an index when the place is reached
-//! stands behind it or is written later, that is behind it too. So a member's next fetch goes on
-//! where its last one ended, and each segment is read once.
+//! From there, valid batches occur in index order, because each was appended after a copy of its
+//! valid predecessor. For the same reason a read position stays usable: all later valid batches
+//! are, or will be, written after it. A member's next fetch thus resumes where its last one ended,
+//! and each segment is read once.
 //!
-//! # Beside the writer
-//! A fetch asks for what is durable, so the whole of it is in the files. Behind it the writer may
-//! be at work: reading ends at the first thing that is not a whole record of the chain. A segment
-//! that is recycled under the reader is such a thing too, since its records name their segment.
+//! # Concurrency with the writer
+//! A fetch requests only durable entries, so all of them are in the files. The writer may be
+//! appending after them, so reading stops at the first data that is not an intact record of the
+//! chain. This also detects a segment recycled during the read, since each record contains its
+//! segment number.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -47,20 +46,19 @@ use super::window::Window;
 use crate::core::Fetch;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 
-/// What is read beside the batches that are asked for: headers, and the ends of blocks.
+/// Extra bytes to read for record headers and block padding.
 const HEADROOM_BYTES: usize = 32 << 10;
 
-/// Answers fetches from the files of a log. Keeps no file open, and a few bytes for each member.
+/// Serves fetches from the log files. Holds no open files, and only a cursor per member.
 pub struct Fetcher {
     disk: Arc<dyn Disk>,
-    /// Where the log ended before the first record of each segment in use that was looked at. That
-    /// never changes.
+    /// Caches, for each segment in use, the last index before its first record. This never changes.
     starts: BTreeMap<u64, LogIndex>,
     /// Where each member's last fetch ended.
     cursors: HashMap<NodeId, Cursor>,
 }
 
-/// Valid batches from `next` on stand behind `place`.
+/// A resume point: all valid batches from index `next` on are after `place`.
 #[derive(Clone, Copy)]
 struct Cursor {
     next: LogIndex,
@@ -87,7 +85,7 @@ impl Place {
         Place { link, offset: SEGMENT_HEADER_BYTES as u64, segment_bytes }
     }
 
-    /// The point behind the record that stands here.
+    /// Returns the position after `record`, which starts at this position.
     fn behind(&self, record: &RecordHeader, crc: u32) -> Place {
         let mut offset = self.offset + record_bytes(record.body_bytes as usize) as u64;
         if record.flags & FLAG_END_OF_GROUP != 0 {
@@ -104,12 +102,13 @@ impl Fetcher {
         Fetcher { disk, starts: BTreeMap::new(), cursors: HashMap::new() }
     }
 
-    /// Batches in order, from the one that holds [`Fetch::from`] on, as many as the fetch allows
-    /// and the log holds: at least one, unless the first batch already holds [`Fetch::end`].
+    /// Returns consecutive batches, starting with the one that contains [`Fetch::from`], up to the
+    /// fetch's limits. Returns at least one, unless the first batch already contains
+    /// [`Fetch::end`].
     ///
     /// # Errors
-    /// There is not one: files do not read, or what was durable is damaged or gone. The error
-    /// names the file and the place. What stands before damage is returned without an error.
+    /// No batch could be read, because of an I/O error or corrupt or missing data. The error names
+    /// the file and offset. Batches before any damage are returned without an error.
     pub fn fetch(&mut self, fetch: &Fetch) -> Result<Vec<Batch>, WalError> {
         let mut wanted = Wanted::new(fetch);
         if wanted.is_complete() {
@@ -117,7 +116,7 @@ impl Fetcher {
         }
         let place = self.place(fetch)?;
         let disk = &*self.disk;
-        // Little more than what the answer takes, so that little is read again for the next one.
+        // Read little more than the reply needs, so that the next fetch rereads little.
         let read_bytes = fetch.bytes_max.saturating_add(HEADROOM_BYTES);
         let window = open(disk, place.link.sequence, read_bytes)?;
         let mut walk = Walk { disk, place, window, read_bytes };
@@ -126,12 +125,12 @@ impl Fetcher {
         self.cursors.insert(fetch.member, cursor);
         match walked {
             Err(error) if wanted.batches.is_empty() => Err(error),
-            // If more is wanted, the next fetch begins at the error.
+            // The next fetch, if any, resumes at the error and reports it.
             _ => Ok(wanted.batches),
         }
     }
 
-    /// Where to begin: where the member's last fetch ended, unless it has jumped.
+    /// Returns the start position: the member's cursor, unless the member has skipped elsewhere.
     fn place(&mut self, fetch: &Fetch) -> Result<Place, WalError> {
         let cursor = self.cursors.get(&fetch.member).filter(|cursor| cursor.next <= fetch.from);
         let cursor = cursor.copied();
@@ -142,13 +141,13 @@ impl Fetcher {
         }
         let start = self.segment_start(fetch.from)?;
         match cursor {
-            // It has jumped forward, and not beyond this segment.
+            // The member skipped forward, but not beyond the cursor's segment.
             Some(Cursor { place, .. }) if place.link.sequence >= start.link.sequence => Ok(place),
             _ => Ok(start),
         }
     }
 
-    /// The start of the last segment in which the log ended before `from` at its start.
+    /// Returns the start of the last segment whose header records a log end before `from`.
     fn segment_start(&mut self, from: LogIndex) -> Result<Place, WalError> {
         let disk = &*self.disk;
         let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
@@ -166,7 +165,7 @@ impl Fetcher {
             if self.starts.get(&sequence).is_some_and(|end| *end >= from) {
                 continue;
             }
-            // One that is prepared, given up, or just being begun holds nothing that is wanted.
+            // A spare, released or not yet started segment holds no wanted entries.
             let header = read_header(disk, sequence)?;
             let Some(HeaderBlock::Valid(header)) = header else { continue };
             self.starts.insert(sequence, header.state.end.index);
@@ -178,7 +177,7 @@ impl Fetcher {
     }
 }
 
-/// What a fetch has asked for, and what of it was found.
+/// A fetch request and the batches found so far.
 struct Wanted<'f> {
     fetch: &'f Fetch,
     /// The first entry that is still wanted.
@@ -191,7 +190,7 @@ struct Wanted<'f> {
 enum Verdict {
     Take,
     Skip,
-    /// It is the next one, and it is too much.
+    /// The batch is the next one, but exceeds the fetch's limits.
     Leave,
 }
 
@@ -233,27 +232,27 @@ impl Wanted<'_> {
     }
 }
 
-/// Reading on from a place.
+/// A forward scan from a position.
 struct Walk<'d> {
     disk: &'d dyn Disk,
     place: Place,
-    /// Of the segment that the place is in.
+    /// The read buffer for the current segment.
     window: Window,
     /// About how much will be read.
     read_bytes: usize,
 }
 
 enum Step {
-    /// The place is behind the record.
+    /// The scan advanced past the record.
     Done,
-    /// The place is before a batch that does not belong to the answer any more.
+    /// The scan stopped before a batch that does not fit in the reply.
     Full,
-    /// This stands here instead of a record.
+    /// No valid record starts here.
     Stop(Fault),
 }
 
 impl Walk<'_> {
-    /// Finds what is wanted; an error when it is not all there.
+    /// Collects the wanted batches. Fails if some are missing.
     fn run(&mut self, wanted: &mut Wanted<'_>) -> Result<(), WalError> {
         while !wanted.is_complete() {
             match self.step(wanted)? {
@@ -261,9 +260,9 @@ impl Walk<'_> {
                 Step::Full => break,
                 Step::Stop(_) => {}
             }
-            // The end, or only that of what was written when it was read. If the next segment is
-            // in use when it is looked at now, then all of this one is there when it is looked at
-            // once more, and what is still not a record never was one.
+            // This is the end of the segment, or only of the data written when it was read. Check
+            // the next segment first, then reread: if the next one is in use, this one is complete,
+            // and a second failure is final.
             let sequence = self.place.link.sequence + 1;
             let next = read_header(self.disk, sequence)?;
             self.window.forget();
@@ -283,7 +282,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Goes on in the next segment, if it starts where this one ends.
+    /// Continues in the next segment, if it starts where this one ends.
     fn enter(
         &mut self,
         header: &SegmentHeader,
@@ -305,7 +304,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Looks at the record that stands here.
+    /// Processes the record at the current position.
     fn step(&mut self, wanted: &mut Wanted<'_>) -> Result<Step, WalError> {
         let stepped = self.try_step(wanted);
         stepped.map_err(|source| {
@@ -326,7 +325,7 @@ impl Walk<'_> {
         }
         if record.kind == KIND_BATCH {
             let body_bytes = record.body_bytes as usize;
-            // What is skipped was checked when the log was opened, or when it was written.
+            // Skipped batches were verified when the log was opened or when they were written.
             let peeked = BatchHeader::peek(&head[RECORD_HEADER_BYTES..]);
             match peeked.map(|header| wanted.judge(&header, body_bytes)) {
                 Ok(Verdict::Skip) => {}

@@ -1,4 +1,5 @@
-//! Whose data a directory holds: the file `identity`, written once, read at every start.
+//! The `identity` file, which names the owner of a data directory. It is written once and read at
+//! every start.
 
 use std::fmt;
 use std::io;
@@ -10,7 +11,7 @@ use crate::disk::Disk;
 /// The file's name.
 pub const IDENTITY_NAME: &str = "identity";
 
-/// Where it is written before it gets its name.
+/// The temporary name used before the atomic rename.
 pub(super) const IDENTITY_TMP_NAME: &str = "identity.tmp";
 
 /// Names the data of one node of one cluster. Also in the header of every segment.
@@ -20,20 +21,20 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// Drawn when the directory was first used. A node that comes back with another one has lost
-    /// its data, and with it its vote: its peers must not take it for the old one.
+    /// A random number chosen when the directory was initialized. A node that returns with a
+    /// different one has lost its data and its vote, so peers must not treat it as the same member.
     pub incarnation: u64,
 }
 
 impl Identity {
-    /// A new one. `cluster` as given, or drawn too.
+    /// Creates an identity with a random incarnation, and a random cluster ID unless one is given.
     #[must_use]
     pub fn random(node: NodeId, cluster: Option<ClusterId>) -> Identity {
         let cluster = cluster.unwrap_or_else(|| ClusterId(rand::random()));
         Identity { cluster, node, incarnation: rand::random() }
     }
 
-    /// The text of the file: a person can read it, and a checksum guards it.
+    /// Encodes the file as readable text with a checksum.
     fn encode(&self) -> String {
         summed(self.to_string())
     }
@@ -47,7 +48,7 @@ impl Identity {
             node: NodeId(field("node")?.parse().ok()?),
             incarnation: u64::from_str_radix(field("incarnation")?, 16).ok()?,
         };
-        // The text has one form only, so writing it again checks every byte, the sum included.
+        // The encoding is canonical, so re-encoding verifies every byte, including the checksum.
         (identity.encode() == text).then_some(identity)
     }
 }
@@ -75,19 +76,18 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<Identity>> {
     Identity::decode(&bytes).map(Some).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Writes the file; when this returns it stands, whole and durable. A crash leaves all of it or
-/// nothing.
+/// Writes the file atomically and durably.
 pub(super) fn write(disk: &dyn Disk, identity: &Identity) -> io::Result<()> {
     publish(disk, IDENTITY_TMP_NAME, IDENTITY_NAME, &identity.encode())
 }
 
-/// A text, and its checksum on a line of its own.
+/// Appends a checksum line to `text`.
 pub(super) fn summed(text: String) -> String {
     let crc = crc32fast::hash(text.as_bytes());
     format!("{text}crc {crc:08x}\n")
 }
 
-/// Writes a small file beside, and gives it its name when it is durable.
+/// Writes and syncs the temporary file `beside`, then durably renames it to `name`.
 pub(super) fn publish(disk: &dyn Disk, beside: &str, name: &str, text: &str) -> io::Result<()> {
     disk.write_file(beside, text.as_bytes())?;
     disk.rename(beside, name)?;

@@ -1,4 +1,4 @@
-//! Where every byte of a segment stands; the pictures and the reasons are in `FORMAT.md`.
+//! The byte layout of a segment. `FORMAT.md` has the diagrams and the rationale.
 
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, NodeId, Term};
 
@@ -10,13 +10,13 @@ use crate::disk::BLOCK_BYTES;
 /// The version of the format that this program writes; it reads no other.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// The first block of a segment.
+/// The size of the segment header, which fills the first block.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 
-/// What stands before the body of a record.
+/// The size of a record header.
 pub const RECORD_HEADER_BYTES: usize = 64;
 
-/// Records of one group follow each other at multiples of this.
+/// The alignment of records within a group.
 pub const RECORD_ALIGNMENT: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"KVORUMLG";
@@ -33,14 +33,14 @@ pub fn segment_name(sequence: u64) -> String {
     format!("segment-{sequence:016x}.log")
 }
 
-/// What a file name says about a file of the log.
+/// The classification of a file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileName {
     /// A segment and its sequence number.
     Segment(u64),
-    /// Looks like a segment, but no segment is ever named so.
+    /// A name that has the segment prefix but is malformed.
     NoSegment,
-    /// None of the log's.
+    /// Any other name.
     Other,
 }
 
@@ -59,11 +59,11 @@ impl FileName {
     }
 }
 
-/// The first block of a segment that is in use: where it belongs, and the state of the log before
-/// its first record, so that it can be read when the segments before it are gone.
+/// The first block of a segment in use. It holds the segment's position and the log state before
+/// its first record, so the segment stays readable after earlier ones are removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Whose log this is.
+    /// The owner of the log.
     pub identity: Identity,
     /// Number of this segment; counts up by one.
     pub sequence: u64,
@@ -88,12 +88,12 @@ pub enum HeaderBlock {
     Unused,
     /// Written by another version of the format.
     Version(u32),
-    /// Anything else. A crash can not leave this: the fields are in one sector.
+    /// Corrupt. A crash cannot cause this, because all fields are in one sector.
     Damaged,
 }
 
 impl SegmentHeader {
-    /// The fields as they stand at the start of the first block.
+    /// Encodes the fields at the start of the header block.
     #[must_use]
     pub fn encode(&self) -> [u8; SEGMENT_FIELDS_BYTES] {
         let mut bytes = [0; SEGMENT_FIELDS_BYTES];
@@ -171,7 +171,7 @@ impl SegmentHeader {
     }
 }
 
-/// What stands before the body of a record.
+/// The header that precedes each record body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
     /// `crc` of the record before, in whatever segment: a chain through the whole log.
@@ -180,7 +180,7 @@ pub struct RecordHeader {
     pub body_bytes: u32,
     /// The first four bytes of the body, which are the CRC-32 of the rest of it; 0 without body.
     pub body_crc: u32,
-    /// What the body is; see [`super::record`].
+    /// The type of the body; see [`super::record`].
     pub kind: u8,
     /// [`FLAG_END_OF_GROUP`] or 0.
     pub flags: u8,
@@ -196,10 +196,10 @@ pub struct RecordHeader {
     pub commit: LogIndex,
 }
 
-/// Why bytes are no record header.
+/// The reason why a record header could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderFault {
-    /// Nothing was ever written here, or something else.
+    /// The magic number is missing, or the input is too short.
     NoRecord,
     /// The checksum does not match.
     Checksum,
@@ -226,10 +226,10 @@ impl RecordHeader {
         (bytes, crc)
     }
 
-    /// Reads the header at the start of `bytes`; also returns its checksum.
+    /// Decodes the header at the start of `bytes`, and returns it with its checksum.
     ///
     /// # Errors
-    /// When there is none, or not a whole one.
+    /// The header is absent or corrupt.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Result<(RecordHeader, u32), HeaderFault> {
         let bytes = bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or(HeaderFault::NoRecord)?;
@@ -255,7 +255,7 @@ impl RecordHeader {
         Ok((header, crc))
     }
 
-    /// Whether the block was meant to be a record of this segment, be it whole or not.
+    /// Returns whether the block starts with a record header of this segment, even a torn one.
     #[must_use]
     pub fn claims(bytes: &[u8], incarnation: u64, segment: u64) -> bool {
         bytes.len() >= RECORD_HEADER_BYTES
@@ -271,7 +271,7 @@ pub fn record_bytes(body_bytes: usize) -> usize {
     (RECORD_HEADER_BYTES + body_bytes).next_multiple_of(RECORD_ALIGNMENT)
 }
 
-/// The most that a record with this body adds to the log: a group of its own.
+/// Returns the maximum log space that a record with this body uses: a group of its own.
 #[must_use]
 pub fn footprint(body_bytes: usize) -> u64 {
     record_bytes(body_bytes).next_multiple_of(BLOCK_BYTES) as u64

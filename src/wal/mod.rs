@@ -1,27 +1,26 @@
-//! The log on the disk: records in segments, each group of records made durable by one
-//! `fdatasync`. The format and its reasons are in `FORMAT.md`, beside this file.
+//! The write-ahead log: records in segment files, with one `fdatasync` per group of records.
+//! `FORMAT.md` in this directory specifies the format and its rationale.
 //!
-//! # How to drive it
-//! [`open`] reads what is there and returns a [`Writer`] that goes on behind it. Per turn:
-//! [`Writer::stage_all`] records, [`Writer::write`] once, [`Writer::sync`] when it shall be
-//! durable, [`Writer::tend`] for what happens beside: the next segment, marks. At the end
-//! [`Writer::close`]. Beside it, a [`Fetcher`] reads back what is durable.
+//! # Usage
+//! [`open`] recovers the log and returns a [`Writer`] that appends to it. In each iteration, call
+//! [`Writer::stage_all`], then [`Writer::write`] once, [`Writer::sync`] if the records must be
+//! durable, and [`Writer::tend`] for maintenance (the next segment, marks). Call [`Writer::close`]
+//! at shutdown. A [`Fetcher`] can read durable records concurrently.
 //!
-//! # What it promises
-//! - What [`Writer::sync`] reported is read back after any crash, as a whole and in order, or
-//!   recovery refuses to start and names the place. What it did not report may be read back or
-//!   not, but if so, as a prefix in the order of staging and never changed.
-//! - A write or sync error is final ([`WalError::is_fatal`]). A full disk is not: [`Writer::room`]
-//!   tells before anything is lost.
+//! # Guarantees
+//! - After any crash, recovery returns every record that [`Writer::sync`] reported, intact and in
+//!   order, or it fails and names the damaged location. Of the unsynced records, it returns an
+//!   unmodified and possibly empty prefix.
+//! - A write or sync error is fatal ([`WalError::is_fatal`]). A full disk is not, and
+//!   [`Writer::room`] reports it before any data is lost.
 //!
 //! # Caveats
-//! - The last synced group can not be told from a torn one if it is damaged before anything is
-//!   written behind it. [`Writer::tend`] writes a mark after a second without writes, and so do
-//!   [`Writer::close`] and recovery, which closes the window. Only what is durable is marked, so
-//!   with `--fsync never` the window stays open until the next segment begins or the node stops: a
-//!   mark is synced, and when to sync is left to the system there.
-//! - If the last segments are removed as whole files, the log ends earlier and nothing here
-//!   notices; the node's peers do.
+//! - Corruption of the last synced group looks like a torn write until another record follows it.
+//!   To close this gap, [`Writer::tend`] appends a *mark* record after one idle second, as do
+//!   [`Writer::close`] and recovery. Writing a mark requires a sync, so with `--fsync never` the
+//!   gap stays open until the next segment starts or the node stops.
+//! - If the newest segment files are deleted, the log just ends earlier. Only the node's peers
+//!   detect this.
 
 mod dump;
 mod error;
@@ -58,31 +57,30 @@ use kvorum_protocol::limits::{BATCH_BYTES_MAX, BATCH_BYTES_SOFT, LOG_BYTES_BETWE
 
 use crate::disk::BLOCK_BYTES;
 
-/// How a log is kept.
+/// Settings of the log.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
-    /// Who this node is; written into an empty directory. In a directory that is in use only the
-    /// node is compared, the rest is what the directory says.
+    /// The identity to write into an empty directory. For an existing directory, only the node ID
+    /// is compared, and the stored identity is used.
     pub identity: Identity,
     /// Refuse a directory of any other cluster.
     pub cluster: Option<ClusterId>,
-    /// The log may start behind this index, because a snapshot covers everything up to it; 0
-    /// without one.
+    /// The last index covered by a snapshot, or 0. The log may omit entries up to this index.
     pub snapshot_index: kvorum_protocol::LogIndex,
     /// Length of the first segment, in bytes; each next one is twice as long.
     pub segment_bytes_min: u64,
     /// Length from which segments stop growing, in bytes.
     pub segment_bytes_max: u64,
-    /// The largest batch that will be written, in bytes: no segment is too short for it.
+    /// The size of the largest batch, in bytes. Every segment can hold one.
     pub batch_bytes_max: usize,
-    /// Kept free for terms and votes when batches are refused for want of space, in bytes.
+    /// Bytes reserved for term and vote records when batches are rejected for lack of space.
     pub reserve_bytes: u64,
-    /// How many bytes of segments that were given up are kept, to be recycled.
+    /// The maximum total size of released segments kept for recycling, in bytes.
     pub recycle_bytes_max: u64,
-    /// Prepare segments on a thread of their own. Without, [`Writer::tend`] does it.
+    /// Prepare segments on a background thread. Otherwise [`Writer::tend`] prepares them.
     pub prepare_in_background: bool,
-    /// While groups have this size, the blocks of a new segment are only reserved: zeros would cost
-    /// more than the metadata that they spare.
+    /// While groups average at least this size, new segments are allocated but not zero-filled: the
+    /// zeros would cost more than the metadata updates that they avoid.
     pub large_group_bytes: u64,
 }
 
@@ -113,13 +111,13 @@ impl WalConfig {
         grown.max(needed).next_multiple_of(BLOCK_BYTES as u64)
     }
 
-    /// Whether the log will soon go on behind a segment of `bytes` that is used up to `offset`:
-    /// half of it is, or a batch may come that does not fit.
+    /// Returns whether a segment of size `bytes`, filled up to `offset`, soon needs a successor: it
+    /// is half full, or the largest batch may not fit.
     fn needs_next(&self, bytes: u64, offset: u64) -> bool {
         bytes - offset < (bytes / 2).max(self.largest_batch() + self.reserve_bytes)
     }
 
-    /// What the largest batch takes of a segment.
+    /// Returns the segment space that the largest batch uses.
     fn largest_batch(&self) -> u64 {
         footprint(self.batch_bytes_max.min(BATCH_BYTES_MAX))
     }

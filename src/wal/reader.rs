@@ -1,5 +1,5 @@
-//! Reading all segments of a directory in order, checking that they are one unbroken log.
-//! Recovery, `dump` and `verify` differ in what they do with what is found.
+//! Reads all segments of a directory in order and checks that they form one contiguous log.
+//! Recovery, `dump` and `verify` supply different visitors.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,20 +21,20 @@ use crate::core::ReplayError;
 use crate::disk::{BLOCK_BYTES, Contents, Disk};
 
 pub(super) struct Files {
-    /// Of the segments, without a gap.
+    /// The sequence numbers of the segments, sorted. `list` also checks them for gaps.
     pub sequences: Vec<u64>,
-    /// Files that a crash left before they got their name.
+    /// Temporary files left by a crash.
     pub strays: Vec<String>,
 }
 
-/// How far a log is whole, from its beginning.
+/// The end of the log's intact prefix.
 #[derive(Clone, Copy)]
 pub(super) struct Whole {
-    /// The last segment of which anything is whole.
+    /// The last segment with any intact data.
     pub sequence: u64,
-    /// Where in it the whole records end.
+    /// The offset at which its intact records end.
     pub offset: usize,
-    /// What they add up to.
+    /// The log state at that offset.
     pub position: Position,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn list(disk: &dyn Disk) -> Result<Files, WalError> {
     Ok(files)
 }
 
-/// Without a look at whether a segment is missing.
+/// Lists the files of the log without checking for gaps.
 pub(super) fn list_files(disk: &dyn Disk) -> Result<Files, WalError> {
     let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
     let mut sequences = Vec::new();
@@ -72,13 +72,13 @@ pub(super) fn check_gaps(disk: &dyn Disk, sequences: &[u64]) -> Result<(), WalEr
     }
 }
 
-/// What a crash can leave without a name.
+/// The temporary files that a crash can leave.
 const STRAYS: [&str; 3] = [SPARE_TMP_NAME, IDENTITY_TMP_NAME, REPAIR_TMP_NAME];
 
-/// Whose data a directory holds; `None` when it is not in use.
+/// Reads the identity of a data directory. Returns `None` if the directory is uninitialized.
 ///
 /// # Errors
-/// Its identity can not be read.
+/// The identity file is unreadable or corrupt.
 pub fn read_identity(disk: &dyn Disk) -> Result<Option<Identity>, WalError> {
     identity::read(disk).map_err(|source| match source.kind() {
         io::ErrorKind::InvalidData => WalError::IdentityDamaged { path: disk.path(IDENTITY_NAME) },
@@ -86,28 +86,28 @@ pub fn read_identity(disk: &dyn Disk) -> Result<Option<Identity>, WalError> {
     })
 }
 
-/// How often progress is told, in bytes.
+/// The interval between progress reports, in bytes.
 const PROGRESS_BYTES: usize = 1 << 20;
 
-/// Who looks at what is found.
+/// Receives the segments and records of a log as they are read.
 pub(super) trait Visitor {
-    /// A segment in use comes next.
+    /// Called at the start of each segment in use.
     ///
     /// # Errors
-    /// Ends the reading.
+    /// An error aborts the read.
     fn segment(&mut self, header: &SegmentHeader) -> io::Result<()>;
 
-    /// The next record, in a segment named before.
+    /// Called for each record of the current segment.
     ///
     /// # Errors
-    /// Ends the reading.
+    /// An error aborts the read.
     fn record(&mut self, found: &FoundRecord<'_>) -> Result<(), VisitError>;
 
     /// `done_bytes` were read, of about `total_bytes`.
     fn progress(&mut self, done_bytes: u64, total_bytes: u64);
 }
 
-/// Why a visitor wants no more.
+/// The reason why a visitor aborted the read.
 pub(super) enum VisitError {
     /// The state machine rejects the record.
     Replay(ReplayError),
@@ -115,7 +115,7 @@ pub(super) enum VisitError {
     Output(io::Error),
 }
 
-/// What reading all segments has told.
+/// The result of reading all segments.
 pub(super) struct ReadLog {
     pub sealed: VecDeque<Sealed>,
     /// The last segment that is in use.
@@ -127,18 +127,18 @@ pub(super) struct ReadLog {
 
 pub(super) struct LastSegment {
     pub sequence: u64,
-    /// Its length as it was made: more than there is when the file has lost its end.
+    /// The size in the segment header. It exceeds the file size if the file was truncated.
     pub bytes: u64,
     pub contents: Contents,
-    /// What the log adds up to.
+    /// The state at the end of the log.
     pub position: Position,
     /// Where the log ends.
     pub end: usize,
-    /// What stands before this offset is known to have been durable.
+    /// Data before this offset is known to have been durable.
     pub synced: usize,
     /// What was found at the end.
     pub stop: Stop,
-    /// Blocks behind the end that look like records.
+    /// Offsets of blocks after the end that look like records.
     pub torn_blocks: Vec<usize>,
     pub ends_with_mark: bool,
     pub last_index: LogIndex,
@@ -151,8 +151,7 @@ impl LastSegment {
     }
 }
 
-/// Reads everything. `snapshot_index` is where the log may start behind, because a snapshot covers
-/// what comes before.
+/// Reads the whole log. It may omit entries up to `snapshot_index`, which a snapshot covers.
 pub(super) fn read_segments(
     disk: &dyn Disk,
     identity: &Identity,
@@ -163,8 +162,7 @@ pub(super) fn read_segments(
     read_with(&mut Reader::new(disk, identity, snapshot_index, visitor), sequences)
 }
 
-/// The same up to the first damage: how far the log is whole, if it is anywhere, and what is
-/// damaged behind that.
+/// Reads the log up to the first damage. Returns the intact prefix and the damage, if any.
 pub(super) fn read_whole_part(
     disk: &dyn Disk,
     identity: &Identity,
@@ -182,8 +180,8 @@ pub(super) fn read_whole_part(
 
 fn read_with(reader: &mut Reader<'_>, sequences: &[u64]) -> Result<ReadLog, WalError> {
     let disk = reader.disk;
-    // One segment is read ahead while the one before is replayed: on a second core, this takes
-    // the page faults, and the waiting for a cold disk, off the way.
+    // Read the next segment on a second thread during replay, to keep page faults and cold disk
+    // reads off the critical path.
     std::thread::scope(|scope| {
         let (send, segments) = sync_channel(1);
         scope.spawn(move || {
@@ -212,7 +210,7 @@ fn read_with(reader: &mut Reader<'_>, sequences: &[u64]) -> Result<ReadLog, WalE
 
 pub(super) fn read(disk: &dyn Disk, sequence: u64) -> io::Result<Contents> {
     let contents = disk.read(&segment_name(sequence))?;
-    // Of a spare little is looked at.
+    // Little of a spare segment is read, so skip the read-ahead.
     if SegmentHeader::decode(&contents) != HeaderBlock::Unused {
         contents.read_ahead()?;
     }
@@ -227,7 +225,7 @@ struct Reader<'a> {
     /// Where and why the segment before ended.
     previous: Option<(u64, Stop)>,
     log: Option<ReadLog>,
-    /// How far the log is whole, as far as it was read.
+    /// The end of the intact prefix read so far.
     whole: Option<Whole>,
     read_bytes: u64,
 }
@@ -251,7 +249,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a segment with `behind` more of them to come.
+    /// Reads a segment. `behind` is the number of segments that follow it.
     fn segment(
         &mut self,
         sequence: u64,
@@ -269,7 +267,7 @@ impl<'a> Reader<'a> {
             return Err(WalError::ForeignSegment { path: path() });
         }
         let (expected, found) = (header.segment_bytes, contents.len() as u64);
-        // Of the last segment the end may be missing that nothing was written to.
+        // Only the last segment may be short, if just its unwritten tail is missing.
         if found > expected || found < expected && !self.is_last(sequence, behind) {
             return Err(self.corrupt(sequence, 0, Fault::FileLength { expected, found }));
         }
@@ -281,7 +279,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Whether none of the segments behind this one is in use.
+    /// Returns whether all later segments are unused.
     fn is_last(&self, sequence: u64, behind: usize) -> bool {
         (sequence + 1..).take(behind).all(|next| {
             let next = self.disk.read(&segment_name(next));
@@ -289,7 +287,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A prepared segment: nothing may follow it.
+    /// Records a spare segment. No segment in use may follow it.
     fn unused(&mut self, sequence: u64, contents: &Contents) -> Result<(), WalError> {
         let is_spare = is_spare(contents, self.identity, sequence);
         let Some(log) = self.log.as_mut().filter(|_| is_spare) else {
@@ -321,7 +319,7 @@ impl<'a> Reader<'a> {
         if Position::at_start_of(header) == log.last.position {
             return Ok(());
         }
-        // A segment is begun when all before it is durable, so what is missing was.
+        // A segment starts only after all earlier records are durable, so durable data is lost.
         let (sequence, stop) = self.previous.expect("a segment was read before");
         let fault = match stop.fault {
             Fault::NoRecord | Fault::OtherSegment => {
@@ -358,8 +356,7 @@ impl<'a> Reader<'a> {
                 self.visitor.progress(self.read_bytes, self.read_bytes + left as u64);
             }
         };
-        // Whether this end is damage is known when the next segment has been looked at; only the
-        // records behind it can tell now.
+        // Only the next segment can rule out damage. For now, check the later records of this one.
         self.previous = Some((sequence, stop));
         if scan.durable_record_is_lost() {
             return Err(self.corrupt(sequence, stop.offset, stop.fault));
@@ -385,7 +382,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The segment continues the log.
+    /// Adds a segment to the log read so far.
     fn append(&mut self, last: LastSegment) {
         let mut sealed = VecDeque::new();
         if let Some(before) = self.log.take() {
@@ -396,7 +393,7 @@ impl<'a> Reader<'a> {
         self.log = Some(ReadLog { sealed, last, spares: Vec::new(), bytes });
     }
 
-    /// Tells the records of a group; returns the highest index among them.
+    /// Passes a group's records to the visitor, and returns their highest index.
     fn tell(
         &mut self,
         sequence: u64,
@@ -439,9 +436,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether a segment without a header is a prepared one: no record of its own may be in it, because
-/// when the first was written, the header was durable. All blocks are looked at, because a file
-/// system or a disk that loses a stretch of zeros does not stop at the first record.
+/// Returns whether a segment without a header is a spare. A spare has no records of its own, since
+/// the header is durable before the first record is written. All blocks are checked, because a
+/// fault that zeroed the header may have zeroed the first records too.
 pub(super) fn is_spare(contents: &[u8], identity: &Identity, sequence: u64) -> bool {
     let behind = contents.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
     let mut blocks = behind.chunks(BLOCK_BYTES);

@@ -1,4 +1,4 @@
-//! What the body of a record says.
+//! Encodes and decodes record bodies.
 
 use kvorum_protocol::{BatchHeader, DecodeError, LogIndex, LogTimeMs, NodeId, Term, batch};
 
@@ -20,8 +20,8 @@ const TERM_VOTE_BYTES: usize = 16;
 const END_BYTES: usize = 32;
 pub(super) const STATE_BYTES: usize = 64;
 
-/// A record as it is read back, borrowed from the segment: [`Record`], and what only the log
-/// itself uses.
+/// A decoded record that borrows from the segment: the variants of [`Record`], plus the log's
+/// internal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordView<'a> {
     /// Entries of the replicated log, accepted by [`batch::check`].
@@ -31,42 +31,40 @@ pub enum RecordView<'a> {
         /// All bytes of the batch; [`batch::entries`] walks them.
         bytes: &'a [u8],
     },
-    /// The term was entered, or the vote given.
+    /// A new term or a vote.
     TermVote {
         /// The term.
         term: Term,
-        /// Who got the vote.
+        /// The candidate voted for.
         voted_for: Option<NodeId>,
     },
-    /// The replicated log was cut back.
+    /// The replicated log was truncated.
     Truncate {
-        /// The last batch that stands.
+        /// The last remaining batch.
         end: LogEnd,
     },
-    /// A snapshot took the place of the log.
+    /// A snapshot replaced the log.
     Install {
         /// The last batch that it covers.
         end: LogEnd,
     },
-    /// What was damaged here was cut off.
+    /// A repair truncated the damaged log here.
     Repair {
         /// The state from here on.
         state: LogState,
     },
-    /// What all records so far add up to. From here on a log can be read though it is damaged
-    /// before. Takes no `Lsn` of its own.
+    /// The state that results from all previous records. Reading can resume here after damage. It
+    /// has no `Lsn` of its own.
     State {
         /// The state.
         state: LogState,
     },
-    /// Nothing. Takes no `Lsn` of its own. Earlier versions wrote it where a [`State`] of its own
-    /// group stands now.
-    ///
-    /// [`State`]: RecordView::State
+    /// An empty record without its own `Lsn`. Older versions wrote it as the mark, where this
+    /// version writes a group with a single `State`.
     Mark,
 }
 
-/// Whether records of this kind say nothing that is new, and take no `Lsn` of their own.
+/// Returns whether records of this kind only repeat known state and have no `Lsn` of their own.
 #[inline]
 pub(super) fn repeats(kind: u8) -> bool {
     matches!(kind, KIND_MARK | KIND_STATE)
@@ -77,9 +75,9 @@ pub(super) fn repeats(kind: u8) -> bool {
 pub(super) enum BodyFault {
     /// Its checksum does not match: torn, or damaged.
     Checksum,
-    /// It is whole, but no kind of record that this program knows.
+    /// The checksum is valid, but the record kind is unknown.
     Kind(u8),
-    /// It is whole, but says nothing that this program understands.
+    /// The checksum is valid, but the content is invalid.
     Content(DecodeError),
 }
 
@@ -154,8 +152,8 @@ fn append_summed(body: &mut [u8], out: &mut AlignedBuffer) -> u32 {
     crc
 }
 
-/// Checks and reads a body whose record header promised `kind` and `crc`. The bytes are summed
-/// once.
+/// Verifies and decodes a body, given `kind` and `crc` from its header. A valid body is checksummed
+/// only once.
 #[inline]
 pub(super) fn decode_body(kind: u8, crc: u32, body: &[u8]) -> Result<RecordView<'_>, BodyFault> {
     if kind == KIND_MARK && body.is_empty() && crc == 0 {
@@ -167,8 +165,8 @@ pub(super) fn decode_body(kind: u8, crc: u32, body: &[u8]) -> Result<RecordView<
     if kind == KIND_BATCH {
         return match batch::check(body) {
             Ok(header) => Ok(RecordView::Batch { header, bytes: body }),
-            // Which check failed first says nothing about what is wrong: only a whole body that
-            // makes no sense was written so.
+            // The first failed check does not identify the cause. The body was written invalid only
+            // if its checksum matches.
             Err(_) if crc32fast::hash(&body[4..]) != crc => Err(BodyFault::Checksum),
             Err(error) => Err(BodyFault::Content(error)),
         };

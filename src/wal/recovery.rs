@@ -1,4 +1,4 @@
-//! Opening a directory: first boot, or reading back what the log holds.
+//! Opens a data directory: initializes it on first boot, or recovers the log.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,18 +24,17 @@ use super::zeros::{Pace, write_zeros};
 use crate::core::{Recovery, ReplayError};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 
-/// Who is told what the log holds.
+/// Receives the log's records during recovery.
 pub trait RecoverySink {
-    /// What the records in segments that were given up add up to, the last of which was `lsn`:
-    /// term, vote, and the batch before the first that will be told. Comes first, and only matters
-    /// to who needs all of that.
+    /// Called first, with the state after the released segments, whose last record was `lsn`: the
+    /// term, the vote and the batch before the first replayed one. Implementing it is optional.
     fn start(&mut self, _lsn: Lsn, _state: &LogState) {}
 
-    /// The next record, whole and in order. Entries up to `commit` are known to be committed.
-    /// Marks are not told.
+    /// Receives each intact record in order, except marks. Entries up to `commit` are known to be
+    /// committed.
     ///
     /// # Errors
-    /// When the state machine can not use it; opening the log then fails.
+    /// The state machine rejects the record, which makes `open` fail.
     fn record(
         &mut self,
         lsn: Lsn,
@@ -43,11 +42,11 @@ pub trait RecoverySink {
         record: &RecordView<'_>,
     ) -> Result<(), ReplayError>;
 
-    /// How many bytes of how many have been read. Comes about once a megabyte.
+    /// Reports the bytes read so far, about once per megabyte.
     fn progress(&mut self, done_bytes: u64, total_bytes: u64);
 }
 
-/// Nobody is told.
+/// Discards all records.
 impl RecoverySink for () {
     fn record(&mut self, _: Lsn, _: LogIndex, _: &RecordView<'_>) -> Result<(), ReplayError> {
         Ok(())
@@ -56,7 +55,7 @@ impl RecoverySink for () {
     fn progress(&mut self, _: u64, _: u64) {}
 }
 
-/// A state is built from whatever the log holds, in silence.
+/// Rebuilds the core's state from the log, without progress reports.
 impl RecoverySink for Recovery {
     fn start(&mut self, lsn: Lsn, state: &LogState) {
         Recovery::start(self, lsn, state.term, state.voted_for, state.end);
@@ -89,10 +88,10 @@ impl RecoverySink for Recovery {
     fn progress(&mut self, _done_bytes: u64, _total_bytes: u64) {}
 }
 
-/// What was found.
+/// The result of recovery.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// Whose log this is.
+    /// The owner of the log.
     pub identity: Identity,
     /// Whether the directory was empty.
     pub first_boot: bool,
@@ -102,7 +101,7 @@ pub struct Recovered {
     pub state: LogState,
     /// Highest index known to be committed; a hint, the truth may be higher.
     pub commit: LogIndex,
-    /// What a crash left unfinished, and was cut off.
+    /// The torn tail that recovery truncated, if any.
     pub cut: Option<Cut>,
     /// How many segments hold records.
     pub segments: usize,
@@ -117,21 +116,21 @@ pub struct Cut {
     pub path: PathBuf,
     /// Where the log ends now.
     pub offset: u64,
-    /// The first record that was not whole.
+    /// The first torn record.
     pub lsn: Lsn,
     /// What was wrong with it.
     pub fault: Fault,
 }
 
-/// Opens the log in the disk's directory, or begins one if there is nothing. Everything that it
-/// tells `sink` is durable when it returns.
+/// Opens the log in the disk's directory, or creates one if there is none. All records passed to
+/// `sink` are durable on return.
 ///
 /// # Errors
-/// Anything that could mean that a durable record is gone; then nothing was changed on the disk.
-/// Never falls back to less than what was there.
+/// Any condition that could mean the loss of a durable record. The disk is then unchanged. Recovery
+/// never falls back to less data.
 ///
 /// # Panics
-/// Never on what stands on the disk.
+/// Never, whatever the disk contains.
 pub fn open(
     disk: Arc<dyn Disk>,
     config: WalConfig,
@@ -160,7 +159,7 @@ pub fn open(
     Ok((writer, recovered))
 }
 
-/// The log goes on with the record of what it must not forget.
+/// Appends the repair record, which preserves the term, the vote and the former end of the log.
 fn finish_repair(
     disk: &dyn Disk,
     order: &Order,
@@ -181,10 +180,10 @@ fn finish_repair(
     Order::finish(disk)
 }
 
-/// Tells the sink what concerns it.
+/// Adapts a `RecoverySink` to a `Visitor`, omitting marks and state records.
 pub(super) struct Replay<'a> {
     sink: &'a mut dyn RecoverySink,
-    /// The sink knows what the log begins with.
+    /// Whether `start` has been called on the sink.
     started: bool,
 }
 
@@ -234,8 +233,8 @@ fn check_identity(
     }
 }
 
-/// Without an identity there must be nothing, or what a first boot leaves that was interrupted
-/// before its last step: the first segment, with nothing in it.
+/// Checks that a directory without an identity has no segments, except an empty first segment left
+/// by an interrupted first boot.
 fn check_untouched(disk: &dyn Disk, sequences: &[u64]) -> Result<(), WalError> {
     let name = segment_name(1);
     let untouched = match sequences {
@@ -256,7 +255,7 @@ fn check_untouched(disk: &dyn Disk, sequences: &[u64]) -> Result<(), WalError> {
     if untouched { Ok(()) } else { Err(WalError::Missing { path: disk.path(IDENTITY_NAME) }) }
 }
 
-/// Files that a crash left before they got their name.
+/// Removes the temporary files left by a crash.
 fn remove_strays(disk: &dyn Disk, files: &Files) -> Result<(), WalError> {
     for name in &files.strays {
         disk.remove(name).map_err(|source| io_error(disk, "remove", name, source))?;
@@ -264,7 +263,7 @@ fn remove_strays(disk: &dyn Disk, files: &Files) -> Result<(), WalError> {
     Ok(())
 }
 
-/// The identity comes last: as long as it is missing, a first boot simply begins again.
+/// Initializes the directory. The identity is written last, so an interrupted boot starts over.
 fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recovered), WalError> {
     let identity = config.identity;
     let name = segment_name(1);
@@ -298,7 +297,7 @@ fn first_boot(disk: Arc<dyn Disk>, config: WalConfig) -> Result<(Writer, Recover
     Ok((writer, recovered))
 }
 
-/// Makes durable what was read, wipes what was cut, and opens the last segment for writing.
+/// Syncs the recovered records, wipes the torn tail, and opens the last segment for writing.
 fn resume(
     disk: Arc<dyn Disk>,
     config: WalConfig,
@@ -314,7 +313,7 @@ fn resume(
     let is_possible = segment_bytes.is_multiple_of(BLOCK_BYTES as u64)
         && segment_bytes <= config.segment_bytes(u64::MAX);
     if found < segment_bytes && !is_possible {
-        // No segment is made like this: what its header says is not to be filled with zeros.
+        // The size in the header is impossible, so do not extend the file to it.
         return Err(WalError::Corrupt {
             path: disk.path(&name),
             offset: 0,
@@ -326,7 +325,7 @@ fn resume(
     let file =
         settle(&*disk, &name, last).map_err(|source| io_error(&*disk, "write", &name, source))?;
     let spare = take_spares(&*disk, &spares)?;
-    // A name that the process before could not sync must not carry what this one acknowledges.
+    // The previous process may not have synced the directory. Do so before acknowledging writes.
     disk.sync_dir().map_err(|source| io_error(&*disk, "sync", "", source))?;
     let active = Active {
         file,
@@ -353,7 +352,7 @@ fn resume(
     Ok((writer, recovered))
 }
 
-/// What a crash left unfinished at the end.
+/// Returns the torn tail left by a crash, if any.
 pub(super) fn torn_tail(disk: &dyn Disk, last: &LastSegment) -> Option<Cut> {
     (!last.torn_blocks.is_empty()).then(|| Cut {
         path: disk.path(&segment_name(last.sequence)),
@@ -363,16 +362,15 @@ pub(super) fn torn_tail(disk: &dyn Disk, last: &LastSegment) -> Option<Cut> {
     })
 }
 
-/// Writes again what is not known to be durable: if a sync failed before the crash, the kernel
-/// may hold these pages as clean though the disk never got them, and no later sync would write
-/// them. Then wipes what looks like a record behind the end, and gives the file back the length
-/// that it was made with.
+/// Rewrites the records not known to be durable: after a failed sync, the kernel may hold their
+/// pages as clean, so no later sync would write them. Also wipes blocks after the end that look
+/// like records, and restores the file's original size.
 fn settle(disk: &dyn Disk, name: &str, last: LastSegment) -> io::Result<Box<dyn DiskFile>> {
     let mut tail = AlignedBuffer::new();
     tail.extend_from_slice(&last.contents[last.synced..last.end]);
     let found_bytes = last.contents.len() as u64;
     let is_short = found_bytes < last.bytes;
-    // Nobody reads the segment any more when it is opened for writing: `Contents` relies on it.
+    // Unmap the segment before opening it for writing: the safety of `Contents` depends on this.
     drop(last.contents);
     let file = disk.open(name)?;
     if tail.is_empty() && last.torn_blocks.is_empty() && !is_short {
@@ -401,8 +399,8 @@ fn settle(disk: &dyn Disk, name: &str, last: LastSegment) -> io::Result<Box<dyn 
     Ok(file)
 }
 
-/// The first prepared segment is the spare. There are never more, but if there are, they are
-/// empty and in the way.
+/// Opens the first prepared segment as the spare. There should be no others; any that exist are
+/// empty and are removed.
 fn take_spares(disk: &dyn Disk, spares: &[(u64, u64)]) -> Result<Option<Spare>, WalError> {
     let Some(((sequence, bytes), more)) = spares.split_first() else { return Ok(None) };
     for (sequence, _) in more {

@@ -1,22 +1,21 @@
-//! Giving up what is damaged in the log of a cluster's member, so that the others can fill it
-//! again, without forgetting anything that the node has promised.
+//! Truncates the damaged log of a cluster member so that the leader can replicate the entries
+//! again, without breaking the member's Raft promises.
 //!
-//! A member has promised two things that others count on: its votes, and the entries that it has
-//! acknowledged as durable. Entries can be had again; promises can not. So a damaged log may be
-//! cut where the damage begins only if the *end* of it is whole: it ends, like nearly every group,
-//! with a [state](super::RecordView::State) from which on everything can be read. That tells the
-//! term, the vote, and where the log ended. All of it stands in the record that the log goes on
-//! with behind the cut. How a node with a *former end* votes so that nothing committed is lost,
-//! though it does not have it any more, says [`Log`](crate::core::raft::log).
+//! Other members rely on two promises: the member's votes, and the entries that it acknowledged as
+//! durable. Entries can be fetched again, but the record of the promises cannot. A log may
+//! therefore be truncated at the damage only if its *end* is intact. Nearly every group ends with a
+//! [state](super::RecordView::State) record, from which reading can resume. This yields the term,
+//! the vote and the *former end* of the log, which the repair record stores after the truncation
+//! point. [`Log`](crate::core::raft::log) explains how a node with a former end votes so that no
+//! committed entry is lost.
 //!
-//! The idea is that of Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage"
-//! (FAST 2018): damage is not a crash, and a replica that treats it like one loses data.
+//! This follows Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST
+//! 2018): a replica that treats corruption like a crash loses data.
 //!
-//! # A crash at any point
-//! First a file, `repair`, says what is to be done; it is written beside, synced, renamed and the
-//! directory synced, as everything here. [`open`](super::open) does it, from the beginning, as
-//! long as the file is there: it removes what is behind the cut, appends the record, and removes
-//! the file last.
+//! # Crash safety
+//! The plan is first written to the file `repair`, atomically and durably. While that file exists,
+//! [`open`](super::open) executes the plan from the start: it removes the data after the truncation
+//! point, appends the repair record, and removes the file last.
 
 use std::io;
 
@@ -40,11 +39,11 @@ use crate::core::ReplayError;
 use crate::core::raft::log::EntryId;
 use crate::disk::{BLOCK_BYTES, Disk};
 
-/// The file that says what is to be done.
+/// The name of the file that holds the repair plan.
 pub(super) const REPAIR_NAME: &str = "repair";
 pub(super) const REPAIR_TMP_NAME: &str = "repair.tmp";
 
-/// How a damaged log can be repaired.
+/// A plan to repair a damaged log.
 #[derive(Debug)]
 pub struct Repair {
     /// The damage; `None` when the log itself has none.
@@ -56,18 +55,18 @@ pub struct Repair {
     order: Order,
 }
 
-/// What the file says.
+/// The contents of the `repair` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Order {
     incarnation: u64,
     /// The last segment that is kept.
     sequence: u64,
-    /// Where it is cut; 0 when nothing of it is kept, and the log begins again with it.
+    /// The truncation offset. With 0, the segment is recreated empty and the log restarts there.
     offset: u64,
     promise: Promise,
 }
 
-/// What a node must not forget.
+/// The Raft state that must survive a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Promise {
     term: Term,
@@ -78,15 +77,15 @@ struct Promise {
 impl Promise {
     fn of(state: &LogState) -> Promise {
         let LogState { term, voted_for, end, former_end } = *state;
-        // Nobody who has both the later term and the higher index lacks anything of either; and
-        // others may remember the higher index.
+        // Take the maximum of both fields: a log that reaches both is missing nothing from either
+        // end, and peers may remember the higher index.
         let former_end =
             EntryId { term: end.term.max(former_end.term), index: end.index.max(former_end.index) };
         Promise { term, voted_for, former_end }
     }
 
-    /// There was a snapshot up to `claimed`, of which nothing else is known: the node may have
-    /// acknowledged that it has it, in a term that it had entered.
+    /// Accounts for a snapshot of which only the index `claimed` is known. The node may have
+    /// acknowledged it in any term up to its current one.
     fn with_snapshot(self, claimed: LogIndex) -> Promise {
         if claimed <= self.former_end.index {
             return self;
@@ -102,23 +101,23 @@ impl Repair {
         self.order.promise.former_end
     }
 
-    /// Decides it, durably: the next [`open`](super::open) does it.
+    /// Durably records the plan, which the next [`open`](super::open) executes.
     ///
     /// # Errors
-    /// The disk does not take the decision, or it is not known whether it has.
+    /// The write failed. The plan may or may not be on disk.
     pub fn order(&self, disk: &dyn Disk) -> Result<(), WalError> {
         let written = publish(disk, REPAIR_TMP_NAME, REPAIR_NAME, &self.order.encode());
         written.map_err(|source| io_error(disk, "write", REPAIR_NAME, source))
     }
 }
 
-/// Looks for damage in the log of `disk`. Sound snapshots cover everything up to `snapshot_index`;
-/// there was one up to `claimed`, which may be damaged.
+/// Checks the log for damage and plans a repair. Intact snapshots cover entries up to
+/// `snapshot_index`. A possibly damaged snapshot covered entries up to `claimed`.
 ///
-/// `None` when the log is whole and holds what was claimed: then there is nothing to repair.
+/// Returns `None` if the log is intact and reaches `claimed`.
 ///
 /// # Errors
-/// The log can not be repaired: what is damaged may hold a promise.
+/// The log cannot be repaired, because the damaged part may hold a vote or an acknowledgement.
 pub fn diagnose(
     disk: &dyn Disk,
     snapshot_index: LogIndex,
@@ -134,7 +133,7 @@ pub fn diagnose(
     let mut kept = Kept { snapshot_index, members: None };
     let (whole, damage) = read_whole_part(disk, &identity, first_run, snapshot_index, &mut kept)?;
     let pending = Order::pending(disk, &identity)?;
-    // A repair that was interrupted has begun to remove what it must not forget.
+    // An interrupted repair may already have removed the end of the log, so use its plan.
     let promise = match pending {
         Some(Order { promise, .. }) => promise,
         None => last_promise(disk, &identity, &sequences)?,
@@ -153,7 +152,7 @@ pub fn diagnose(
     let Whole { sequence, offset, position } = whole.unwrap_or(begun);
     let order =
         Order { incarnation: identity.incarnation, sequence, offset: offset as u64, promise };
-    // What was to be cut off does not come back.
+    // Never move the truncation point past that of an interrupted repair.
     let order = match pending {
         Some(earlier) if (earlier.sequence, earlier.offset) < (sequence, order.offset) => {
             Order { promise, ..earlier }
@@ -163,10 +162,10 @@ pub fn diagnose(
     Ok(Some(Repair { damage, kept: position.state.end.index, members: kept.members, order }))
 }
 
-/// The last entry that the log has held, by its last segment.
+/// Returns the highest index that the log has held, according to its last segment.
 ///
 /// # Errors
-/// The end of that is damaged.
+/// The end of that segment is damaged.
 pub(super) fn last_index(
     disk: &dyn Disk,
     identity: &Identity,
@@ -175,8 +174,8 @@ pub(super) fn last_index(
     Ok(last_promise(disk, identity, sequences)?.former_end.index)
 }
 
-/// What the node has promised, by the last segment of its log: whatever is damaged before, the end
-/// of it must be whole.
+/// Reads the node's promises from the last segment. Its end must be intact, but earlier damage is
+/// tolerated.
 fn last_promise(
     disk: &dyn Disk,
     identity: &Identity,
@@ -185,7 +184,7 @@ fn last_promise(
     let mut next = None;
     for sequence in sequences.iter().rev() {
         let name = segment_name(*sequence);
-        // The next segment is prepared while this one is written: there is none in between.
+        // A spare directly follows the active segment, so a gap means that the end is lost.
         if next.is_some_and(|next| next != *sequence + 1) {
             let path = disk.path(&segment_name(*sequence + 1));
             return Err(WalError::EndLost { path, offset: 0, fault: Fault::NoRecord });
@@ -251,7 +250,7 @@ fn last_position_in(
     }
 }
 
-/// Looks at the part of the log that can be kept.
+/// A visitor for the part of the log that can be kept.
 struct Kept {
     /// Sound snapshots cover everything up to here.
     snapshot_index: LogIndex,
@@ -293,10 +292,10 @@ impl Visitor for Kept {
 }
 
 impl Order {
-    /// What is to be done; `None` when nothing is.
+    /// Reads the pending repair plan, if any.
     ///
     /// # Errors
-    /// The file can not be read, or is of another directory.
+    /// The file is unreadable, corrupt or from another directory.
     pub fn pending(disk: &dyn Disk, identity: &Identity) -> Result<Option<Order>, WalError> {
         let bytes = match disk.read(REPAIR_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -308,10 +307,10 @@ impl Order {
         order.map(Some).ok_or_else(damaged)
     }
 
-    /// Removes what is behind the cut. Doing it again changes nothing.
+    /// Removes all data after the truncation point. Idempotent.
     ///
     /// # Errors
-    /// Any; it has to be done again then.
+    /// Any I/O error. The call must then be repeated.
     pub fn cut(
         &self,
         disk: &dyn Disk,
@@ -319,7 +318,7 @@ impl Order {
         identity: &Identity,
     ) -> Result<(), WalError> {
         let keeps = |sequence: &u64| *sequence <= self.sequence - u64::from(self.offset == 0);
-        // Which of them a crash leaves does not matter: it is done again.
+        // A crash may leave any of these segments, since the next start repeats the removal.
         for sequence in list_files(disk)?.sequences.iter().rev().filter(|found| !keeps(found)) {
             let name = segment_name(*sequence);
             disk.remove(&name).map_err(|source| io_error(disk, "remove", &name, source))?;
@@ -332,7 +331,7 @@ impl Order {
         made.and_then(|()| disk.sync_dir()).map_err(|source| io_error(disk, "write", &name, source))
     }
 
-    /// Nothing of the log is kept: it begins again, with the number that it began with.
+    /// Restarts the log with an empty segment that has the first segment's sequence number.
     fn begin_again(
         &self,
         disk: &dyn Disk,
@@ -344,7 +343,7 @@ impl Order {
         start_segment(&*spare.file, &start_header(identity, &spare, &Position::default()))
     }
 
-    /// Nothing behind the cut may ever be taken for a record again.
+    /// Zeroes the segment after the truncation point, so that no old data is read as a record.
     fn wipe(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
         let segment_bytes = disk.read(name)?.len().next_multiple_of(BLOCK_BYTES) as u64;
         if segment_bytes < self.offset {
@@ -356,28 +355,28 @@ impl Order {
         file.sync()
     }
 
-    /// The state that a log goes on with that ends with `state`.
+    /// Returns the state after the repair, for a truncated log that ends with `state`.
     pub fn state_behind(&self, state: &LogState) -> LogState {
         let Promise { term, voted_for, former_end } = self.promise;
         LogState { term, voted_for, end: state.end, former_end }
     }
 
-    /// The state machine does not take the record of it.
+    /// Returns the error for a repair record that the state machine rejected.
     pub fn refused(&self, disk: &dyn Disk, lsn: Lsn, error: ReplayError) -> WalError {
         let (path, offset) = (disk.path(&segment_name(self.sequence)), self.offset);
         WalError::NotUnderstood { path, offset, lsn, oddity: Oddity::Replay(error) }
     }
 
-    /// It is done.
+    /// Completes the repair by removing the plan.
     ///
     /// # Errors
-    /// Any; it is done again at the next start then.
+    /// Any I/O error. The next start then repeats the repair.
     pub fn finish(disk: &dyn Disk) -> Result<(), WalError> {
         let removed = disk.remove(REPAIR_NAME).and_then(|()| disk.sync_dir());
         removed.map_err(|source| io_error(disk, "remove", REPAIR_NAME, source))
     }
 
-    /// The text of the file: a person can read it, and a checksum guards it.
+    /// Encodes the file as readable text with a checksum.
     fn encode(&self) -> String {
         let Order { incarnation, sequence, offset, promise } = self;
         let Promise { term, voted_for, former_end } = promise;
@@ -406,7 +405,7 @@ impl Order {
                 },
             },
         };
-        // The text has one form only, so writing it again checks every byte, the sum included.
+        // The encoding is canonical, so re-encoding verifies every byte, including the checksum.
         (order.encode().as_bytes() == bytes).then_some(order)
     }
 }

@@ -1,4 +1,4 @@
-//! Reading what is sound of a log that nobody goes on with. Nothing is written.
+//! Reads the intact part of a log that will not be resumed. Writes nothing.
 
 use kvorum_protocol::LogIndex;
 
@@ -10,19 +10,18 @@ use super::recovery::{Cut, RecoverySink, Replay, torn_tail};
 use super::repair::last_index;
 use crate::disk::Disk;
 
-/// What there was beside the records.
+/// Describes how a salvaged log ended.
 #[derive(Debug)]
 pub struct Salvaged {
     /// Why the log was not read to its end; `None` when it was.
     pub damage: Option<WalError>,
     /// An unfinished write at its end, which was never acknowledged.
     pub torn: Option<Cut>,
-    /// The last entry that the log has held, when its last segment still tells.
+    /// The highest index that the log has held, if its last segment still shows it.
     pub last: Option<LogIndex>,
 }
 
-/// Whose data a directory holds: by its identity, or by its segments when that is lost; `None` when
-/// neither tells.
+/// Returns the owner of a directory, from the identity file or else from a segment header.
 #[must_use]
 pub fn owner(disk: &dyn Disk) -> Option<Identity> {
     if let Ok(Some(identity)) = read_identity(disk) {
@@ -32,11 +31,11 @@ pub fn owner(disk: &dyn Disk) -> Option<Identity> {
     sequences.iter().rev().find_map(|sequence| Some(header(disk, *sequence)?.identity))
 }
 
-/// Tells `sink` all records up to the first damage, in a log of `identity`. Snapshots cover
-/// everything up to `snapshot_index`: what only matters before that is not looked at.
+/// Passes the records of `identity`'s log to `sink`, up to the first damage. Skips segments that
+/// are fully covered by snapshots, which reach `snapshot_index`.
 ///
 /// # Errors
-/// The directory cannot be read, or holds a file that may be a segment and is not named so.
+/// The directory cannot be read, or contains a malformed segment name.
 pub fn salvage(
     disk: &dyn Disk,
     identity: &Identity,

@@ -1,5 +1,5 @@
-//! Reading one segment: group after group, until something is not the record that should come.
-//! Recovery, `dump` and `verify` read through this.
+//! Scans one segment group by group, until the expected record is missing or invalid. Used by
+//! recovery, `dump` and `verify`.
 
 use kvorum_protocol::{DecodeError, LogIndex, Lsn};
 
@@ -12,7 +12,7 @@ use super::record::{BodyFault, RecordView, decode_body, repeats};
 use super::state::LogState;
 use crate::disk::BLOCK_BYTES;
 
-/// A point of the log between two records, and all that the records before it add up to.
+/// A position between two records, with the log state at that position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// The last record.
@@ -38,12 +38,12 @@ impl Position {
     }
 }
 
-/// A place in the chain of records: what the next one in this segment has to name.
+/// A position in the record chain: the values that the segment's next record must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     /// The segment.
     pub sequence: u64,
-    /// Of the node's data.
+    /// The incarnation of the data directory.
     pub incarnation: u64,
     /// The last record.
     pub lsn: Lsn,
@@ -52,11 +52,11 @@ pub struct Link {
 }
 
 impl Link {
-    /// The header at the start of `bytes` and its checksum, if it is that of the next record.
-    /// Nothing is known of its body yet.
+    /// Decodes the header at the start of `bytes` and checks that it continues the chain. Returns
+    /// it with its checksum. Does not check the body.
     ///
     /// # Errors
-    /// What is there instead.
+    /// The header is absent, corrupt or not the next one.
     #[inline]
     pub fn next(&self, bytes: &[u8]) -> Result<(RecordHeader, u32), Fault> {
         let (header, crc) = match RecordHeader::decode(bytes) {
@@ -75,13 +75,13 @@ impl Link {
     }
 }
 
-/// A record where it stands.
+/// A decoded record and its location.
 pub struct FoundRecord<'v> {
     /// Where in the segment.
     pub offset: usize,
     /// Its header.
     pub header: RecordHeader,
-    /// What it says.
+    /// The decoded body.
     pub record: RecordView<'v>,
 }
 
@@ -89,8 +89,8 @@ pub struct FoundRecord<'v> {
 pub enum Next {
     /// A whole group.
     Group,
-    /// Nothing that can be used: the end, a torn write, or damage. Nothing of the group that
-    /// starts at [`SegmentScan::offset`] counts.
+    /// No usable group: the end of the log, a torn write or damage. The whole group at
+    /// [`SegmentScan::offset`] is ignored.
     End(Stop),
 }
 
@@ -107,7 +107,7 @@ pub struct Stop {
     pub fault: Fault,
 }
 
-/// A whole record that makes no sense.
+/// A record with valid checksums that cannot be interpreted.
 #[derive(Clone, Copy, Debug)]
 pub struct NotUnderstood {
     /// Where in the segment.
@@ -132,7 +132,7 @@ pub struct SegmentScan<'v> {
 }
 
 impl<'v> SegmentScan<'v> {
-    /// Starts behind the header.
+    /// Starts a scan after the segment header.
     #[must_use]
     pub fn new(segment: &'v [u8], header: &SegmentHeader) -> SegmentScan<'v> {
         SegmentScan {
@@ -140,18 +140,17 @@ impl<'v> SegmentScan<'v> {
             sequence: header.sequence,
             incarnation: header.identity.incarnation,
             offset: SEGMENT_HEADER_BYTES,
-            // Not even the header is known to be: the first record will tell.
+            // Even the header is not known to be durable until the first record shows it.
             synced: 0,
             position: Position::at_start_of(header),
             ends_with_mark: false,
         }
     }
 
-    /// Goes on behind damage: with the first group behind `offset` that ends with the state of the
-    /// log. False when there is none; the scan is at its end then.
+    /// Skips damage by resuming after the first group from `offset` on that ends with a state
+    /// record. Returns false if there is none, which ends the scan.
     ///
-    /// Nothing is known of the records that were passed over. Those from there on follow from that
-    /// state as all others do from theirs.
+    /// The skipped records are unknown. Later records are validated against that state as usual.
     pub fn resume_behind(&mut self, offset: usize) -> bool {
         let mut blocks = self.blocks_behind(offset);
         let found = blocks.find_map(|block| self.state_behind_group(block));
@@ -161,7 +160,8 @@ impl<'v> SegmentScan<'v> {
         true
     }
 
-    /// The point behind the whole group at `block`, when it says what the log adds up to there.
+    /// Returns the position after the group at `block`, if it is intact and ends with a state
+    /// record.
     fn state_behind_group(&self, block: usize) -> Option<(usize, Position)> {
         let mut offset = block;
         let mut chain = None;
@@ -198,7 +198,7 @@ impl<'v> SegmentScan<'v> {
         self.synced
     }
 
-    /// What the records so far add up to.
+    /// Returns the log state after the groups read so far.
     #[must_use]
     pub fn position(&self) -> &Position {
         &self.position
@@ -210,11 +210,11 @@ impl<'v> SegmentScan<'v> {
         self.ends_with_mark || self.offset == SEGMENT_HEADER_BYTES
     }
 
-    /// Reads the next group into `group`, replacing what it held. A group counts as a whole or
-    /// not at all: it was written, and synced, at once.
+    /// Reads the next group into `group`, replacing its contents. A group is atomic, because it was
+    /// written and synced as a unit.
     ///
     /// # Errors
-    /// A record is whole but makes no sense.
+    /// A record has valid checksums but cannot be interpreted.
     pub fn next_group(&mut self, group: &mut Vec<FoundRecord<'v>>) -> Result<Next, NotUnderstood> {
         group.clear();
         let mut position = self.position;
@@ -259,7 +259,7 @@ impl<'v> SegmentScan<'v> {
                 self.synced = self.synced.max(usize::try_from(synced).unwrap_or(0));
                 self.offset = offset.next_multiple_of(BLOCK_BYTES);
                 self.position = position;
-                // Its header tells that everything before it is durable.
+                // A mark's header proves that all earlier records are durable.
                 self.ends_with_mark = group.len() == 1 && repeats(group[0].header.kind);
                 return Ok(Next::Group);
             }
@@ -277,7 +277,7 @@ impl<'v> SegmentScan<'v> {
         };
         let (header, crc) = link.next(rest).map_err(Unreadable::Stop)?;
         let lsn = header.lsn;
-        // A sound checksum makes no sound number: recovery writes from there on.
+        // Validate `synced` despite the checksum, because recovery rewrites from that offset.
         if header.synced > offset as u64 || !header.synced.is_multiple_of(BLOCK_BYTES as u64) {
             let error = DecodeError::Invalid("the durable mark of a record");
             return Err(Unreadable::Odd(lsn, Oddity::Body(error)));
@@ -296,12 +296,12 @@ impl<'v> SegmentScan<'v> {
         Ok((FoundRecord { offset, header, record }, crc))
     }
 
-    /// After the last group: whether a record behind it says that what should stand at
-    /// [`offset`](SegmentScan::offset) was durable. Then it is damaged; otherwise it was never
-    /// finished, and nobody was told that it was.
+    /// After the last group, returns whether a later record shows that the data at
+    /// [`offset`](SegmentScan::offset) was durable. If so, the log is corrupt. Otherwise the write
+    /// was torn and never acknowledged.
     ///
-    /// Groups start at blocks, so only blocks are looked at. Bytes that a client sent can not
-    /// pass for a record there: they would have to name the incarnation, a secret of the node.
+    /// Groups are block-aligned, so only block starts are checked. Client data cannot forge a
+    /// record there, because it would need the node's secret incarnation.
     #[must_use]
     pub fn durable_record_is_lost(&self) -> bool {
         self.blocks_behind(self.offset + BLOCK_BYTES).any(|block| {
@@ -313,17 +313,16 @@ impl<'v> SegmentScan<'v> {
         })
     }
 
-    /// After the last group: whether the next block is there, as a whole, and begins no group. Then
-    /// the log has ended here, however long the file was once: its groups stand one behind the
-    /// other.
+    /// After the last group, returns whether the next block is complete and starts no group. Groups
+    /// are contiguous, so the log then ends here even if the file was truncated.
     #[must_use]
     pub fn ends_within_file(&self) -> bool {
         let next = self.segment.get(self.offset..self.offset + BLOCK_BYTES);
         next.is_some_and(|block| !RecordHeader::claims(block, self.incarnation, self.sequence))
     }
 
-    /// After the last group: the blocks that look like a record of this segment, or the torn rest
-    /// of one. They must not be taken for records later.
+    /// After the last group, returns the blocks that look like records of this segment, even torn
+    /// ones. They must be wiped so that they are not read as records later.
     pub fn torn_blocks(&self) -> impl Iterator<Item = usize> + use<'_, 'v> {
         self.blocks_behind(self.offset).filter(|block| {
             RecordHeader::claims(&self.segment[*block..], self.incarnation, self.sequence)

@@ -1,6 +1,6 @@
-//! The segment after the next roll, made ahead of time: filled with zeros, or recycled from a
-//! segment that is no longer needed, and already under its final name. So a roll costs two syncs
-//! of one block, and a full disk is known a whole segment early.
+//! Prepares the next segment (the *spare*) in advance, under its final name, by zero-filling a new
+//! file or recycling a released segment. A rollover then costs two single-block syncs, and a full
+//! disk is detected a whole segment early.
 
 mod making;
 mod worker;
@@ -18,13 +18,12 @@ pub(super) use making::{Released, SPARE_TMP_NAME, Spare, prepare};
 use making::{TooLittleSpace, check_space};
 use worker::{Job, Outcome, Worker, execute};
 
-/// How long to wait after a failure before the next attempt. Twice as long each time, because it
-/// may write a whole segment before it fails; but to ask a full file system for its free space
-/// costs nothing, and is done as often as this.
+/// The initial retry delay. It doubles after each failure, because an attempt may write a whole
+/// segment before failing. A failed free-space check is cheap and keeps this delay.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// How soon to look again for a segment that is being made.
+/// The polling interval for a job in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The last attempt failed.
@@ -36,22 +35,21 @@ struct Failure {
     retry_at: Option<Instant>,
 }
 
-/// Makes spares, in the background or on the spot, one job at a time.
+/// Creates spares, in the background or synchronously, one job at a time.
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     worker: Option<Worker>,
-    /// Without a worker the log always hurries: it waits for each job.
+    /// Without a worker, `hurries` is always set, because the writer waits for each job.
     demand: Arc<Demand>,
     job_in_flight: bool,
     ready: Option<Spare>,
-    /// Oldest first, and handled in this order: after a crash the segments that are left must
-    /// have no gap.
+    /// Released segments, processed oldest first so that a crash leaves no gap.
     released: VecDeque<Released>,
     /// How many bytes of them are kept to be recycled.
     kept_bytes_max: u64,
     failure: Option<Failure>,
-    /// The time of the last [`tend`](Spares::tend): what fails between two of them failed then. The
-    /// clock is the caller's, so that a simulated one can take its place.
+    /// The time of the last [`tend`](Spares::tend), also used to date failures until the next one.
+    /// The caller supplies the clock so that it can be simulated.
     tended_at: Option<Instant>,
 }
 
@@ -80,8 +78,8 @@ impl Spares {
         }
     }
 
-    /// The spare, if there is one of at least `bytes`. A shorter one is none: it was made before
-    /// the configured limits were raised, and is replaced.
+    /// Returns the spare if it has at least `bytes`. A shorter spare predates an increase of the
+    /// configured limits and will be replaced.
     pub fn ready(&self, bytes: u64) -> Option<&Spare> {
         self.ready.as_ref().filter(|spare| spare.bytes >= bytes)
     }
@@ -97,23 +95,22 @@ impl Spares {
         self.failure.is_some()
     }
 
-    /// Whether it failed for want of file descriptors, so that it is not about the disk.
+    /// Returns whether the last attempt ran out of file descriptors, which is not a disk fault.
     pub fn is_out_of_descriptors(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| failure.is_out_of_descriptors)
     }
 
     /// This segment is no longer needed. Segments come in order.
     pub fn release(&mut self, released: Released) {
-        // There is something to make a spare of, whatever has failed before.
+        // The segment can be recycled, so retry immediately.
         if let Some(failure) = &mut self.failure {
             failure.retry_at = None;
         }
         self.released.push_back(released);
     }
 
-    /// Collects what is done and starts what is due; `sequence` and `bytes` are those of the next
-    /// segment, which is needed soon if the log `hurries`. Returns when to call again, at the
-    /// latest.
+    /// Collects finished jobs and starts due ones. `sequence` and `bytes` describe the next
+    /// segment, and `hurries` means that it is needed soon. Returns the deadline for the next call.
     pub fn tend(
         &mut self,
         now: Instant,
@@ -155,8 +152,8 @@ impl Spares {
             Some(oldest) if wants_spare && oldest.bytes >= bytes => {
                 Some(self.preparation(sequence, bytes))
             }
-            // The others are kept for the next times, if they are long enough: as many as have once
-            // been in use will be again before the next snapshot.
+            // Keep other segments for recycling if they are long enough: the log will need as many
+            // again before the next snapshot.
             Some(oldest) if oldest.bytes < bytes || self.released_bytes() > self.kept_bytes_max => {
                 self.released.pop_front().map(Job::Remove)
             }
@@ -179,7 +176,7 @@ impl Spares {
     fn start(&mut self, job: Job) {
         self.job_in_flight = true;
         if let Job::Prepare { .. } = job {
-            // Too short, if there is one. Another file takes its name, so it is never to be used.
+            // Any current spare is too short. Another file takes its name, so it must not be used.
             self.ready = None;
         }
         if let Some(worker) = &self.worker {
@@ -212,11 +209,11 @@ impl Spares {
         }
     }
 
-    /// The job has failed.
+    /// Records a failed job and requeues its released segment.
     fn take_back(&mut self, job: Job, error: &io::Error) {
         let (Job::Prepare { sequence, .. } | Job::Remove(Released { sequence, .. })) = &job;
         self.fail(*sequence, error);
-        // Back in its place, so that the order stays.
+        // Push to the front to preserve the order.
         if let Job::Prepare { recycle: Some(released), .. } | Job::Remove(released) = job {
             self.released.push_front(released);
         }
@@ -243,13 +240,13 @@ impl Spares {
         self.failure = Some(Failure { reason, is_out_of_descriptors, pause, retry_at });
     }
 
-    /// It was taken, and could not be begun.
+    /// Returns a spare that was taken but could not be started.
     pub fn give_back(&mut self, spare: Spare) {
         self.ready = Some(spare);
     }
 
-    /// The spare, with at least `bytes`: waits for it, or makes it on the spot. How often to try
-    /// that is the caller's to decide.
+    /// Takes a spare of at least `bytes`, waiting for it or creating it synchronously. The caller
+    /// decides how often to retry.
     pub fn take(&mut self, sequence: u64, bytes: u64) -> io::Result<Spare> {
         self.hurry(true);
         while self.job_in_flight {
@@ -260,7 +257,7 @@ impl Spares {
         if let Some(spare) = self.ready.take_if(|spare| spare.bytes >= bytes) {
             return Ok(spare);
         }
-        // Nobody has tended since the last one was taken, or it has failed, or is too short.
+        // `tend` has not run since the last take, or it failed, or the spare is too short.
         let job = self.preparation(sequence, bytes);
         // As in `start`.
         self.ready = None;

@@ -1,4 +1,4 @@
-//! What the records of a log add up to: term, vote, and where the replicated log ends.
+//! The state that results from a log's records: the term, the vote and the end of the Raft log.
 
 use std::fmt;
 
@@ -6,24 +6,24 @@ use kvorum_protocol::{BatchHeader, LogIndex, NodeId, Term};
 
 use crate::core::raft::log::{EntryId, LogEnd};
 
-/// The persistent state of a Raft server (Raft paper, figure 2), the entries reduced to their end.
-/// The writer follows what it is given and the reader what it finds, by the same rules.
+/// The persistent state of a Raft server (Raft paper, figure 2), with the entries reduced to the
+/// end of the log. The writer and the reader validate records against it by the same rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// The current term.
     pub term: Term,
-    /// Who got this node's vote in that term.
+    /// The candidate voted for in the current term.
     pub voted_for: Option<NodeId>,
     /// The last batch of the replicated log.
     pub end: LogEnd,
-    /// Where it ended before a repair has cut off what was damaged; index 0 without one.
+    /// The end of the log before a repair truncated it. The index is 0 without a repair.
     pub former_end: EntryId,
 }
 
-/// A record that can not come next, though its checksums are right.
+/// A record with valid checksums that is inconsistent with the preceding records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discontinuity {
-    /// The batch does not start right behind the last entry, or names another batch before it.
+    /// The batch does not directly follow the last entry, or its `prev_crc` does not match.
     Batch {
         /// The index that comes next.
         expected: LogIndex,
@@ -41,9 +41,9 @@ pub enum Discontinuity {
         /// The term of the record.
         found: Term,
     },
-    /// Entries are called committed that are not in the log.
+    /// The commit index is past the end of the log.
     Commit {
-        /// Up to where.
+        /// The commit index.
         commit: LogIndex,
         /// Where the log ends.
         last: LogIndex,
@@ -55,10 +55,10 @@ pub enum Discontinuity {
     },
     /// The snapshot holds less than what is committed, or comes from a later term.
     Install {
-        /// Up to where it goes.
+        /// The snapshot's last index.
         to: LogIndex,
     },
-    /// What is said of the state is not what the records before add up to.
+    /// A state or repair record contradicts the preceding records.
     State,
 }
 
@@ -93,10 +93,10 @@ impl fmt::Display for Discontinuity {
 }
 
 impl LogState {
-    /// A batch comes next.
+    /// Applies a batch record.
     ///
     /// # Errors
-    /// When it can not; the state is then unchanged.
+    /// The batch does not continue the log. The state is then unchanged.
     #[inline]
     pub fn batch(&mut self, header: &BatchHeader) -> Result<(), Discontinuity> {
         let (expected, found) = (self.end.index.next(), header.first_index);
@@ -119,10 +119,10 @@ impl LogState {
         Ok(())
     }
 
-    /// A term and vote come next.
+    /// Applies a term and vote record.
     ///
     /// # Errors
-    /// When the term goes back, or the vote changes within its term.
+    /// The term decreases, or the vote changes within a term.
     pub fn term_vote(
         &mut self,
         term: Term,
@@ -136,10 +136,10 @@ impl LogState {
         Ok(())
     }
 
-    /// The replicated log is cut back to `end`.
+    /// Truncates the replicated log to `end`.
     ///
     /// # Errors
-    /// When it would grow, or lose entries up to `commit`.
+    /// The log would not shrink, or would lose entries up to `commit`.
     pub fn truncate(&mut self, end: LogEnd, commit: LogIndex) -> Result<(), Discontinuity> {
         if end.index >= self.end.index || end.index < commit || end.term > self.end.term {
             return Err(Discontinuity::Truncation { to: end.index });
@@ -148,10 +148,10 @@ impl LogState {
         Ok(())
     }
 
-    /// A snapshot takes the place of the log: the next batch follows `end`.
+    /// Replaces the log with a snapshot, so that the next batch follows `end`.
     ///
     /// # Errors
-    /// When it knows less than what is committed, or is of a term that was never entered.
+    /// The snapshot ends before `commit`, or its term is later than the current term.
     pub fn install(&mut self, end: LogEnd, commit: LogIndex) -> Result<(), Discontinuity> {
         if end.index < commit || end.term > self.term {
             return Err(Discontinuity::Install { to: end.index });
@@ -161,11 +161,11 @@ impl LogState {
         Ok(())
     }
 
-    /// What was damaged behind the records so far is cut off; `repaired` is the state from here on:
-    /// the same end, and term, vote and former end as they were in what is lost.
+    /// Applies a repair record. `repaired` has the current end of the log, with the term, vote and
+    /// former end from the truncated part.
     ///
     /// # Errors
-    /// When it forgets something.
+    /// The record would roll back the term, the vote or the former end, or is inconsistent.
     pub fn repair(&mut self, repaired: &LogState) -> Result<(), Discontinuity> {
         let mut state = *self;
         state.term_vote(repaired.term, repaired.voted_for)?;
@@ -178,19 +178,19 @@ impl LogState {
         Ok(())
     }
 
-    /// The state is said to be `state`.
+    /// Verifies a state record.
     ///
     /// # Errors
-    /// When it is another.
+    /// `state` differs from the current state.
     #[inline]
     pub fn check(&self, state: &LogState) -> Result<(), Discontinuity> {
         if self == state { Ok(()) } else { Err(Discontinuity::State) }
     }
 
-    /// Entries up to `commit` are called committed.
+    /// Verifies a commit index.
     ///
     /// # Errors
-    /// When they are not all there.
+    /// `commit` is past the end of the log.
     #[inline]
     pub fn check_commit(&self, commit: LogIndex) -> Result<(), Discontinuity> {
         let last = self.end.index;

@@ -1,4 +1,4 @@
-//! A stretch of a segment in memory, moved along while the segment is written elsewhere.
+//! A sliding read buffer over a segment that may be written concurrently.
 
 use std::io;
 
@@ -18,18 +18,18 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Nothing is read yet. `read_bytes` is about how much will be, so that not much more is.
+    /// Creates an empty buffer. `read_bytes` estimates the total to read, and limits read-ahead.
     pub fn new(file: Box<dyn ReadFile>, read_bytes: usize) -> Window {
         let read_bytes = read_bytes.clamp(BLOCK_BYTES, READ_BYTES_MAX);
         let read_bytes = read_bytes.next_multiple_of(BLOCK_BYTES);
         Window { file, read_bytes, buffer: AlignedBuffer::new(), start: 0 }
     }
 
-    /// The bytes of the file from `offset` on: at least `len` of them, or up to its end. Blocks
-    /// that are here already are not read again.
+    /// Returns at least `len` bytes from `offset`, or fewer at the end of the file. Buffered blocks
+    /// are not read again.
     ///
     /// # Errors
-    /// The file does not read.
+    /// The read fails.
     pub fn bytes(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let is_here = self.place_of(offset).is_some_and(|at| at + len <= self.buffer.len());
         if !is_here {
@@ -44,7 +44,7 @@ impl Window {
         self.buffer.clear();
     }
 
-    /// Where in the buffer the byte at `offset` stands.
+    /// Returns the buffer position of the file offset `offset`.
     fn place_of(&self, offset: u64) -> Option<usize> {
         let at = usize::try_from(offset.checked_sub(self.start)?).ok()?;
         (at <= self.buffer.len()).then_some(at)
@@ -53,7 +53,7 @@ impl Window {
     fn read(&mut self, offset: u64, len: usize) -> io::Result<()> {
         let start = offset - offset % BLOCK_BYTES as u64;
         match self.place_of(start) {
-            // The front of what is wanted is the tail of what is here.
+            // Keep the buffered tail that overlaps the requested range.
             Some(at) => self.buffer.drop_front(at),
             None => self.buffer.clear(),
         }
@@ -64,7 +64,7 @@ impl Window {
         self.buffer.extend_zeros(missing.max(self.read_bytes));
         let room = &mut self.buffer.as_mut_slice()[here..];
         let read = self.file.read_at(start + here as u64, room);
-        // What is not read counts as not there, also after an error, and so does half a block.
+        // Keep only whole blocks that were read, and none after an error.
         let whole = read.as_ref().map_or(0, |count| count - count % BLOCK_BYTES);
         self.buffer.truncate(here + whole);
         read.map(|_| ())

@@ -1,4 +1,4 @@
-//! Writing: records are staged, written as one group of whole blocks, and synced.
+//! The log writer: stages records, writes them as a group of whole blocks, and syncs them.
 
 mod room;
 mod tend;
@@ -34,36 +34,36 @@ pub struct Writer {
     identity: Identity,
     active: Active,
     spares: Spares,
-    /// The length that the next segment needs for a batch that waits; 0 when the usual one will do.
+    /// The size that the next segment needs for a waiting batch, or 0 if the usual size suffices.
     wanted_bytes: u64,
-    /// The disk has had no space for such a segment.
+    /// Set for a while after the disk had no space for a segment of `wanted_bytes`.
     denied_until: Option<Instant>,
     /// Segments before the active one, oldest first.
     sealed: VecDeque<Sealed>,
-    /// Staged records, each with room for its header, from the start of an aligned block.
+    /// Staged records, each with space for its header. Starts at a block boundary.
     buffer: AlignedBuffer,
     staged: Vec<Staged>,
-    /// What the log adds up to with everything staged.
+    /// The last LSN, log state and commit index, including all staged records.
     staged_lsn: Lsn,
     staged_state: LogState,
     commit: LogIndex,
-    /// What the log adds up to with everything written.
+    /// The position after the last written record.
     written: Position,
     durable: Lsn,
     /// Bytes of all groups written.
     appended_bytes: u64,
-    /// Their moving average.
+    /// The moving average of the group size.
     group_bytes: u64,
     /// Blocks of the active segment from this offset on were never written, as far as is known.
     filled: u64,
     /// Whether the log ends with a mark, or has nothing to mark.
     marked: bool,
-    /// A write or sync failed; nothing is known of the disk any more.
+    /// Set after a failed write or sync, which leaves the state of the disk unknown.
     stopped: bool,
     /// The disk had no space for the last write.
     refused: Option<Refused>,
     idle: Option<Idle>,
-    /// When the log was last found where it should be.
+    /// When the active segment was last confirmed to exist at its path.
     looked_at: Option<Instant>,
 }
 
@@ -90,21 +90,21 @@ pub(super) struct Sealed {
 }
 
 struct Staged {
-    /// Where its header stands in the buffer.
+    /// The buffer offset of the record's header.
     start: usize,
-    /// Where the next record's header stands.
+    /// The buffer offset of the next record's header.
     end: usize,
     body_bytes: u32,
     body_crc: u32,
     kind: u8,
     lsn: Lsn,
     commit: LogIndex,
-    /// What the log adds up to with this record.
+    /// The log state after this record.
     state: LogState,
 }
 
 impl Writer {
-    /// Goes on behind `position`, all of which is durable.
+    /// Creates a writer that appends after `position`, which must be durable.
     pub(super) fn resume(
         disk: Arc<dyn Disk>,
         config: WalConfig,
@@ -144,15 +144,14 @@ impl Writer {
         }
     }
 
-    /// Stages the records of a turn. Entries up to `commit` are decided, in the log that ends with
-    /// these records; it is noted as early as that is safe.
+    /// Stages one iteration's records. `commit` is the commit index of the log including these
+    /// records, and is recorded as early as is safe.
     ///
     /// # Panics
     /// As [`stage`](Writer::stage) and [`set_commit`](Writer::set_commit).
     pub fn stage_all(&mut self, records: &[(Lsn, Record)], commit: LogIndex) {
-        // What is decided of the entries that are there already can be noted in these very records.
-        // But what a truncation or a snapshot is about to take back is not what was decided at its
-        // index.
+        // These records can already carry the commit index of existing entries, unless a truncation
+        // or snapshot is about to replace those: the committed entries are then different ones.
         let takes_back = |(_, record): &(Lsn, Record)| {
             matches!(record, Record::Truncate { .. } | Record::Install { .. })
         };
@@ -187,11 +186,10 @@ impl Writer {
         self.end_record(start, kind, body_crc);
     }
 
-    /// Stages the record that what was damaged behind the last one is cut off: the log goes on with
-    /// `repaired`.
+    /// Stages a repair record, after which the log state is `repaired`.
     ///
     /// # Panics
-    /// When that forgets something.
+    /// If `repaired` would roll back the state.
     pub(super) fn stage_repair(&mut self, repaired: &LogState) -> Lsn {
         if let Err(error) = self.staged_state.repair(repaired) {
             panic!("the repair does not follow lsn {}: {error}", self.staged_lsn);
@@ -228,21 +226,21 @@ impl Writer {
         });
     }
 
-    /// Entries up to `commit` are decided, as they stand in the log with everything staged so far.
-    /// Noted in the records staged from now on, where it is a hint: recovery may find a lower one.
+    /// Sets the commit index, relative to the log including all staged records. Later records store
+    /// it as a hint, so recovery may find a lower one.
     ///
     /// # Panics
-    /// When it is ahead of the log.
+    /// If `commit` is past the end of the log.
     pub fn set_commit(&mut self, commit: LogIndex) {
         assert!(commit <= self.staged_state.end.index, "committed {commit} is not in the log");
         self.commit = self.commit.max(commit);
     }
 
-    /// Writes everything staged, one write for each segment it goes to (nearly always one).
-    /// Returns the last record written; it is not durable yet.
+    /// Writes all staged records, with one write per segment (nearly always one). Returns the last
+    /// written LSN, which is not yet durable.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`] leaves the rest staged. Any other error is final.
+    /// [`WalError::NoRoom`] leaves the remaining records staged. Any other error is fatal.
     pub fn write(&mut self) -> Result<Lsn, WalError> {
         self.check_running()?;
         while let Some(first) = self.staged.first() {
@@ -258,10 +256,10 @@ impl Writer {
         Ok(self.written.lsn)
     }
 
-    /// Makes everything written durable. Returns the last durable record.
+    /// Makes all written records durable, and returns the last durable LSN.
     ///
     /// # Errors
-    /// Final, whatever it is.
+    /// Every error is fatal.
     pub fn sync(&mut self) -> Result<Lsn, WalError> {
         self.check_running()?;
         if self.active.synced < self.active.offset {
@@ -278,7 +276,7 @@ impl Writer {
         self.durable
     }
 
-    /// The last record handed to the system.
+    /// Returns the last LSN written to the OS, which may not be durable yet.
     #[must_use]
     pub fn written(&self) -> Lsn {
         self.written.lsn
@@ -302,23 +300,23 @@ impl Writer {
         self.sealed.iter().map(|sealed| sealed.bytes).sum::<u64>() + self.active.offset
     }
 
-    /// Whose log this is.
+    /// Returns the owner of the log.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Writes a mark behind the last record, and syncs it: it proves that everything before it
-    /// was durable, so that damage there can not pass for a torn write. Synced at once, because a
-    /// lost mark would break the chain for the records behind it. Without space for it there is
-    /// none, and [`tend`](Writer::tend) tries again.
+    /// Appends a mark, which proves that all earlier records were durable, so that their corruption
+    /// is not mistaken for a torn write. The mark is synced immediately, because losing it would
+    /// break the chain for later records. If the disk is full, [`tend`](Writer::tend) retries
+    /// later.
     ///
     /// # Errors
-    /// Final.
+    /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
         assert!(self.staged.is_empty(), "a mark comes when all is written");
         self.sync()?;
-        // The header of the next segment does the same for a full one.
+        // For a full segment, the next segment's header serves as the mark.
         let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
         if self.marked || is_full {
             return Ok(());
@@ -356,8 +354,8 @@ impl Writer {
         Ok(self.durable)
     }
 
-    /// A snapshot covers everything up to `index`: segments without any later entry are given up,
-    /// to be recycled or removed by [`tend`](Writer::tend).
+    /// Releases the sealed segments with no entries after `index`, which a snapshot covers.
+    /// [`tend`](Writer::tend) recycles or removes them.
     pub fn release(&mut self, index: LogIndex) {
         while let Some(oldest) = self.sealed.front().filter(|sealed| sealed.last_index <= index) {
             self.spares.release(Released { sequence: oldest.sequence, bytes: oldest.bytes });
@@ -404,7 +402,7 @@ impl Writer {
             if !is_want_of_space(&source) {
                 return Err(self.stop("write", source));
             }
-            // All stays staged, without the state that was to end the group: more may come.
+            // Keep the records staged, but drop the closing state record, since the group may grow.
             self.staged.drain(staged_count..count);
             self.buffer.truncate(end);
             self.buffer.extend_from_slice(&rest);
@@ -424,9 +422,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Where the last block of a group has room, and it nearly always has, the group ends with what
-    /// the log adds up to: should what stands before be damaged one day, all that this node has
-    /// promised is still known. Returns how many records the group has now.
+    /// Ends the group with a state record if its last block has space, which is nearly always. This
+    /// preserves the term, the vote and the end of the log if earlier data is later corrupted.
+    /// Returns the new record count.
     fn close_group(&mut self, count: usize) -> usize {
         let last = &self.staged[count - 1];
         let room_bytes = last.end.next_multiple_of(BLOCK_BYTES) - last.end;
@@ -444,8 +442,8 @@ impl Writer {
         count + 1
     }
 
-    /// Goes on in the next segment, which has room for `needed` bytes. What was written before is
-    /// durable then, and so is the new header: a segment that follows proves both.
+    /// Rolls over to a next segment with space for `needed` bytes. Syncs the old segment and then
+    /// the new header, so the new segment proves that all earlier records are durable.
     fn roll(&mut self, needed: u64) -> Result<(), WalError> {
         let sequence = self.active.sequence + 1;
         let bytes = needed + SEGMENT_HEADER_BYTES as u64;
@@ -460,7 +458,7 @@ impl Writer {
             if !is_want_of_space(&source) {
                 return Err(self.stop_at(sequence, "write", source));
             }
-            // Should the header be there all the same: nothing more goes to the segment before it.
+            // The header may be on disk anyway, so the old segment must receive no more records.
             self.spares.give_back(spare);
             return Err(self.refuse(sequence, source));
         }
@@ -499,7 +497,7 @@ impl Writer {
     }
 }
 
-/// The header of a segment that goes on behind `position`.
+/// Returns the header for a segment that starts after `position`.
 pub(super) fn start_header(
     identity: &Identity,
     spare: &Spare,

@@ -1,5 +1,4 @@
-//! Stretches of a segment that are filled with zeros: all of a new one, and what was behind the end
-//! of the log.
+//! Zero-fills new segments and the ranges after the end of the log.
 
 use std::io;
 use std::ops::Range;
@@ -13,17 +12,17 @@ use crate::disk::{AlignedBuffer, DiskFile};
 /// I/O, small enough that the log's own writes get between them.
 pub const PIECE_BYTES: usize = 256 << 10;
 
-/// After each piece the disk is left to the log for this many times as long as the piece took, or
-/// the syncs of clients' writes would wait in line.
+/// The pause after each piece, as a multiple of the piece's write time. Without pauses, the syncs
+/// of client writes would queue up.
 const PAUSE_FACTOR: u32 = 4;
 
-/// What a piece took counts up to here: a disk that hangs for a while needs no longer pause.
+/// Caps the measured write time, so that a disk stall does not cause a long pause.
 const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
 
-/// What the log tells the thread that makes its next segment.
+/// Signals from the writer to the thread that prepares the next segment.
 #[derive(Default)]
 pub struct Demand {
-    /// The log is about to need the segment; it unparks the thread then.
+    /// The writer needs the segment soon. Setting this also unparks the thread.
     pub hurries: AtomicBool,
     /// Its last groups were [large](super::WalConfig::large_group_bytes).
     pub has_large_groups: AtomicBool,
@@ -34,7 +33,7 @@ pub struct Demand {
 pub enum Pace<'a> {
     /// As fast as the disk takes it, because the caller waits.
     Full,
-    /// Beside the log's own writes, with pauses until the log hurries.
+    /// Concurrently with log writes, pausing between pieces unless `hurries` is set.
     Background(&'a Demand),
 }
 
@@ -44,7 +43,7 @@ impl Pace<'_> {
         matches!(self, Pace::Background(demand) if demand.has_large_groups.load(Ordering::Relaxed))
     }
 
-    /// Leaves the disk to the log, after a piece that `took` this long.
+    /// Yields the disk to the log after a piece whose write time was `took`.
     fn pause(self, took: Duration) {
         if let Pace::Background(Demand { hurries, .. }) = self
             && !hurries.load(Ordering::Relaxed)
@@ -54,8 +53,8 @@ impl Pace<'_> {
     }
 }
 
-/// Fills a stretch of whole blocks, which may reach beyond the end of the file. Not synced.
-/// Answers up to where zeros are written: in the background the rest may be only reserved.
+/// Zero-fills a range of whole blocks, which may extend the file, without syncing. Returns the end
+/// of the written zeros. In the background, the rest may be only allocated.
 pub fn write_zeros(file: &dyn DiskFile, stretch: Range<u64>, pace: Pace<'_>) -> io::Result<u64> {
     let mut zeros = AlignedBuffer::new();
     zeros.extend_zeros(PIECE_BYTES);

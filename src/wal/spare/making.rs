@@ -1,4 +1,4 @@
-//! How a segment is made: filled with zeros, or from one that is no longer needed.
+//! Creates a segment by zero-filling a new file or recycling a released segment.
 
 use std::fmt;
 use std::io;
@@ -7,7 +7,7 @@ use crate::disk::{AlignedBuffer, Disk, DiskFile};
 use crate::wal::layout::{SEGMENT_HEADER_BYTES, segment_name};
 use crate::wal::zeros::{Pace, write_zeros};
 
-/// Where a segment is made before it gets its name.
+/// The temporary name of a segment under preparation.
 pub const SPARE_TMP_NAME: &str = "spare.tmp";
 
 /// A segment that waits for its first record. Its header block is zero.
@@ -26,7 +26,7 @@ pub struct Released {
     pub bytes: u64,
 }
 
-/// Less is free than a segment takes, and nothing was tried.
+/// The free-space check failed, so no write was attempted.
 #[derive(Debug)]
 pub struct TooLittleSpace {
     free_bytes: u64,
@@ -52,7 +52,7 @@ pub fn prepare(
 ) -> io::Result<Spare> {
     let made = make(disk, sequence, bytes, recycle, pace);
     if made.is_err() {
-        // Half a segment would take the space that is missing; recovery removes it too.
+        // A partial segment would waste scarce space. Recovery also removes it.
         let _ = disk.remove(SPARE_TMP_NAME);
     }
     made
@@ -72,7 +72,7 @@ fn make(
     let (file, filled) = match recycled {
         Some(file) => (file, bytes),
         None => {
-            // A spare that was too short gives its space to the one that takes its place.
+            // Remove a spare that was too short, to free space for its replacement.
             remove_if_there(disk, &segment_name(sequence))?;
             check_space(disk, bytes, 0)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
@@ -86,29 +86,30 @@ fn make(
     Ok(Spare { sequence, bytes, filled, file })
 }
 
-/// To fill a disk to the brim, only to learn that it is full, would hurt everyone on it. Files of
-/// `removed_bytes` go before the new one comes.
+/// Checks the free space first, because filling the disk would harm its other users.
+/// `removed_bytes` will be freed before the new file is created.
 pub fn check_space(disk: &dyn Disk, bytes: u64, removed_bytes: u64) -> io::Result<()> {
-    // Something is to be left for metadata, and for others.
+    // Leave a margin for metadata and other processes.
     let needed_bytes = (bytes + bytes / 16).saturating_sub(removed_bytes);
     match disk.free_bytes() {
         Ok(free_bytes) if free_bytes < needed_bytes => {
             let error = TooLittleSpace { free_bytes, needed_bytes };
             Err(io::Error::new(io::ErrorKind::StorageFull, error))
         }
-        // A file system that does not tell is tried.
+        // If the free space is unknown, attempt the write.
         _ => Ok(()),
     }
 }
 
-/// Takes the name and the header from a segment. Its records stay, and are none in the next
-/// segment: they name the old one. `None` when an earlier attempt got past its name.
+/// Renames a released segment and zeroes its header. The old records remain, but are invalid in the
+/// new segment because they carry the old sequence number. Returns `None` if an earlier attempt
+/// already renamed the file.
 fn reopen(disk: &dyn Disk, released: Released) -> io::Result<Option<Box<dyn DiskFile>>> {
     match disk.rename(&segment_name(released.sequence), SPARE_TMP_NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
     }
-    // Before the header goes, or a crash could leave a segment of the log without one.
+    // Sync the rename first, or a crash could leave a log segment without a header.
     disk.sync_dir()?;
     let file = disk.open(SPARE_TMP_NAME)?;
     let mut zeros = AlignedBuffer::new();

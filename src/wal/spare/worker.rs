@@ -1,4 +1,4 @@
-//! The thread that makes segments and removes old ones, one job at a time, beside the writes.
+//! The background thread that creates and removes segments, one job at a time.
 
 use std::io;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use crate::disk::Disk;
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
 
-/// A panic there is a broken invariant here, too.
+/// A panic in the worker also panics the caller.
 const RUNS_ON: &str = "the thread that prepares segments runs on";
 
-/// What there is to do.
+/// A job for the worker.
 pub enum Job {
     /// Make a spare.
     Prepare { sequence: u64, bytes: u64, recycle: Option<Released> },
-    /// Give the space of a segment back.
+    /// Remove a released segment.
     Remove(Released),
 }
 
-/// A job that was tried, and the spare if it was to make one.
+/// A finished job and its result, which includes the spare for `Prepare`.
 pub type Outcome = (Job, io::Result<Option<Spare>>);
 
-/// The thread, from outside.
+/// A handle to the worker thread.
 pub struct Worker {
     demand: Arc<Demand>,
     /// `None` only while it is being dropped.
@@ -35,7 +35,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// `None` when no thread can be had: the work is then done on the spot.
+    /// Returns `None` if the thread cannot be spawned. Jobs then run synchronously.
     pub fn spawn(disk: Arc<dyn Disk>, demand: Arc<Demand>) -> Option<Worker> {
         let (jobs, waiting) = channel::<Job>();
         let (done, outcomes) = channel();
@@ -53,7 +53,7 @@ impl Worker {
         Some(Worker { demand, jobs: Some(jobs), outcomes, thread: Some(thread) })
     }
 
-    /// Ends a pause, if there is to be none.
+    /// Sets whether the segment is urgent, and wakes a paused worker if so.
     pub fn hurry(&self, hurries: bool) {
         let did = self.demand.hurries.swap(hurries, Ordering::Relaxed);
         if let Some(thread) = self.thread.as_ref().filter(|_| hurries && !did) {
@@ -66,7 +66,7 @@ impl Worker {
         jobs.send(job).expect(RUNS_ON);
     }
 
-    /// What has become of a job, if it is over.
+    /// Returns the outcome of the job in flight, if it has finished.
     pub fn collect(&self) -> Option<Outcome> {
         match self.outcomes.try_recv() {
             Err(TryRecvError::Empty) => None,
@@ -81,13 +81,12 @@ impl Worker {
 }
 
 impl Drop for Worker {
-    /// Waits for the job in flight: the directory's lock is given back when all its users are
-    /// gone.
+    /// Waits for the job in flight, because the directory stays locked while the worker uses it.
     fn drop(&mut self) {
         self.jobs = None;
         self.hurry(true);
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported there.
+            // The worker has already reported any panic.
             let _ = thread.join();
         }
     }
@@ -101,7 +100,7 @@ pub fn execute(disk: &dyn Disk, job: &Job, pace: Pace<'_>) -> io::Result<Option<
         }
         Job::Remove(released) => {
             remove_if_there(disk, &segment_name(released.sequence))?;
-            // Each removal by itself, so that a crash can not leave a gap.
+            // Sync each removal separately, so that a crash cannot leave a gap.
             disk.sync_dir()?;
             Ok(None)
         }

@@ -1,4 +1,4 @@
-//! How much the log is certain to take, and the next segment, which makes it so.
+//! The log's guaranteed capacity, and the preparation of the next segment that provides it.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +8,13 @@ use crate::disk::BLOCK_BYTES;
 use crate::wal::layout::SEGMENT_HEADER_BYTES;
 use crate::wal::spare::Spare;
 
-/// For how long the disk is not asked again when it has no space for a longer segment.
+/// The retry delay after the disk had no space for a larger segment.
 const DENIAL: Duration = Duration::from_secs(1);
 
 impl Writer {
-    /// How many more bytes of records, each counted as its [`footprint`](crate::wal::footprint),
-    /// will certainly find their place; less the reserve for terms and votes. While the next
-    /// segment is being made it does not count: what was promised of it could then stand in the way
-    /// of votes, which the reserve is for, if it can not be made after all.
+    /// Returns the guaranteed capacity in bytes, minus the reserve for terms and votes. Each record
+    /// counts as its [`footprint`](crate::wal::footprint). A segment under preparation is excluded:
+    /// if its creation failed, batches admitted against it could use up the reserve.
     #[must_use]
     pub fn room(&self) -> u64 {
         if self.refused.is_some() {
@@ -24,7 +23,7 @@ impl Writer {
         let staged = self.buffer.len().next_multiple_of(BLOCK_BYTES) as u64;
         let active = (self.active.bytes - self.active.offset).checked_sub(staged);
         let spare = self.spare().map_or(0, |spare| spare.bytes - SEGMENT_HEADER_BYTES as u64);
-        // A record that does not fit into the rest of the active segment leaves that rest empty.
+        // A record that does not fit in the active segment leaves the rest of it unused.
         let room = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
         room.saturating_sub(self.config.reserve_bytes)
     }
@@ -34,10 +33,9 @@ impl Writer {
         self.spares.ready(self.config.segment_bytes(self.active.sequence + 1))
     }
 
-    /// Whether the next segment could not be made, or what stands in this one not be overwritten.
-    /// [`tend`](Writer::tend) tells when that may have changed; until then, a
-    /// [`write`](Writer::write) that had [no room](crate::wal::WalError::NoRoom) need not be
-    /// repeated.
+    /// Returns whether the next segment could not be created, or the active one could not be
+    /// overwritten. While this is true, there is no point in retrying a [`write`](Writer::write)
+    /// that failed with `NoRoom`. [`tend`](Writer::tend) returns when to check again.
     #[must_use]
     pub fn lacks_next_segment(&self) -> bool {
         match &self.refused {
@@ -46,8 +44,8 @@ impl Writer {
         }
     }
 
-    /// How it stands with the next segment. It only counts as lacking for a reason of the disk,
-    /// most likely want of space, and not when this process has too many files open.
+    /// Returns the status of the next segment. It is `Lacking` only for a disk problem, usually
+    /// lack of space, and not when the process is out of file descriptors.
     #[must_use]
     pub fn next_segment(&self) -> NextSegment {
         match self.spare() {
@@ -60,9 +58,9 @@ impl Writer {
         }
     }
 
-    /// A batch of this length has found no [room](Writer::room). If the next segment is too short
-    /// for it, [`tend`](Writer::tend) has a longer one made. Without space for that it stays, and
-    /// counts as lacking for a while.
+    /// Requests capacity for a batch that did not fit. If the next segment is too short,
+    /// [`tend`](Writer::tend) creates a longer one. If the disk has no space for that, the short
+    /// one is kept and reported as `Lacking` for a while.
     pub fn make_room(&mut self, now: Instant, batch_bytes: usize) {
         let beside =
             SEGMENT_HEADER_BYTES as u64 + RECORD_OVERHEAD_BYTES + self.config.reserve_bytes;
@@ -71,7 +69,7 @@ impl Writer {
         if !is_short || self.denied_until.is_some() {
             return;
         }
-        // Other writes go on, and count against the same room.
+        // Add a margin, because other writes use the same capacity meanwhile.
         let bytes = (needed + self.config.largest_batch()).next_multiple_of(BLOCK_BYTES as u64);
         match self.spares.has_space_for(bytes) {
             true => self.wanted_bytes = bytes,
@@ -79,7 +77,7 @@ impl Writer {
         }
     }
 
-    /// Has the next segment made, and answers when to look again.
+    /// Drives the preparation of the next segment, and returns when to call again.
     pub(super) fn tend_spares(&mut self, now: Instant) -> Option<Instant> {
         let next = self.active.sequence + 1;
         let bytes = self.config.segment_bytes(next).max(self.wanted_bytes);

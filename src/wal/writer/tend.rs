@@ -1,5 +1,5 @@
-//! What happens beside the writing: the next segment, marks, and a look at whether all of it can
-//! still be found.
+//! Log maintenance: preparing the next segment, writing marks, and checking that the active segment
+//! still exists.
 
 use std::io::{Error, ErrorKind};
 use std::time::{Duration, Instant};
@@ -10,23 +10,22 @@ use super::{WalError, Writer};
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::PIECE_BYTES;
 
-/// After this long without a write, a mark is set behind the last one.
+/// The idle time after which a mark is written.
 const MARK_AFTER: Duration = Duration::from_secs(1);
 
-/// How soon a disk is written to again that had no space for a write.
+/// The retry delay after a write failed for lack of space.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How often to look whether the log is still where it will be looked for.
+/// The interval between checks that the active segment still exists at its path.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Since when nothing was written.
+/// The start of the current idle period.
 pub(super) struct Idle {
     lsn: Lsn,
     since: Instant,
 }
 
-/// The disk had no space for a write, though the segment has its blocks: it writes elsewhere what
-/// takes their place, as copy-on-write does.
+/// A write failed for lack of space despite preallocation, as on a copy-on-write file system.
 pub(super) struct Refused {
     /// `None` until a time is known.
     retry_at: Option<Instant>,
@@ -40,21 +39,20 @@ impl Refused {
     }
 }
 
-/// Whether a write has failed for want of space. Nobody was told that its bytes are there, and the
-/// next attempt goes to the same place; so this one error of a write may be followed by another
-/// write. One of a sync may not: which of the bytes are gone then, nobody knows.
+/// Returns whether a write failed for lack of space. Only this write error can be retried: the data
+/// was not acknowledged, and the retry overwrites the same range. A failed sync is never retried,
+/// because it is unknown which data was lost.
 pub(super) fn is_want_of_space(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 impl Writer {
-    /// What happens beside the writing: has the next segment made, removes or recycles released
-    /// ones, sets a mark when nothing was written for a second and all is durable, and looks
-    /// whether the log can still be found. To be called after each turn, and at the returned time
-    /// if there was no turn until then.
+    /// Runs maintenance: prepares the next segment, removes or recycles released ones, writes a
+    /// mark after one idle second if all records are durable, and checks that the log still exists.
+    /// Call it after each iteration, and at the latest at the returned time.
     ///
     /// # Errors
-    /// A mark could not be written, or the directory is gone: final.
+    /// A mark could not be written, or the directory is gone. Both are fatal.
     pub fn tend(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         self.check_running()?;
         let look = self.look_for_log(now)?;
@@ -68,13 +66,13 @@ impl Writer {
         Ok([look, spares, retry, mark].into_iter().flatten().min())
     }
 
-    /// A group of `length` bytes is about to be written. A sync of blocks that were only reserved
-    /// has metadata to write, which small groups feel: so one of them takes zeros along for the
-    /// next.
+    /// Prepares to write a group of `length` bytes. Syncing allocated but unwritten blocks also
+    /// writes metadata, which slows small groups, so a small group appends zeros for its
+    /// successors.
     pub(super) fn fill_ahead(&mut self, length: u64) {
         self.group_bytes = (15 * self.group_bytes + length) / 16;
         self.spares.note_groups(self.group_bytes >= self.config.large_group_bytes);
-        // Clients wait for these zeros, and not for those of a new segment.
+        // Use a lower threshold than for a new segment, because clients wait for these zeros.
         let are_small = self.group_bytes < self.config.large_group_bytes / 4;
         let end = self.active.offset + length;
         if end > self.filled && are_small {
@@ -83,14 +81,13 @@ impl Writer {
         }
     }
 
-    /// The disk has no space for what was to be written; it stays staged.
+    /// Records a write that failed for lack of space. Its records stay staged.
     pub(super) fn refuse(&mut self, sequence: u64, source: Error) -> WalError {
         self.refused = Some(Refused { retry_at: None, is_due: false });
         WalError::NoRoom { path: self.disk.path(&segment_name(sequence)), source }
     }
 
-    /// What is written to a file that has lost its name is gone with the process, and nobody would
-    /// notice before that.
+    /// Detects an unlinked active segment, whose data would silently vanish when the process exits.
     fn look_for_log(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         if let Some(next) = self.looked_at.map(|at| at + LOOK_INTERVAL).filter(|next| now < *next) {
             return Ok(Some(next));
@@ -124,7 +121,7 @@ impl Writer {
             return Ok(Some(due));
         }
         self.mark()?;
-        // Without space for it, it is set later.
+        // If the disk was full, retry the mark later.
         Ok(self.refused.is_some().then_some(now + RETRY_PAUSE))
     }
 }
