@@ -1,11 +1,11 @@
-//! What can be wrong with a configuration, as one line that names the place and what is accepted.
+//! Configuration errors. Each is one line that names the value's origin and the accepted values.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use kvorum_protocol::{MembershipError, NodeId, Quorum};
 
-/// Where a value was typed.
+/// The origin of a configured value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// On the command line.
@@ -43,17 +43,17 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why there is no [`Config`](super::Config). Displays as one line.
+/// An error building a [`Config`](super::Config). Displays as one line.
 #[derive(Debug)]
 pub enum ConfigError {
     /// The file can not be read.
     ReadFile {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The OS error.
         error: std::io::Error,
     },
-    /// The file is no text in UTF-8.
+    /// The file is not valid UTF-8.
     Encoding {
         /// The file.
         path: PathBuf,
@@ -78,30 +78,30 @@ pub enum ConfigError {
     },
     /// No setting has this name.
     UnknownKey {
-        /// Where it stands.
+        /// The origin of the name.
         origin: Origin,
-        /// The setting with the most similar name, in the spelling of that place.
+        /// The most similar setting, spelled as that origin requires.
         nearest: Option<String>,
     },
     /// A value is not what the setting accepts.
     Value {
-        /// Where it stands.
+        /// The origin of the value.
         origin: Origin,
-        /// What was typed.
+        /// The value as given.
         value: String,
-        /// What is accepted.
+        /// A description of the accepted values.
         accepted: String,
     },
-    /// A value is not accepted beside the others.
+    /// A value conflicts with other settings.
     Conflict {
-        /// Where the value stands, unless it is a default.
+        /// The origin of the value, or `None` for a default.
         origin: Option<Origin>,
-        /// What does not go together.
+        /// The conflict.
         conflict: Conflict,
     },
 }
 
-/// Values that do not go together.
+/// A conflict between settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conflict {
     /// The member list does not name this node.
@@ -109,26 +109,26 @@ pub enum Conflict {
         /// This node.
         id: NodeId,
     },
-    /// The voters and learners together are no member list.
+    /// The voters and learners do not form a valid member list.
     Members(MembershipError),
-    /// A client address stands twice in the lists of voters and learners.
+    /// A client address occurs twice among the voters and learners.
     DuplicateAddress {
         /// The address.
         address: String,
     },
-    /// There are learners, but nobody for them to learn from.
+    /// Learners are listed without any voter.
     LearnersWithoutVoters,
-    /// A node that joins a cluster is told by that who its members are.
+    /// `--join` is combined with a member list, which a joining node gets from the cluster.
     JoinWithMembers,
-    /// Keys are to make room, and there is no limit.
+    /// An eviction policy is set without a memory limit.
     EvictWithoutMax,
-    /// Reads are to be written to a file that nobody has named.
+    /// Auditing of reads is enabled without an audit log file.
     AuditReadsWithoutFile,
-    /// Both sides of TLS with other nodes show a certificate.
+    /// Peer TLS, which is mutual, lacks the certificate, key or CA file.
     PeerTlsWithoutFiles,
     /// TLS needs a certificate and the key that belongs to it.
     TlsWithoutFiles,
-    /// There is nobody whose certificates clients could show.
+    /// Client certificates are required without a CA file.
     ClientCertWithoutAuthority,
     /// A quorum asks for more voters than there are.
     QuorumTooLarge {
@@ -139,7 +139,7 @@ pub enum Conflict {
         /// How many voters there are.
         voters: usize,
     },
-    /// Followers would stand for election between two heartbeats.
+    /// The heartbeat interval is not shorter than the election timeout.
     HeartbeatTooSlow {
         /// As configured, or by default.
         heartbeat_ms: u64,
@@ -161,7 +161,7 @@ pub enum Conflict {
         /// The address.
         address: String,
     },
-    /// Whoever reaches the peer port could take the cluster over.
+    /// The peer port is reachable from other machines without authentication.
     OpenPeerPort {
         /// The address.
         address: String,

@@ -1,5 +1,5 @@
-//! What was typed: the flags of `serve`, the environment, and a TOML file, merged. A flag beats
-//! the environment, and the environment beats the file; lists are replaced, not joined.
+//! The raw configuration, merged from the flags of `serve`, the environment and a TOML file, in
+//! that order of precedence. Lists are replaced, not concatenated.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -323,13 +323,13 @@ impl ServeFlags {
     }
 }
 
-/// What was typed for each setting, and where.
+/// The unparsed value and the origin of each setting.
 #[derive(Clone, Debug, Default)]
 pub struct LowConfig {
     given: BTreeMap<&'static str, Given>,
 }
 
-/// The words for one setting, all from one place.
+/// The unparsed values of one setting, all from the same origin.
 #[derive(Clone, Debug)]
 pub(super) struct Given {
     /// One word; any number for a list.
@@ -342,12 +342,12 @@ impl Given {
         &self.origin
     }
 
-    /// The word of a setting that is no list.
+    /// Returns the text of a single-valued setting.
     pub(super) fn text(&self) -> &str {
         self.words.first().map_or("", String::as_str)
     }
 
-    /// The one value of a setting that is no list.
+    /// Parses a single-valued setting.
     pub(super) fn parse<T>(
         &self,
         parse: impl Fn(&str) -> Result<T, String>,
@@ -413,18 +413,18 @@ impl LowConfig {
         Ok(low)
     }
 
-    /// What was typed for the setting with this name in the file.
+    /// Returns the raw value of a setting, by its name in the file.
     pub(super) fn get(&self, key: &str) -> Option<&Given> {
         assert!(setting(key).is_some(), "no setting has the name {key}");
         self.given.get(key)
     }
 
-    /// Where the first of these settings that was typed at all was typed.
+    /// Returns the origin of the first of these settings that is set.
     pub(super) fn origin(&self, keys: &[&str]) -> Option<&Origin> {
         keys.iter().find_map(|key| self.get(key)).map(Given::origin)
     }
 
-    /// Places are added from the strongest to the weakest: what is there stays.
+    /// Sets a value unless it is already set. Sources are added in order of precedence.
     fn give(&mut self, key: &'static str, words: Vec<String>, origin: Origin) {
         self.given.entry(key).or_insert(Given { words, origin });
     }
@@ -488,8 +488,8 @@ impl LowConfig {
     }
 }
 
-/// The text of a file, without the mark that some editors put in front; `None` when it is not in
-/// UTF-8. UTF-16 may pass for it, but for its zeros.
+/// Decodes a file as UTF-8 and strips any byte order mark. Also rejects NUL bytes, because UTF-16
+/// text can otherwise pass as UTF-8.
 fn text_of(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))?;
     Some(text.strip_prefix('\u{feff}').unwrap_or(text))
@@ -501,7 +501,7 @@ fn unquoted(line: &str) -> Option<&str> {
     setting(key.trim())?;
     let value = value.split('#').next()?.trim();
     let is_bare = !value.is_empty() && !value.contains(['"', '\'', '[', '{']);
-    // A line may be wrong for what stands before it.
+    // The syntax error may originate in an earlier line, so check the value on its own.
     (is_bare && DeTable::parse(&format!("value = {value}")).is_err()).then_some(value)
 }
 
@@ -511,7 +511,7 @@ fn setting(name: &str) -> Option<&'static str> {
     flags.words().into_iter().find_map(|(key, _)| (key == name).then_some(key))
 }
 
-/// How often the value of a setting may be given, and what it is.
+/// Whether a setting is a single value, a list or a boolean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Word,
@@ -535,8 +535,7 @@ fn variable(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.to_ascii_uppercase())
 }
 
-/// The setting whose name is like this one, when one is: the measure and the bound are those that
-/// clap has for mistyped flags.
+/// Returns the most similar setting name, using clap's metric and threshold for mistyped flags.
 fn nearest(name: &str) -> Option<&'static str> {
     let flags = ServeFlags::default();
     let similar = flags.words().into_iter().map(|(key, _)| (strsim::jaro(name, key), key));
@@ -544,9 +543,8 @@ fn nearest(name: &str) -> Option<&'static str> {
     (best.0 > 0.7).then_some(best.1)
 }
 
-/// Kubernetes gives every pod variables that describe the services beside it, such as
-/// `KVORUM_PORT=tcp://10.0.0.7:6379` and `KVORUM_SERVICE_HOST` for a service named kvorum. Nobody
-/// typed them.
+/// Returns whether Kubernetes injected this variable to describe a service, such as
+/// `KVORUM_PORT=tcp://10.0.0.7:6379` or `KVORUM_SERVICE_HOST` for a service named kvorum.
 fn is_service_link(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
@@ -557,7 +555,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
                 .any(|end| name.ends_with(end))
 }
 
-/// A value of the file as words; `None` when it is none of this kind.
+/// Converts a TOML value to strings. Returns `None` if its type does not match `kind`.
 fn words_of(kind: Kind, value: &DeValue<'_>) -> Option<Vec<String>> {
     match value {
         DeValue::String(text) => Some(vec![text.to_string()]),

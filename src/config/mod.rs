@@ -1,7 +1,6 @@
-//! The configuration of one node, in two steps: [`LowConfig`] is what was typed, word for word,
-//! with the place that each word came from (flag, environment, file); [`Config`] is what the
-//! server uses: typed, checked against itself, units in the names. Nothing behind it has to check
-//! again.
+//! A node's configuration, built in two steps. [`LowConfig`] holds the unparsed values and their
+//! origins (flag, environment or file). [`Config`] is the typed and fully validated form that the
+//! server uses, with units in the field names.
 
 mod cgroup;
 mod container;
@@ -25,7 +24,7 @@ pub use value::is_wildcard;
 
 use error::Conflict;
 
-/// Where clients are served when nothing says otherwise.
+/// The default address for client connections.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:6379";
 
 /// The longest time, in milliseconds, that any timeout may be set to: one day.
@@ -34,34 +33,34 @@ const TIMEOUT_MS_MAX: u64 = 86_400_000;
 /// The most that `snapshot_log_percent` may be.
 const LOG_PERCENT_MAX: u64 = 10_000;
 
-/// What the unread replies of all clients together may take, unless something else is said.
+/// The default limit on the output buffers of all clients together.
 const CLIENT_OUTPUT_BYTES_MAX_DEFAULT: usize = 1 << 30;
 
-/// What the incomplete requests of all clients together may take.
+/// The limit on the incomplete requests of all clients together.
 const CLIENT_INPUT_BYTES_MAX: usize = 2 << 30;
 
-/// As much as the log keeps in memory for members that are a little behind: they share it.
+/// The default size of the watch history. It equals the log cache, whose batches it shares.
 const HISTORY_BYTES_DEFAULT: usize = 32 << 20;
 
 /// The longest time, in milliseconds, that the history may be set to: a year.
 const HISTORY_MS_MAX: u64 = 365 * 86_400_000;
 
-/// The most client connections that may be asked for.
+/// The upper bound for connection limits.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
-/// More than any node serves.
+/// The upper bound for rate limits, far above any node's throughput.
 const REQUESTS_PER_SECOND_MAX: u64 = 1_000_000_000;
 
 /// The settings that limit what the clients of one address may use together.
 const ADDRESS_LIMITS: [&str; 3] =
     ["connections_per_address_max", "requests_per_second_max", "memory_per_address_max"];
 
-/// Those for the clients of one user.
+/// The settings that limit what the clients of one user may use together.
 const USER_LIMITS: [&str; 3] =
     ["connections_per_user_max", "requests_per_second_per_user_max", "memory_per_user_max"];
 
-/// How one node runs. Addresses are `HOST:PORT` as given; a host may be a name, and an IPv6
-/// address stands in brackets.
+/// The settings of one node. Addresses are `HOST:PORT` as given, where the host may be a name, and
+/// an IPv6 address is in brackets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This node's id.
@@ -73,65 +72,66 @@ pub struct Config {
     pub listen: Option<String>,
     /// Where peers are served; `None` without a member list.
     pub peer_listen: Option<String>,
-    /// Where clients are told that this node is; `None`: where it listens. Never a wildcard.
+    /// The address advertised to clients, never a wildcard. Defaults to the listen address.
     pub advertise: Option<String>,
-    /// Where peers are told that this node is; `None`: where it listens for them. Never a
-    /// wildcard.
+    /// The address advertised to peers, never a wildcard. Defaults to the peer listen address.
     pub peer_advertise: Option<String>,
-    /// Where clients are served that speak RESP from the first byte; `None`: only at `listen`.
+    /// An optional additional port that serves only RESP.
     pub resp_listen: Option<String>,
-    /// Where metrics, health and the page are; `None`: nowhere.
+    /// The optional HTTP address for metrics, health checks and the web page.
     pub http_listen: Option<String>,
-    /// Holds what the nodes of the cluster prove to each other; `None`: peers are served on
-    /// loopback only.
+    /// The file with the shared secret that authenticates peers. Without it or required peer TLS,
+    /// peers are served only on loopback.
     pub cluster_secret_file: Option<PathBuf>,
-    /// The certificate that this node shows in TLS.
+    /// This node's TLS certificate.
     pub tls_cert_file: Option<PathBuf>,
     /// The key of that certificate.
     pub tls_key_file: Option<PathBuf>,
-    /// The authority whose certificates this node believes.
+    /// The trusted CA certificates.
     pub tls_ca_cert_file: Option<PathBuf>,
-    /// TLS with the other nodes; unless it is off there are all three files.
+    /// TLS between nodes. Unless it is off, the certificate, key and CA files are set.
     pub peer_tls: TlsMode,
-    /// TLS with clients; unless it is off there are a certificate and a key.
+    /// TLS for clients. Unless it is off, the certificate and key files are set.
     pub client_tls: TlsMode,
-    /// Whether clients that speak it have to show a certificate.
+    /// Whether TLS clients must present a certificate.
     pub tls_require_client_cert: bool,
-    /// Whether nobody is served before a login.
+    /// Whether clients must authenticate.
     pub require_login: bool,
     /// Holds the password of the user `default` on this node.
     pub password_file: Option<PathBuf>,
-    /// Whether a log that is damaged is cut, for the cluster to fill it again.
+    /// Whether to truncate a damaged log and recover the entries from the cluster.
     pub repair_from_peers: bool,
     /// Whether to print each message between this node and its peers.
     pub trace_peers: bool,
     /// The members of the first boot, this node among them; `None` for a cluster of one, which is
     /// this node. Later boots use what the log says.
     pub members: Option<MemberList>,
-    /// Servers of the cluster that this node joins when its directory is empty; none: it begins
-    /// one.
+    /// Servers of the cluster to join if the data directory is empty. If none are given, the node
+    /// starts a new cluster.
     pub join: Vec<String>,
-    /// W, unless a request or a connection says otherwise.
+    /// The default W, which a request or a connection can override.
     pub write_quorum: Quorum,
-    /// R, unless a request or a connection says otherwise; never [`Quorum::All`].
+    /// The default R, which a request or a connection can override. Never [`Quorum::All`].
     pub read_quorum: Quorum,
     /// How long a request may wait for W or R.
     pub quorum_timeout_ms: u64,
     /// When a write counts as durable.
     pub fsync: Fsync,
-    /// How long threads look for work at most before they sleep; `None`: what suits the machine.
+    /// The maximum time that threads poll before they sleep. `None` selects it for the machine.
     pub busy_poll_us: Option<u64>,
-    /// How often a leader that has nothing to say says so.
+    /// The interval between an idle leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// T: a follower that hears nothing stands for election after a random time in [T, 2T).
+    /// The election timeout T. A follower starts an election after a random time in `[T, 2T)`
+    /// without a message from the leader.
     pub election_timeout_ms: u64,
     /// The longest key and value that are accepted.
     pub limits: Limits,
     /// How many client connections are served at once.
     pub connections_max: usize,
-    /// How many bytes the replies that clients have not read may take, all together.
+    /// The limit on the output buffers of all clients together.
     pub client_output_bytes_max: usize,
-    /// What the incomplete requests of all clients together may take; beyond it they are closed.
+    /// The limit on the incomplete requests of all clients together. Beyond it, connections are
+    /// closed.
     pub client_input_bytes_max: usize,
     /// Bytes of applied entries that stay in memory for members that lag a little.
     pub log_cache_bytes: usize,
@@ -139,44 +139,44 @@ pub struct Config {
     pub container_bytes: Option<u64>,
     /// How many bytes keys and values may take before writes are refused; `None`: no limit.
     pub memory_bytes_max: Option<u64>,
-    /// Which keys make room instead.
+    /// The eviction policy at the memory limit.
     pub evict: Evict,
-    /// Which things that happen to keys are published.
+    /// The keyspace notifications to publish.
     pub notices: Notices,
-    /// How many bytes of the last writes are kept for clients that watch keys and were away.
+    /// The size of the history from which watches resume after a reconnect.
     pub history_bytes: usize,
-    /// What is older than this is not kept for them; `None`: age does not matter.
+    /// The maximum age of the watch history, if limited.
     pub history_ms: Option<u64>,
-    /// How much the log grows until a snapshot is taken, in percent of what the keys weigh.
+    /// The log growth that triggers a snapshot, as a percentage of the data size.
     pub snapshot_log_percent: u64,
-    /// How much it grows at least; `None`: what suits the disk.
+    /// The minimum log growth between snapshots. `None` derives it from the free disk space.
     pub snapshot_log_bytes_min: Option<u64>,
-    /// How the log is written.
+    /// The format of log messages.
     pub log_format: LogFormat,
-    /// What is logged, unless `RUST_LOG` says otherwise; `None`: what it says, or the default.
+    /// The log level, which `RUST_LOG` overrides. `None` uses `RUST_LOG` or the default.
     pub log_level: Option<LevelFilter>,
-    /// Where what clients do is written; `None`: nowhere.
+    /// The audit log file, if any.
     pub audit_log_file: Option<PathBuf>,
-    /// Whether reads are written there, too.
+    /// Whether the audit log includes reads.
     pub audit_reads: bool,
-    /// What the clients of one address may use together.
+    /// The quotas per client address.
     pub address_limits: ShareLimits,
-    /// The same for those that have logged in as one user.
+    /// The quotas per authenticated user.
     pub user_limits: ShareLimits,
 }
 
-/// What the clients of one address or user may use together; `None`: as much as there is.
+/// The quotas shared by the clients of one address or user. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShareLimits {
     /// Connections at once.
     pub connections_max: Option<usize>,
     /// Requests a second.
     pub requests_per_second_max: Option<u64>,
-    /// Bytes of requests and replies that wait for something.
+    /// Bytes of buffered requests and replies.
     pub memory_bytes_max: Option<usize>,
 }
 
-/// How the log is written.
+/// The format of log messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// For people.
@@ -186,29 +186,29 @@ pub enum LogFormat {
     Json,
 }
 
-/// Which keys make room when the memory is full.
+/// The eviction policy at the memory limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Evict {
     /// None: writes are refused.
     #[default]
     None,
-    /// Those that would end first.
+    /// Evicts the keys that expire soonest.
     Ttl,
-    /// Those that were not used for longest.
+    /// Evicts the least recently used keys.
     Lru,
-    /// Those that are used least.
+    /// Evicts the least frequently used keys.
     Lfu,
 }
 
-/// Whether a node speaks TLS, with the others or with clients.
+/// Whether TLS is used on peer or client connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// It does not.
+    /// Plaintext only.
     #[default]
     Off,
-    /// With those that do.
+    /// TLS if the other side supports it, otherwise plaintext.
     Optional,
-    /// It speaks with nobody else.
+    /// TLS only.
     Required,
 }
 
@@ -234,10 +234,10 @@ impl fmt::Display for Fsync {
 }
 
 impl Config {
-    /// Checks what was typed, fills in the defaults, and checks the whole against itself.
+    /// Parses the raw values, fills in defaults, and checks for conflicts.
     ///
     /// # Errors
-    /// A value that is not accepted, or values that contradict each other.
+    /// A value is invalid or conflicts with another.
     pub fn new(low: &LowConfig) -> Result<Config, ConfigError> {
         let id = given(low, "id", value::node_id)?.unwrap_or(NodeId(1));
         let members = members(low, id)?;
@@ -311,8 +311,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Whether peers have to prove that they belong to the cluster: then they may come from other
-    /// machines.
+    /// Returns whether peers must authenticate, which allows them to connect from other machines.
     #[must_use]
     pub fn proves_peers(&self) -> bool {
         self.cluster_secret_file.is_some() || self.peer_tls == TlsMode::Required
@@ -324,7 +323,7 @@ impl Config {
         self.members.as_ref().map_or(1, |members| members.voters().count())
     }
 
-    /// Checks what each value alone does not show.
+    /// Checks for conflicts between settings.
     fn check(&self, low: &LowConfig) -> Result<(), ConfigError> {
         if self.heartbeat_ms >= self.election_timeout_ms {
             let origin = low.origin(&["heartbeat_ms", "election_timeout_ms"]);
@@ -386,7 +385,7 @@ impl Config {
             let origin = low.origin(&["peer_listen", "member", "learner"]);
             return Err(Conflict::OpenPeerPort { address: peer_listen.clone() }.at(origin));
         }
-        // Without a list the log may know of more voters than this boot was told of.
+        // Without a member list the number of voters is unknown until the log is recovered.
         if self.members.is_some() {
             self.quorums_fit(self.voter_count())
                 .map_err(|(key, conflict)| conflict.at(low.origin(&[key])))?;
@@ -414,7 +413,7 @@ impl Config {
     }
 }
 
-/// What `parse` makes of a setting, if it is given.
+/// Parses a setting, if it is set.
 fn given<T>(
     low: &LowConfig,
     key: &str,
@@ -441,7 +440,7 @@ fn size(low: &LowConfig, key: &str, max: usize) -> Result<Option<usize>, ConfigE
     })
 }
 
-/// What the settings with these names limit.
+/// Parses the quotas from the settings with these names.
 fn share_limits(
     low: &LowConfig,
     [connections, requests, memory]: [&str; 3],
@@ -479,7 +478,7 @@ fn members(low: &LowConfig, own: NodeId) -> Result<Option<MemberList>, ConfigErr
     }
 }
 
-/// A client that is sent to the leader must find it and nobody else.
+/// Checks that client addresses are unique, so that a redirect reaches the right node.
 fn check_client_addresses(members: &[Member]) -> Result<(), Conflict> {
     for (at, member) in members.iter().enumerate() {
         let client = &member.client;

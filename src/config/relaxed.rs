@@ -1,10 +1,10 @@
-//! The promises that a configuration gives up.
+//! Settings that weaken the default guarantees.
 
 use kvorum_protocol::Quorum;
 
 use super::{Config, Fsync};
 
-/// What is less than the default promises. Each is named wherever a node tells of itself.
+/// A guarantee that is weaker than the default. The node reports each one in its status output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relaxed {
     /// W below a majority: the loss of one node can lose acknowledged writes.
@@ -16,7 +16,7 @@ pub enum Relaxed {
 }
 
 impl Relaxed {
-    /// The word that STATUS and INFO have for it.
+    /// Returns the keyword used in STATUS and INFO.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -26,7 +26,7 @@ impl Relaxed {
         }
     }
 
-    /// The same for a person.
+    /// Returns a human-readable description.
     #[must_use]
     pub fn words(&self) -> String {
         match self {
@@ -44,7 +44,7 @@ impl Relaxed {
 }
 
 impl Config {
-    /// What this configuration gives up in a cluster of `voters`.
+    /// Returns the guarantees that this configuration weakens in a cluster with `voters` voters.
     #[must_use]
     pub fn relaxed(&self, voters: usize) -> Vec<Relaxed> {
         let is_below = |quorum: Quorum| quorum.size(voters) < Quorum::Majority.size(voters);

@@ -1,5 +1,5 @@
-//! From the words that people type to values. Each function returns, as its error, what it
-//! accepts: the end of the sentence "'x' is not ...".
+//! Parsers for setting values. Each error describes the accepted values, and completes the sentence
+//! "'x' is not ...".
 
 use std::path::PathBuf;
 
@@ -44,7 +44,7 @@ pub(super) fn fsync(word: &str) -> Result<Fsync, String> {
 }
 
 pub(super) fn busy_poll_us(word: &str) -> Result<u64, String> {
-    // Beside a longer wait a wake-up costs nothing.
+    // The cost of a wakeup is negligible compared with any longer wait.
     const MAX: u64 = 1000;
     let us = word.parse().ok().filter(|us| *us <= MAX);
     us.ok_or_else(|| format!("a number of microseconds from 0 to {MAX}"))
@@ -119,8 +119,8 @@ pub(super) fn address(word: &str) -> Result<String, String> {
         .ok_or_else(|| "HOST:PORT, such as 127.0.0.1:6379 or [::1]:6379".into())
 }
 
-/// `HOST:PORT` where others find this node: a fixed port, and no wildcard, which would lead each of
-/// them to itself.
+/// Parses a `HOST:PORT` to advertise. Rejects port 0 and wildcard hosts, which would make each
+/// caller connect to itself.
 pub(super) fn reachable_address(word: &str) -> Result<String, String> {
     match split_address(word) {
         Some((_, 1..)) if word.len() <= ADDRESS_BYTES_MAX && !is_wildcard(word) => {
@@ -130,8 +130,8 @@ pub(super) fn reachable_address(word: &str) -> Result<String, String> {
     }
 }
 
-/// Whether an address means "everywhere on this machine", such as `0.0.0.0:6379` or `[::]:6379`:
-/// good for listening, and nothing that others can find.
+/// Returns whether an address is a wildcard, such as `0.0.0.0:6379` or `[::]:6379`, which can be
+/// listened on but not advertised.
 #[must_use]
 pub fn is_wildcard(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -158,12 +158,12 @@ pub(super) fn member(word: &str, role: Role) -> Result<Member, String> {
     }
 }
 
-/// Whether other machines can reach an address that is a number. Of a name it shows later.
+/// Returns whether this is a non-loopback IP address. Host names are checked later.
 pub(super) fn is_open(address: &str) -> bool {
     address.parse().is_ok_and(|address: std::net::SocketAddr| !address.ip().is_loopback())
 }
 
-/// Host and port. An IPv6 address stands in brackets, so that its colons are not the port's.
+/// Splits an address into host and port. An IPv6 address must be in brackets.
 fn split_address(word: &str) -> Option<(&str, u16)> {
     let (host, port) = word.rsplit_once(':')?;
     let port = port.bytes().all(|byte| byte.is_ascii_digit()).then(|| port.parse().ok())??;

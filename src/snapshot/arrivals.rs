@@ -1,4 +1,4 @@
-//! Which parts of leaders' snapshots are taken, and when one is whole.
+//! Receives snapshots from leaders: decides which parts to accept, and when a file is complete.
 
 use std::sync::Arc;
 
@@ -11,37 +11,36 @@ use super::{Reader, SnapshotInfo, remove, snapshot_name};
 use crate::core::state::snapshot::SnapshotHead;
 use crate::disk::Disk;
 
-/// Which file: the entries that it covers, its length, and what tells it from others of these. Who
-/// sends it does not matter: a leader may go on with what another has begun to send, if its file is
-/// the same byte for byte.
+/// Identifies a snapshot file by its last index, length and fingerprint. The sender is not
+/// included, so a new leader can resume a transfer if its file is identical.
 type Name = (LogIndex, u64, u64);
 
-/// Takes the snapshots of leaders, one at a time.
+/// Receives snapshots from leaders, one at a time.
 pub struct Arrivals {
     disk: Arc<dyn Disk>,
     arriving: Option<(Name, Incoming)>,
-    /// The last one that has come as a whole.
+    /// The last snapshot that was received completely.
     installed: Option<Name>,
 }
 
 impl Arrivals {
-    /// Keeps them on this disk.
+    /// Creates a receiver that stores snapshots on `disk`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Arrivals {
         Arrivals { disk, arriving: None, installed: None }
     }
 
-    /// Whether this part begins a file of which nothing is here.
+    /// Returns whether this part starts a new transfer.
     #[must_use]
     pub fn is_beginning(&self, part: &SnapshotChunk) -> bool {
         part.offset == 0 && !self.has(name(part)) && self.installed != Some(name(part))
     }
 
-    /// Writes a part, if it is the next one. Answers up to where the file is here, which is for
-    /// the leader to know; `None` for a part from the middle of a file that has not begun here.
+    /// Writes a part if it is the next one. Returns the number of bytes received so far, to report
+    /// to the leader, or `None` for a later part of a transfer that has not started here.
     ///
     /// # Errors
-    /// The system refuses an operation. What has come of the file is gone then.
+    /// An I/O operation failed. The partial file is removed.
     pub fn take(&mut self, part: &SnapshotChunk) -> Result<Option<u64>, SnapshotError> {
         if self.installed == Some(name(part)) {
             return Ok(Some(part.total_bytes));
@@ -53,7 +52,7 @@ impl Arrivals {
         taken
     }
 
-    /// Removes what has come of a file that is not finished.
+    /// Aborts the transfer and removes the partial file.
     pub fn give_up(&mut self) {
         self.arriving = None;
     }
@@ -63,7 +62,7 @@ impl Arrivals {
             if part.offset > 0 {
                 return Ok(None);
             }
-            // One at a time: they are written under the same name.
+            // All transfers share one temporary file name, so abort the previous one.
             self.give_up();
             let incoming = Incoming::create(Arc::clone(&self.disk), part.index)?;
             self.arriving = Some((name(part), incoming));
@@ -75,13 +74,13 @@ impl Arrivals {
         Ok(Some(incoming.offset()))
     }
 
-    /// Whether a file has begun to come, and is not finished.
+    /// Returns whether a transfer is in progress.
     #[must_use]
     pub fn is_arriving(&self) -> bool {
         self.arriving.is_some()
     }
 
-    /// Whether all parts of a file are here, so that it is to be [finished](Arrivals::finish).
+    /// Returns whether all parts have arrived, so that [`finish`](Arrivals::finish) can be called.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.arriving
@@ -89,14 +88,14 @@ impl Arrivals {
             .is_some_and(|((_, total_bytes, _), incoming)| incoming.offset() == *total_bytes)
     }
 
-    /// Checks the file that is whole, makes it durable, and answers how it begins.
+    /// Verifies the complete file, makes it durable, and returns its description and head.
     ///
     /// # Errors
-    /// It is no sound snapshot of this cluster, or the system refuses an operation. It is gone
-    /// then, and begins from its start when it comes again.
+    /// The file is not a valid snapshot of this cluster, or an I/O operation failed. The file is
+    /// removed, and the transfer must restart from the beginning.
     ///
     /// # Panics
-    /// When none is whole.
+    /// If no file is complete.
     pub fn finish(
         &mut self,
         cluster: ClusterId,
@@ -107,8 +106,8 @@ impl Arrivals {
         let file = snapshot_name(info.index);
         let head = Reader::open(&*self.disk, &file, Some(cluster)).map(|it| it.head().clone());
         if head.is_err() {
-            // Nobody knows of it, so nobody would remove it later. Should this fail, too, then the
-            // next start finds it, and does not begin with what can not be loaded.
+            // Nothing tracks this file, so remove it now. If that fails too, the next start finds
+            // the file and does not use it unless it loads.
             let _ = remove(&*self.disk, &info);
         }
         let head = head?;

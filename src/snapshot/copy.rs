@@ -1,4 +1,4 @@
-//! Writing the contents of a snapshot again, under another head.
+//! Copies the contents of a snapshot under a new head.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use crate::core::state::sessions::Session;
 use crate::core::state::store::EncodedItem;
 use crate::disk::Disk;
 
-/// What is handed to the writer at once.
+/// The number of bytes passed to the writer per call.
 const PORTION_BYTES: usize = 1 << 20;
 
-/// Copies everything that `from` has not read yet, which is all of it, to a snapshot of another
-/// cluster on `disk`. `change` makes the new head from the old one. `progress` hears how many bytes
-/// were read. All of `from` is checked before the copy gets its name.
+/// Copies a newly opened snapshot to `disk` as a snapshot of `cluster`. `change` edits the head,
+/// and `progress` receives the number of bytes read. All of `from` is verified before the copy gets
+/// its final name.
 ///
 /// # Errors
-/// The first thing that is wrong with `from`, or what the system refuses; there is no copy then.
+/// `from` is damaged or an I/O operation failed. No copy remains.
 pub fn copy(
     mut from: Reader<'_>,
     disk: Arc<dyn Disk>,
@@ -48,7 +48,7 @@ pub fn copy(
     to.finish()
 }
 
-/// Divides a body, whose first element `behind` passes over.
+/// Splits a body at element boundaries. `behind` returns the bytes after the first element.
 fn portions<'a>(
     body: &'a [u8],
     behind: impl Fn(&'a [u8]) -> &'a [u8],

@@ -1,5 +1,4 @@
-//! What can go wrong with a snapshot. Every message is one line that names the file and says what
-//! to do.
+//! Snapshot errors. Each message is one line that names the file and the remedy.
 
 use std::fmt;
 use std::io;
@@ -10,24 +9,24 @@ use kvorum_protocol::{ClusterId, LogIndex};
 use super::layout::{FORMAT_VERSION, Fault};
 use crate::disk::advice;
 
-/// Why a snapshot can not be written or read. Other snapshots, and the log, are untouched by it.
+/// An error writing or reading a snapshot. It does not affect other snapshots or the log.
 #[derive(Debug)]
 pub enum SnapshotError {
-    /// The system refused an operation.
+    /// An I/O operation failed.
     Io {
-        /// What was tried, as `"write"`.
+        /// The failed operation, such as `"write"`.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The file is something else.
+    /// The file is not a snapshot.
     NotSnapshot {
         /// The file.
         path: PathBuf,
     },
-    /// Bytes are not what was written.
+    /// The file is corrupt.
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -49,33 +48,33 @@ pub enum SnapshotError {
     OtherCluster {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster ID in the file.
         found: ClusterId,
-        /// Who wants it.
+        /// The expected cluster ID.
         expected: ClusterId,
     },
-    /// The snapshot is of another index than its name or its sender says.
+    /// The snapshot's index differs from the one in its name or announced by its sender.
     OtherIndex {
         /// The file.
         path: PathBuf,
-        /// Of which it is.
+        /// The index in the file.
         found: LogIndex,
-        /// Of which it should be.
+        /// The expected index.
         expected: LogIndex,
     },
-    /// The bytes of an incoming snapshot do not continue what has come.
+    /// A part of an incoming snapshot is not contiguous with the bytes received so far.
     Gap {
         /// The file.
         path: PathBuf,
-        /// Where the bytes belong.
+        /// The offset of the part.
         found: u64,
-        /// Where the next byte belongs.
+        /// The expected offset.
         expected: u64,
     },
 }
 
 impl SnapshotError {
-    /// Whether the file is not what was written, and not only out of reach or of another kind.
+    /// Returns whether the file is damaged, rather than inaccessible or incompatible.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(

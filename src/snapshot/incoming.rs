@@ -1,4 +1,4 @@
-//! The receiving side of an install: the bytes of another node's snapshot file, in order.
+//! Writes a snapshot file that is received in order from another node.
 
 use std::sync::Arc;
 
@@ -13,43 +13,43 @@ use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 /// How much is written at once.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Takes a whole snapshot file in. Dropped before [`finish`](Incoming::finish), or after an error,
-/// it removes what has come.
+/// A snapshot file being received. The partial file is removed if this is dropped before
+/// [`finish`](Incoming::finish) succeeds.
 pub struct Incoming {
     disk: Arc<dyn Disk>,
     file: TemporaryFile,
     index: LogIndex,
-    /// What has come and is not written: less than `WRITE_BYTES`.
+    /// Received bytes not yet written; fewer than `WRITE_BYTES`.
     buffer: AlignedBuffer,
 }
 
 impl Incoming {
-    /// Begins with the first byte of the snapshot of `index`.
+    /// Starts receiving the snapshot at `index`.
     ///
     /// # Errors
-    /// The system refuses an operation.
+    /// An I/O operation failed.
     pub fn create(disk: Arc<dyn Disk>, index: LogIndex) -> Result<Incoming, SnapshotError> {
         let file = TemporaryFile::create(disk.clone(), INSTALL_TMP_NAME)?;
         Ok(Incoming { disk, file, index, buffer: AlignedBuffer::new() })
     }
 
-    /// The snapshot that is coming.
+    /// Returns the index of the snapshot.
     #[must_use]
     pub fn index(&self) -> LogIndex {
         self.index
     }
 
-    /// How many bytes have come: where the next one belongs.
+    /// Returns the number of bytes received, which is the next expected offset.
     #[must_use]
     pub fn offset(&self) -> u64 {
         self.file.offset + self.buffer.len() as u64
     }
 
-    /// Takes the bytes at `offset`.
+    /// Appends the bytes at `offset`.
     ///
     /// # Errors
-    /// [`SnapshotError::Gap`] when other bytes come next; nothing is lost by it. Anything else is
-    /// final.
+    /// [`SnapshotError::Gap`] if `offset` is not the expected one, which loses nothing. Any other
+    /// error ends the transfer.
     pub fn write(&mut self, offset: u64, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         if offset != self.offset() {
             let path = self.disk.path(INSTALL_TMP_NAME);
@@ -67,15 +67,14 @@ impl Incoming {
         Ok(())
     }
 
-    /// All bytes have come: checks every one, and gives the snapshot its name, durably. Only then
-    /// may an older state be thrown away.
+    /// Verifies the complete file and durably renames it. Older state may be discarded only after
+    /// this returns.
     ///
     /// # Errors
-    /// The bytes are no whole snapshot of this index, with `cluster` of that cluster; or the
-    /// system refuses an operation.
+    /// The file is not an intact snapshot of this index and of `cluster` (if given), or an I/O
+    /// operation failed.
     pub fn finish(mut self, cluster: Option<ClusterId>) -> Result<SnapshotInfo, SnapshotError> {
-        // If less came than a whole block, and more than the zeros at its end is missing, then the
-        // checksums find it out.
+        // Pad a partial last block. If more than trailing zeros is missing, the checksums fail.
         self.buffer.pad_to(BLOCK_BYTES);
         if !self.buffer.is_empty() {
             self.file.write(self.buffer.as_slice())?;

@@ -1,4 +1,4 @@
-//! Where every byte of a snapshot file stands; the pictures and the reasons are in `FORMAT.md`.
+//! The byte layout of a snapshot file. `FORMAT.md` has the diagrams and the rationale.
 
 use std::fmt;
 
@@ -12,21 +12,20 @@ use crate::core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 use crate::core::state::snapshot::{u32_at, u64_at};
 use crate::core::state::store::SHARDS;
 
-/// The version of the format as long as the cluster version is 1: releases that know no other can
-/// read it.
+/// The format version written at cluster version 1, so that the oldest releases can read it.
 const FORMAT_OF_OLDEST: u32 = 1;
 
 /// The version from cluster version 2 on.
 pub const FORMAT_VERSION: u32 = 2;
 
-/// What stands before the body of a chunk.
+/// The size of a chunk header.
 pub const CHUNK_HEADER_BYTES: usize = 32;
 
 /// A chunk is closed when its body is this long.
 pub const BODY_BYTES_SOFT: usize = 1 << 20;
 
-/// The most bytes of what is put into a chunk at once: what a turn hands over, up to the item that
-/// takes it past 4 MiB.
+/// The maximum size of one append to a chunk: one iteration's output, including the item that
+/// exceeds 4 MiB.
 pub const SLICE_BYTES_MAX: usize = (4 << 20) + 12 + KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 /// The most bytes of a body.
@@ -34,7 +33,7 @@ pub const BODY_BYTES_MAX: usize = BODY_BYTES_SOFT + SLICE_BYTES_MAX;
 
 const _: () = assert!(BODY_BYTES_MAX < u32::MAX as usize);
 const _: () = assert!((4 << 20) + SESSION_BYTES_MAX <= SLICE_BYTES_MAX);
-// Earlier programs wrote all of them into one chunk.
+// Older versions wrote all sessions into one chunk.
 const _: () = assert!(ALL_SESSIONS_BYTES_MAX <= BODY_BYTES_MAX);
 
 const CHUNK_MAGIC: u32 = u32::from_le_bytes(MAGIC);
@@ -55,19 +54,18 @@ pub fn snapshot_index(name: &str) -> Option<LogIndex> {
     (snapshot_name(index) == name).then_some(index)
 }
 
-/// What the body of a chunk is.
+/// The type of a chunk's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Whose snapshot it is, and of what; the first chunk.
+    /// The first chunk, with the cluster ID and the snapshot's metadata.
     Head,
     /// Sessions.
     Sessions,
-    /// Keys and values, of some neighbouring shards of a table that older programs had. They are
-    /// read as those of `Strays` are.
+    /// Keys and values from a range of shards, as older versions wrote them. Read like `Strays`.
     Items,
     /// Keys and values.
     Strays,
-    /// What there is in all; the last chunk.
+    /// The last chunk, with the totals.
     End,
 }
 
@@ -85,7 +83,7 @@ impl Kind {
     }
 }
 
-/// What stands before the body of a chunk.
+/// The header that precedes each chunk body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkHeader {
     /// `crc` of the header of the chunk before; 0 for the first one.
@@ -94,17 +92,17 @@ pub struct ChunkHeader {
     pub body_crc: u32,
     /// Length of the body.
     pub body_bytes: u32,
-    /// What the body is.
+    /// The type of the body.
     pub kind: Kind,
-    /// The first shard of which items may be here; 0 unless the kind is [`Kind::Items`].
+    /// The first shard whose items the chunk may hold; 0 unless the kind is [`Kind::Items`].
     pub first_shard: u16,
-    /// The last one.
+    /// The last shard whose items the chunk may hold.
     pub last_shard: u16,
     /// How many items or sessions there are.
     pub items: u32,
 }
 
-/// Why bytes are not the chunk that should be there.
+/// The reason why a chunk is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The file ends before the chunk does.
@@ -113,31 +111,31 @@ pub enum Fault {
     NoChunk,
     /// The checksum of the chunk's header does not match.
     HeaderChecksum,
-    /// It is another chunk than the one that follows the last.
+    /// The chunk's `prev` checksum does not match the previous chunk.
     Chain,
     /// Its length is over the limit.
     Length,
     /// The checksum of the body does not match.
     BodyChecksum,
-    /// What fills the last block up is not zero.
+    /// The padding of the last block is not zero.
     Padding,
-    /// Something stands behind the last chunk.
+    /// Data follows the last chunk.
     TrailingBytes,
     /// Its kind is not known.
     Kind(u8),
-    /// Its shards are none, or come before those of an earlier chunk.
+    /// The shard range is invalid or out of order.
     Shards,
-    /// Another chunk stands in front, or the second one is the first again.
+    /// The head chunk is missing or repeated, or a chunk follows the last one.
     Order,
-    /// The body is not what its kind asks for.
+    /// The body is invalid for the chunk's kind.
     Body(DecodeError),
-    /// It holds something that changed after the snapshot was cut.
+    /// The chunk holds data modified after the snapshot's index.
     TooNew,
     /// It holds a key or a session that is in the snapshot already.
     Twice,
-    /// There are not as many of these as the snapshot says.
+    /// The number of the named elements differs from the declared count.
     Count(&'static str),
-    /// What all chunks hold does not come to the hash of the state that was cut.
+    /// The contents do not match the state hash in the head.
     StateHash,
 }
 
@@ -159,10 +157,10 @@ impl ChunkHeader {
         (bytes, crc)
     }
 
-    /// Reads a header; also returns its checksum.
+    /// Decodes a header, and returns it with its checksum.
     ///
     /// # Errors
-    /// There is none, or not a whole one, or one that says what no header says.
+    /// The header is absent, corrupt or has an invalid field.
     pub fn decode(bytes: &[u8; CHUNK_HEADER_BYTES]) -> Result<(ChunkHeader, u32), Fault> {
         if u32_at(bytes, 0) != CHUNK_MAGIC {
             return Err(Fault::NoChunk);
@@ -200,7 +198,7 @@ impl ChunkHeader {
 /// The body of the first chunk.
 #[derive(Debug)]
 pub enum HeadBody {
-    /// Whose snapshot it is, and of what.
+    /// The cluster ID and the snapshot's metadata.
     Known(ClusterId, Box<SnapshotHead>),
     /// Written by another version of the format.
     Version(u32),
@@ -219,12 +217,12 @@ impl HeadBody {
         head.encode(out);
     }
 
-    /// Reads the body.
+    /// Decodes the body.
     ///
     /// # Errors
-    /// Another body.
+    /// The body is truncated or invalid.
     pub fn decode(body: &[u8]) -> Result<HeadBody, DecodeError> {
-        // Before anything else, because another version may keep the rest elsewhere.
+        // Check the version first, because other versions may use a different layout.
         let version = body.first_chunk().ok_or(DecodeError::Truncated)?;
         let version = u32::from_le_bytes(*version);
         let (fields, behind) = match version {
@@ -246,7 +244,7 @@ impl HeadBody {
     }
 }
 
-/// The body of the last chunk: what there is in all, itself included.
+/// The body of the last chunk: totals for the whole file, including this chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Chunks.
@@ -260,7 +258,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// The body.
+    /// Encodes the body.
     #[must_use]
     pub fn encode(&self) -> [u8; END_BYTES] {
         let mut body = [0; END_BYTES];
@@ -271,10 +269,10 @@ impl Totals {
         body
     }
 
-    /// Reads the body.
+    /// Decodes the body.
     ///
     /// # Errors
-    /// Another length.
+    /// The body has the wrong length.
     pub fn decode(body: &[u8]) -> Result<Totals, DecodeError> {
         let body: &[u8; END_BYTES] = body.try_into().map_err(|_| DecodeError::Truncated)?;
         let [chunks, keys, sessions, bytes] = [0, 8, 16, 24].map(|at| u64_at(body, at));

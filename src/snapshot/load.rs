@@ -1,5 +1,5 @@
-//! Loading a snapshot into an empty state, on several threads: each fills some neighbouring shards
-//! of the store, from the chunks that have them.
+//! Loads a snapshot into an empty state in parallel. Each thread fills a range of the store's
+//! shards.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,14 +17,14 @@ use crate::core::state::store::{HashSecret, Loaded, ShardLoader};
 use crate::core::{SessionBounds, SnapshotHead};
 use crate::disk::{Contents, Disk};
 
-/// The least that an item takes of a file.
+/// The minimum encoded size of an item.
 const ITEM_BYTES_MIN: u64 = 12;
 
-/// Reads a snapshot, checks every byte of it, and builds the state that it holds, on so many
-/// threads. `secret` keys the table; `bounds` are those of the cluster's sessions.
+/// Reads and fully verifies a snapshot, and builds its state on `threads` threads. `secret` seeds
+/// the hash table, and `bounds` are the cluster's session limits.
 ///
 /// # Errors
-/// The first thing that is wrong with the file. With `cluster`, a snapshot of any other is wrong.
+/// The first fault in the file, or a cluster ID other than `cluster` (if given).
 pub fn load(
     disk: &dyn Disk,
     info: &SnapshotInfo,
@@ -43,7 +43,7 @@ pub fn load(
         return Err(SnapshotError::OtherIndex { path: disk.path(&name), found, expected });
     }
     let mut state = State::with_charter(head.charter, secret, bounds);
-    // A key that had ended by then does not come back.
+    // Advance the clock first, so that expired keys do not reappear.
     state.store.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &places, &mut state)?;
     source.load_items(&head, &places, threads, &mut state)?;
@@ -53,7 +53,7 @@ pub fn load(
     Ok((head, state))
 }
 
-/// What the headers of a file tell.
+/// The structure of a file, according to its chunk headers.
 struct Outline {
     head: SnapshotHead,
     /// The chunks between the first and the last.
@@ -65,11 +65,11 @@ struct Source<'a> {
     disk: &'a dyn Disk,
     name: &'a str,
     contents: &'a Contents,
-    /// One thread reads it, and needs no chunk twice: the file takes no memory beside the state.
+    /// Whether a single thread reads the file in one pass, so that pages can be released after use.
     is_streamed: bool,
 }
 
-/// Where and why a thread has stopped.
+/// The chunk at which a thread failed, and the error.
 type Stop = (Place, SnapshotError);
 
 impl<'a> Source<'a> {
@@ -86,7 +86,7 @@ impl<'a> Source<'a> {
         let body = self.body(&last)?;
         let totals = sequence.check_totals(body, head.keys);
         totals.map_err(|fault| corrupt(self.disk, self.name, &last, fault))?;
-        // The table is made for all keys before they are looked at.
+        // Validate the key count, because the table is sized from it before any key is read.
         if head.keys > sequence.totals().bytes / ITEM_BYTES_MIN {
             return Err(corrupt(self.disk, self.name, &first, Fault::Count("keys")));
         }
@@ -162,7 +162,7 @@ impl<'a> Source<'a> {
     ) -> Result<(), SnapshotError> {
         let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
         let loaders = state.store.loaders(threads, keys);
-        // Who finds a fault lets the others stop: there is no state to be had.
+        // The first fault stops all threads, since the load has failed.
         let stopped = AtomicBool::new(false);
         let results: Vec<Result<Loaded, Stop>> = thread::scope(|scope| {
             let load = |loader| self.load_shards(loader, head, places, &stopped);

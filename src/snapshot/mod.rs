@@ -1,18 +1,18 @@
-//! Snapshots on the disk: the state of a node at one log index, in a file of checksummed chunks.
-//! The format and its reasons are in `FORMAT.md`, beside this file.
+//! Snapshot files: a node's state at one log index, stored in checksummed chunks. `FORMAT.md` in
+//! this directory specifies the format and its rationale.
 //!
-//! # How to drive it
-//! [`SnapshotWriter`] writes what a walk over the store hands out, on a thread of its own.
-//! [`Incoming`] takes the file of another node, and [`Arrivals`] says which one. Both give the file
-//! its name when it is whole and durable. At start [`remove_strays`] clears away what a crash has
-//! left of that, [`list`] says what there is, and [`load`] builds the state from the newest that is
-//! good. [`verify`] checks every byte without building anything, and [`Reader`] hands out what is
-//! in there. [`write()`] writes a state that stands still.
+//! # Usage
+//! [`SnapshotWriter`] writes the output of a scan of the store, on a separate thread. [`Incoming`]
+//! receives another node's file, and [`Arrivals`] tracks which one. Both write a temporary file and
+//! rename it once it is complete and durable. At startup, [`remove_strays`] deletes leftover
+//! temporary files, [`list`] finds the snapshots, and [`load`] builds the state from the newest
+//! valid one. [`verify`] checks a file without building a state, [`Reader`] iterates over its
+//! contents, and [`write()`] writes a state that is not being modified.
 //!
-//! # What it promises
-//! - A file with the name of a snapshot was whole and durable when it got it.
-//! - What can be read back is what was written, or it is refused, with the place named.
-//! - Writing one touches no other.
+//! # Guarantees
+//! - A file gets a snapshot name only once it is complete and durable.
+//! - A read returns exactly the written data, or fails and names the damaged location.
+//! - Writing a snapshot does not modify any other snapshot.
 
 mod arrivals;
 mod copy;
@@ -49,13 +49,13 @@ pub use writer::SnapshotWriter;
 use crate::disk::Disk;
 use layout::snapshot_index;
 
-/// What every snapshot begins with.
+/// The magic number at the start of every snapshot.
 pub const MAGIC: [u8; 4] = *b"KVS1";
 
-/// Where a snapshot of this node is written before it gets its name.
+/// The temporary name of a snapshot that this node is writing.
 const SNAPSHOT_TMP_NAME: &str = "snapshot.tmp";
 
-/// Where a snapshot of another node is written before it gets its name.
+/// The temporary name of a snapshot that this node is receiving.
 const INSTALL_TMP_NAME: &str = "install.tmp";
 
 /// A snapshot of a data directory.
@@ -69,7 +69,7 @@ pub struct SnapshotInfo {
     pub path: PathBuf,
 }
 
-/// Whether a file of this name, in a data directory, is a snapshot, or was to be one of this node.
+/// Returns whether `name` is that of a snapshot, or of this node's temporary snapshot file.
 #[must_use]
 pub fn is_named(name: &str) -> bool {
     name == SNAPSHOT_TMP_NAME || snapshot_index(name).is_some()
@@ -91,31 +91,31 @@ pub fn list(disk: &dyn Disk) -> Result<Vec<SnapshotInfo>, SnapshotError> {
     Ok(found)
 }
 
-/// Removes a snapshot; the name is gone for good after the next sync of the directory.
+/// Removes a snapshot. The removal is durable after the next directory sync.
 ///
 /// # Errors
-/// The system refuses to.
+/// The file cannot be removed.
 pub fn remove(disk: &dyn Disk, info: &SnapshotInfo) -> Result<(), SnapshotError> {
     let name = snapshot_name(info.index);
     disk.remove(&name).map_err(|source| io_error(disk, "remove", &name, source))
 }
 
-/// Gives a damaged snapshot another name, so that nobody takes it for a sound one again.
+/// Renames a damaged snapshot with the suffix `.damaged`, so that it is not used again.
 ///
 /// # Errors
-/// The system refuses to.
+/// The file cannot be renamed.
 pub fn set_aside(disk: &dyn Disk, info: &SnapshotInfo) -> Result<(), SnapshotError> {
     let name = snapshot_name(info.index);
     let renamed = disk.rename(&name, &format!("{name}.damaged"));
     renamed.map_err(|source| io_error(disk, "rename", &name, source))
 }
 
-/// Removes what a crash has left of snapshots that were being written or received, and makes
-/// durable which ones are there: a crash can have left a name that the next one would take away.
-/// To be called at start, before anything else is done here.
+/// Removes temporary snapshot files left by a crash, and syncs the directory, because the crash may
+/// have left a rename that is not yet durable. Call this at startup, before any other function of
+/// this module.
 ///
 /// # Errors
-/// The system refuses to.
+/// An I/O operation failed.
 pub fn remove_strays(disk: &dyn Disk) -> Result<(), SnapshotError> {
     for name in [SNAPSHOT_TMP_NAME, INSTALL_TMP_NAME] {
         match disk.remove(name) {

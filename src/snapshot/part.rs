@@ -1,4 +1,4 @@
-//! Reading a snapshot in parts, for a member that gets it over the network.
+//! Reads a snapshot in parts, to send it over the network.
 
 use std::io;
 use std::sync::Arc;
@@ -13,16 +13,15 @@ use super::{SnapshotInfo, io_error, list};
 use crate::core::SnapshotPart;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile};
 
-/// How many snapshots are kept open: of several members and backups each may want another one.
+/// The maximum number of open snapshots. Members and backups may each be reading a different one.
 const OPEN_MAX: usize = 4;
 
-/// Reads parts of snapshots. A snapshot stays readable here while its parts are asked for, though
-/// its name may be gone: a newer one has taken its place, and a member must still get the end of
-/// what it has begun to take.
+/// Reads parts of snapshots. A file stays open while its parts are requested, so a transfer can
+/// finish even after a newer snapshot has replaced it.
 pub struct PartReader {
     disk: Arc<dyn Disk>,
     part_bytes: usize,
-    /// Those that were read lately, the last one at the end.
+    /// Recently read snapshots, least recently used first.
     open: Vec<Open>,
 }
 
@@ -30,16 +29,16 @@ struct Open {
     info: SnapshotInfo,
     /// The term of its last entry.
     term: Term,
-    /// What tells the file from others of the same index and length.
+    /// A fingerprint that distinguishes files with the same index and length.
     number: u64,
     file: Box<dyn ReadFile>,
 }
 
 impl PartReader {
-    /// Reads parts of `part_bytes`.
+    /// Creates a reader for parts of size `part_bytes`.
     ///
     /// # Panics
-    /// When these are no whole blocks.
+    /// If `part_bytes` is not a positive multiple of the block size.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, part_bytes: usize) -> PartReader {
         assert!(part_bytes > 0 && part_bytes.is_multiple_of(BLOCK_BYTES), "parts are whole blocks");
@@ -86,8 +85,7 @@ impl PartReader {
         })
     }
 
-    /// Nobody has asked for a part for a while: what was removed meanwhile gives its room on the
-    /// disk back.
+    /// Closes all files, to free the disk space of removed snapshots. Called after an idle period.
     pub fn rest(&mut self) {
         self.open.clear();
     }

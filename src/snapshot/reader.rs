@@ -1,4 +1,4 @@
-//! Reading a snapshot from its start to its end, a chunk at a time, with everything checked.
+//! Reads and verifies a snapshot sequentially, one chunk at a time.
 
 use std::collections::HashSet;
 
@@ -12,8 +12,8 @@ use crate::core::SnapshotHead;
 use crate::core::state::digest::{self, Sum};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile};
 
-/// Reads one snapshot, in the memory of one chunk. That no key stands there twice is not checked:
-/// that takes as much memory as the keys, and [`load`](super::load) does it.
+/// Reads a snapshot, holding one chunk in memory. Only [`load`](super::load) detects duplicate
+/// keys, because that needs memory for all keys.
 pub struct Reader<'a> {
     disk: &'a dyn Disk,
     name: &'a str,
@@ -24,13 +24,13 @@ pub struct Reader<'a> {
     cluster: ClusterId,
     head: SnapshotHead,
     sessions: HashSet<LogIndex>,
-    /// How many of the items so far are keys of clients.
+    /// The number of client keys read so far.
     keys: u64,
     /// What the items and sessions so far add to the hash of the state.
     sums: (Sum, Sum),
 }
 
-/// What a chunk holds: all of it was checked.
+/// The verified contents of a chunk.
 #[derive(Debug)]
 pub enum Chunk<'a> {
     /// Sessions.
@@ -49,7 +49,7 @@ pub enum Chunk<'a> {
     },
 }
 
-/// What a snapshot is about, and how much there is.
+/// A snapshot's metadata and totals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The last entry that it covers.
@@ -62,14 +62,14 @@ pub struct Summary {
     pub sessions: u64,
     /// Length of the file.
     pub bytes: u64,
-    /// Whose it is.
+    /// The cluster that it belongs to.
     pub cluster: ClusterId,
 }
 
-/// Checks every byte of a snapshot.
+/// Verifies every byte of a snapshot.
 ///
 /// # Errors
-/// The first thing that is wrong. With `cluster`, a snapshot of any other is wrong.
+/// The first fault in the file, or a cluster ID other than `cluster` (if given).
 pub fn verify(
     disk: &dyn Disk,
     name: &str,
@@ -89,11 +89,10 @@ pub fn verify(
 }
 
 impl<'a> Reader<'a> {
-    /// Begins to read a file, whatever its name is.
+    /// Opens a snapshot file with any name, and reads its head.
     ///
     /// # Errors
-    /// It can not be read, or does not begin as a snapshot does. With `cluster`, it belongs to
-    /// another one.
+    /// The file is unreadable, is not a snapshot, or does not belong to `cluster` (if given).
     pub fn open(
         disk: &'a dyn Disk,
         name: &'a str,
@@ -109,13 +108,13 @@ impl<'a> Reader<'a> {
         Ok(Reader { disk, name, file, sequence, buffer, cluster, head, sessions, keys: 0, sums })
     }
 
-    /// What the snapshot says of itself.
+    /// Returns the snapshot's metadata.
     #[must_use]
     pub fn head(&self) -> &SnapshotHead {
         &self.head
     }
 
-    /// Whose snapshot it is.
+    /// Returns the cluster that the snapshot belongs to.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster
@@ -127,10 +126,10 @@ impl<'a> Reader<'a> {
         self.sequence.offset()
     }
 
-    /// The next chunk; `None` when there was the last, and all is as it should be.
+    /// Returns the next chunk, or `None` once the end has been reached and verified.
     ///
     /// # Errors
-    /// The bytes are not what was written.
+    /// The file is unreadable or corrupt.
     pub fn next_chunk(&mut self) -> Result<Option<Chunk<'_>>, SnapshotError> {
         if self.sequence.has_ended() {
             return Ok(None);

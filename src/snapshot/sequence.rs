@@ -1,4 +1,4 @@
-//! The rules for the chunks of one file: what may follow what, and how a body is checked.
+//! Validates the order of a file's chunks and their bodies.
 
 use kvorum_protocol::LogIndex;
 
@@ -7,14 +7,14 @@ use crate::core::state::sessions::Session;
 use crate::core::state::store::EncodedItem;
 use crate::disk::BLOCK_BYTES;
 
-/// A chunk and where it stands.
+/// A chunk's header and location.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     /// Its number, from 0.
     pub chunk: u64,
     /// Where in the file it starts.
     pub offset: u64,
-    /// What it says of itself.
+    /// The decoded header.
     pub header: ChunkHeader,
 }
 
@@ -25,10 +25,10 @@ impl Place {
         padded_bytes(self.header.body_bytes as usize)
     }
 
-    /// The body of the chunk, whose bytes up to the end of the last block are `bytes`.
+    /// Verifies and returns the body. `bytes` is the whole chunk, including its padding.
     ///
     /// # Errors
-    /// They are not what was written.
+    /// The chunk is truncated or corrupt.
     pub fn body<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Fault> {
         let behind = bytes.get(CHUNK_HEADER_BYTES..).ok_or(Fault::Cut)?;
         let body_bytes = self.header.body_bytes as usize;
@@ -42,10 +42,10 @@ impl Place {
         Ok(body)
     }
 
-    /// Gives `each` the items in the body of this chunk, which was cut at `cut`.
+    /// Calls `each` for every item in the body. `cut` is the snapshot's index.
     ///
     /// # Errors
-    /// What is there is not what the header says; or what `each` says.
+    /// The body is invalid or does not match the header, or `each` fails.
     #[inline]
     pub fn items<'a>(
         &self,
@@ -64,10 +64,10 @@ impl Place {
         if body.is_empty() { Ok(()) } else { Err(Fault::Count("keys")) }
     }
 
-    /// The same for sessions.
+    /// Calls `each` for every session in the body.
     ///
     /// # Errors
-    /// As there.
+    /// As for `items`.
     pub fn sessions(
         &self,
         mut body: &[u8],
@@ -98,9 +98,9 @@ pub struct Sequence {
     file_bytes: u64,
     /// Where the next chunk starts, its number, and the header checksum of the one before.
     next: (u64, u64, u32),
-    /// Of the last chunk with items.
+    /// The last shard of the latest `Items` chunk.
     last_shard: u16,
-    /// What has come; the bytes too, once the last chunk has come.
+    /// The totals of the chunks so far.
     totals: Totals,
     has_ended: bool,
 }
@@ -125,31 +125,31 @@ impl Sequence {
         self.next.1
     }
 
-    /// Whether the last chunk has come.
+    /// Returns whether the last chunk has been read.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.has_ended
     }
 
-    /// What the headers add up to.
+    /// Returns the totals of the headers read so far.
     #[must_use]
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    /// The next header is there as a whole.
+    /// Checks that the file is long enough for the next header.
     ///
     /// # Errors
-    /// The file ends before.
+    /// The file is truncated.
     pub fn expect_header(&self) -> Result<(), Fault> {
         let end = self.offset() + CHUNK_HEADER_BYTES as u64;
         if end <= self.file_bytes { Ok(()) } else { Err(Fault::Cut) }
     }
 
-    /// The next header.
+    /// Validates the next header and advances past its chunk.
     ///
     /// # Errors
-    /// It can not come next.
+    /// The header is invalid or out of order.
     pub fn next(&mut self, header: &[u8; CHUNK_HEADER_BYTES]) -> Result<Place, Fault> {
         let (header, crc) = ChunkHeader::decode(header)?;
         let (offset, chunk, prev) = self.next;
@@ -183,10 +183,10 @@ impl Sequence {
         Ok(place)
     }
 
-    /// The body of the last chunk, when `keys` is what the first one says.
+    /// Checks the chunks read against the last chunk's `body` and the head's key count, `keys`.
     ///
     /// # Errors
-    /// There is not as much as they say.
+    /// A count does not match.
     pub fn check_totals(&self, body: &[u8], keys: u64) -> Result<(), Fault> {
         let said = Totals::decode(body).map_err(Fault::Body)?;
         let found = &self.totals;

@@ -1,4 +1,4 @@
-//! Writing a state that nobody changes meanwhile.
+//! Writes a snapshot of a state that is not modified concurrently.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::core::SnapshotHead;
 use crate::core::state::State;
 use crate::disk::Disk;
 
-/// What is handed to the writer at once.
+/// The number of bytes passed to the writer per call.
 const SLICE_BYTES: usize = 1 << 20;
 
-/// Writes the snapshot of `state` that `head` describes. `progress` hears how many keys were
+/// Writes the snapshot of `state` that `head` describes. `progress` receives the number of keys
 /// written.
 ///
 /// # Errors
-/// The system refuses an operation; there is no snapshot then.
+/// An I/O operation failed. No snapshot is created.
 pub fn write(
     disk: Arc<dyn Disk>,
     cluster: ClusterId,

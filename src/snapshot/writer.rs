@@ -1,4 +1,4 @@
-//! Writing a snapshot: chunk after chunk into a file that gets its name when it is whole.
+//! Writes a snapshot chunk by chunk to a temporary file, and renames it when complete.
 
 use std::io;
 use std::sync::Arc;
@@ -16,14 +16,13 @@ use crate::core::SnapshotHead;
 use crate::core::state::store::EncodedItem;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
 
-/// So many bytes are synced at once: little enough that a sync of the log does not wait long
-/// behind it.
+/// The number of bytes between syncs; small enough not to delay the log's syncs for long.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// Writes one snapshot. One thread drives it, which may be slow: it waits for the disk.
+/// Writes one snapshot. Its methods block on disk I/O.
 ///
-/// Dropped before [`finish`](SnapshotWriter::finish), or after an error, it removes what it has
-/// written. Older snapshots are never touched.
+/// The partial file is removed if the writer is dropped before [`finish`](SnapshotWriter::finish)
+/// succeeds. Older snapshots are never modified.
 pub struct SnapshotWriter {
     file: TemporaryFile,
     index: LogIndex,
@@ -35,7 +34,7 @@ pub struct SnapshotWriter {
     unsynced_bytes: u64,
 }
 
-/// A chunk that is being filled. The buffer begins with the room for its header.
+/// A chunk being filled. The buffer starts with space for the header.
 struct Chunk {
     kind: Kind,
     items: u32,
@@ -43,10 +42,10 @@ struct Chunk {
 }
 
 impl SnapshotWriter {
-    /// Begins the snapshot of this cluster that `head` describes.
+    /// Starts the snapshot of `cluster` that `head` describes.
     ///
     /// # Errors
-    /// The system refuses an operation.
+    /// An I/O operation failed.
     pub fn create(
         disk: Arc<dyn Disk>,
         cluster: ClusterId,
@@ -69,28 +68,22 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Adds `count` sessions, as [`Sessions::walk`] appends them: at most 4 MiB, and the session
-    /// that goes beyond.
-    ///
-    /// [`Sessions::walk`]: crate::core::state::sessions::Sessions::walk
+    /// Adds `count` sessions, encoded by `Sessions::walk`: at most 4 MiB plus one session.
     ///
     /// # Errors
-    /// The system refuses an operation.
+    /// An I/O operation failed.
     ///
     /// # Panics
-    /// When there are more bytes.
+    /// If `body` is larger than that.
     pub fn sessions(&mut self, count: u32, body: &[u8]) -> Result<(), SnapshotError> {
         assert!(body.len() <= SLICE_BYTES_MAX, "a slice of {} bytes", body.len());
         self.put(|writer| &mut writer.sessions, count, body)
     }
 
-    /// Adds `count` items, in any order, as [`Store::walk`] and [`Store::take_strays`] append them.
-    ///
-    /// [`Store::walk`]: crate::core::state::store::Store::walk
-    /// [`Store::take_strays`]: crate::core::state::store::Store::take_strays
+    /// Adds `count` items in any order, encoded by `Store::walk` or `Store::take_strays`.
     ///
     /// # Errors
-    /// The system refuses an operation.
+    /// An I/O operation failed.
     pub fn items(&mut self, count: u32, body: &[u8]) -> Result<(), SnapshotError> {
         if body.len() <= SLICE_BYTES_MAX {
             return self.put(Self::items_mut, count, body);
@@ -105,11 +98,10 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Nothing more comes: when this returns, the snapshot stands under its name, whole and
-    /// durable.
+    /// Completes the snapshot. On return it is durable under its final name.
     ///
     /// # Errors
-    /// The system refuses an operation.
+    /// An I/O operation failed.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
         for chunk in [Self::sessions_mut, Self::items_mut] {
             self.close(chunk)?;
@@ -200,7 +192,7 @@ impl Chunk {
         self.buffer.extend_from_slice(body);
     }
 
-    /// Fills the header in, and the last block up; returns the header's checksum.
+    /// Fills in the header and pads the last block. Returns the header's checksum.
     fn seal(&mut self, prev: u32) -> u32 {
         let body = &self.buffer.as_slice()[CHUNK_HEADER_BYTES..];
         let header = ChunkHeader {
@@ -234,8 +226,7 @@ pub(super) fn append_chunk(
     crc
 }
 
-/// A file that is written from its start to its end, and is gone when it is dropped before it got
-/// its name.
+/// A sequentially written file that is removed on drop unless it was published.
 pub(super) struct TemporaryFile {
     disk: Arc<dyn Disk>,
     name: &'static str,
@@ -250,7 +241,7 @@ impl TemporaryFile {
         let file = match disk.create_zeroed(name, 0) {
             Ok(file) => file,
             Err(source) => {
-                // It may be there in part.
+                // A partial file may exist.
                 let _ = disk.remove(name);
                 return Err(SnapshotError::Io { action: "create", path: disk.path(name), source });
             }
@@ -270,7 +261,7 @@ impl TemporaryFile {
         self.file.sync().map_err(|source| self.error("sync", source))
     }
 
-    /// Gives the file the name of the snapshot of this index: whole, and durable.
+    /// Syncs the file and durably renames it to the snapshot name for `index`.
     pub fn publish(mut self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
         self.sync()?;
         let name = snapshot_name(index);
@@ -278,8 +269,8 @@ impl TemporaryFile {
         renamed.map_err(|source| self.error("rename", source))?;
         self.is_published = true;
         self.disk.sync_dir().map_err(|source| {
-            // Nobody may rely on a name that a power cut may take away. Should this fail, too, then
-            // the next start makes the name durable before it relies on it.
+            // A power failure could undo the rename, so remove the file. If that fails too, the
+            // next start syncs the directory before relying on it.
             let _ = self.disk.remove(&name);
             self.error("sync the directory of", source)
         })?;
@@ -294,7 +285,7 @@ impl TemporaryFile {
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.is_published {
-            // What stays is removed at the next start.
+            // If this fails, the next start removes the file.
             let _ = self.disk.remove(self.name);
         }
     }

@@ -1,4 +1,4 @@
-//! A small authority, for those who have none: it signs certificates of nodes and of users.
+//! A minimal CA for deployments without one. It issues node and user certificates.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 
 pub use rcgen::Error as SigningError;
 
-/// Clocks differ: a certificate counts from so long before its making.
+/// Certificates are backdated by this much, to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// Signs certificates.
@@ -21,30 +21,29 @@ pub struct Authority {
 
 /// A certificate and its private key, both in PEM form.
 pub struct Certified {
-    /// What others may see.
+    /// The public certificate.
     pub certificate: String,
-    /// What nobody else may see.
+    /// The private key.
     pub key: String,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub enum Subject<'a> {
-    /// A node that is reached at these names and addresses. It is a client, too: of other nodes.
+    /// A node with these host names and IP addresses. It also acts as a client of other nodes.
     Node(&'a [String]),
     /// A user with this name.
     User(&'a str),
 }
 
-/// So many days from now.
+/// Returns a validity period that ends `days` from now and starts `CLOCK_SKEW` ago.
 #[must_use]
 pub fn days_from_now(days: u32) -> Range<SystemTime> {
     let now = SystemTime::now();
     now - CLOCK_SKEW..now + Duration::from_secs(86_400) * days
 }
 
-/// Whether clients can look for this name or address in a certificate, which may also have a name
-/// for all hosts of a domain.
+/// Returns whether `host` is a valid DNS name, wildcard name or IP address for a certificate.
 #[must_use]
 pub fn is_host(host: &str) -> bool {
     let name = host.strip_prefix("*.").unwrap_or(host);
@@ -52,10 +51,10 @@ pub fn is_host(host: &str) -> bool {
 }
 
 impl Authority {
-    /// A new one, with the certificate that clients and servers have to trust.
+    /// Creates a CA, and returns it with the certificate that clients and servers must trust.
     ///
     /// # Errors
-    /// None that is known of.
+    /// Key generation or signing fails, which is not expected.
     pub fn new(valid: Range<SystemTime>) -> Result<(Authority, Certified), SigningError> {
         let mut params = params(&[], "kvorum authority", valid)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -66,19 +65,19 @@ impl Authority {
         Ok((Authority { issuer: Issuer::new(params, key) }, certified))
     }
 
-    /// The one of these PEM texts.
+    /// Loads a CA from its certificate and key in PEM form.
     ///
     /// # Errors
-    /// They are not those of an authority.
+    /// The texts are not a valid CA certificate and key.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Authority, SigningError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Authority { issuer })
     }
 
-    /// Signs a certificate for a new key.
+    /// Generates a key and issues a certificate for it.
     ///
     /// # Errors
-    /// A name that no certificate can hold.
+    /// A name is not valid in a certificate.
     pub fn certify(
         &self,
         subject: Subject<'_>,

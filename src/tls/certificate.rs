@@ -11,10 +11,10 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
 
-/// A certificate that ends within this time is worth a word.
+/// A certificate that expires within this time causes a warning.
 const ENDS_SOON: Duration = Duration::from_secs(30 * 86_400);
 
-/// From when to when a certificate can be used.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     not_before: ASN1Time,
@@ -24,11 +24,11 @@ pub struct Validity {
 /// Why a certificate may not be usable now, or soon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
-    /// Its time has not come.
+    /// The certificate is not valid yet.
     NotYetValid(ASN1Time),
-    /// Its time is over.
+    /// The certificate has expired.
     Expired(ASN1Time),
-    /// It has so many days left.
+    /// The certificate expires in the given number of days.
     EndsSoon(ASN1Time, u64),
 }
 
@@ -62,13 +62,13 @@ impl Validity {
         }
     }
 
-    /// When it ends, in seconds since 1970.
+    /// Returns the expiry time as a Unix timestamp in seconds.
     #[must_use]
     pub fn ends_s(&self) -> u64 {
         u64::try_from(self.not_after.timestamp()).unwrap_or_default()
     }
 
-    /// Whether there is anything to say about it at `now`.
+    /// Returns a warning if the certificate is invalid at `now` or expires soon.
     #[must_use]
     pub fn concern(&self, now: SystemTime) -> Option<Concern> {
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -101,8 +101,8 @@ impl fmt::Display for Concern {
     }
 }
 
-/// Whom a certificate names: the common name of its subject, else its first DNS name or mail
-/// address.
+/// Returns the user that a certificate identifies: the subject's common name, or else its first DNS
+/// name or email address.
 #[must_use]
 pub fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
     let parsed = parse(certificate)?;

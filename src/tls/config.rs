@@ -1,4 +1,4 @@
-//! Files become configurations.
+//! Builds rustls configurations from PEM files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use super::tickets::Tickets;
 use super::trust::Trust;
 use super::verifier::{Remote, Verifier};
 
-/// Where systems keep the authorities that they trust, the most common first: Debian and Alpine,
-/// Red Hat, SUSE, the BSDs and macOS.
+/// The locations of system CA bundles, most common first: Debian and Alpine, Red Hat, SUSE, the
+/// BSDs and macOS.
 const SYSTEM_AUTHORITIES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -26,49 +26,49 @@ const SYSTEM_AUTHORITIES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// How many servers a client remembers, for quicker handshakes.
+/// The size of the client's session resumption cache.
 const REMEMBERED_SERVERS_MAX: usize = 64;
 
 /// A certificate with the key that belongs to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// The certificate, and behind it those that vouch for it.
+    /// The certificate, followed by its chain of intermediate CAs.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
 }
 
-/// What a server needs.
+/// The TLS files of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// What it shows.
+    /// The server's certificate and key.
     pub identity: Identity,
-    /// Whose certificates clients may show; `None`: they are not asked for one.
+    /// The CA file for client certificates. With `None`, none are requested.
     pub authority: Option<PathBuf>,
-    /// Whether they must.
+    /// Whether clients must present a certificate.
     pub requires_client_certificate: bool,
 }
 
-/// What a client needs.
+/// The TLS files of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ClientFiles {
-    /// Whose certificates servers have to show; `None`: of those that the system trusts.
+    /// The CA file for server certificates. With `None`, the system's CAs are used.
     pub authority: Option<PathBuf>,
     /// The certificate that is offered when a server asks for one, unless it is server-only.
     pub identity: Option<Identity>,
 }
 
-/// Cryptography by `ring`, which needs nothing to be built but a C compiler.
+/// Returns the `ring` crypto provider, which needs only a C compiler to build.
 #[expect(deprecated, reason = "it has no post-quantum algorithms, which is known")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
 impl ServerFiles {
-    /// Reads the files. What is of concern about the certificate is for the caller to tell.
+    /// Reads the files. The caller is responsible for warning about the returned validity period.
     ///
     /// # Errors
-    /// A file that cannot be used.
+    /// A file is unreadable or invalid.
     pub fn load(&self) -> Result<(Arc<ServerConfig>, Validity), FileError> {
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
@@ -92,7 +92,7 @@ impl ServerFiles {
         Ok((Arc::new(config), validity))
     }
 
-    /// All the files, for whoever looks whether they change.
+    /// Returns the paths of all files, for change detection.
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
         paths(Some(&self.identity), self.authority.as_ref())
     }
@@ -141,7 +141,7 @@ impl Identity {
     /// Reads both files, and checks that they belong together.
     pub(super) fn load(&self, role: Role) -> Result<(CertifiedKey, Validity), FileError> {
         let (chain, key) = (files::certificates(&self.certificate)?, files::key(&self.key)?);
-        // `CertifiedKey::from_der` would refuse version 1, which only the other side has to judge.
+        // `CertifiedKey::from_der` would reject X.509 version 1, but that is the peer's decision.
         let own = parse(&chain[0]).ok_or_else(|| Fault::Malformed.at(&self.certificate))?;
         let key = provider().key_provider.load_private_key(key).map_err(|_| {
             let kind = key_type(&own).map_or_else(

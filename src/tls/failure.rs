@@ -8,13 +8,13 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherErr
 
 use super::defect::Defective;
 
-/// An error of TLS itself, not of its socket. In an [`io::Error`] of kind `InvalidData` it says
-/// what it says here.
+/// A TLS protocol error, as opposed to a socket error. It converts to an [`io::Error`] of kind
+/// `InvalidData` with the same message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure(Error);
 
 impl Failure {
-    /// Whether the other side has said something that is not TLS.
+    /// Returns whether the other side sent data that is not TLS.
     #[must_use]
     pub fn is_no_tls(&self) -> bool {
         matches!(self.0, Error::InvalidMessage(InvalidMessage::InvalidContentType))
@@ -111,7 +111,7 @@ fn words(error: &dyn fmt::Debug) -> String {
     words
 }
 
-/// A name in a certificate for a person, who is given `DnsName("localhost")` or `IpAddress(0::1)`.
+/// Extracts the plain name from debug output such as `DnsName("localhost")` or `IpAddress(0::1)`.
 fn plain(name: &str) -> String {
     let inner = name.split_once('(').and_then(|(_, inner)| inner.strip_suffix(')'));
     let inner = inner.unwrap_or(name).trim_matches('"');
@@ -121,7 +121,7 @@ fn plain(name: &str) -> String {
 /// Describes an alert that the other side has sent.
 fn refusal(alert: AlertDescription, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let why = match alert {
-        // The latter when it trusts another authority of the same name.
+        // The other side sends `DecryptError` if it trusts a different CA with the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "it does not trust the certificate authority of our certificate"
         }

@@ -1,4 +1,4 @@
-//! PEM files.
+//! Reads certificates and keys from PEM files.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::failure::Failure;
 
-/// More is something else. The authorities of a whole system take a quarter of a megabyte.
+/// The maximum size of a PEM file. A system's whole CA bundle takes about 250 kB.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
 /// Why a file cannot be used. Displays as one line.
@@ -26,7 +26,7 @@ pub(super) enum Fault {
     Read(io::Error),
     Long,
     Empty,
-    /// There is nothing of what is wanted in it.
+    /// The file contains no item of the wanted type.
     Lacks(Wanted),
     /// The key is encrypted with a passphrase.
     Encrypted,
@@ -34,10 +34,10 @@ pub(super) enum Fault {
     Broken,
     /// The PEM text does not contain an X.509 certificate that can be parsed.
     Malformed,
-    /// The key is for another certificate, that of this file.
+    /// The key does not match the certificate in the given file.
     OtherKey(PathBuf),
     Unusable(Failure),
-    /// The other nodes would not believe the certificate.
+    /// The other nodes would reject the certificate.
     Refused(Failure),
 }
 
@@ -113,7 +113,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Fault> {
     }
 }
 
-/// A certificate and those that vouch for it, at least one.
+/// Reads a non-empty certificate chain.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(path).map_err(|fault| fault.at(path))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
@@ -140,7 +140,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
 /// The change time also moves when a file that could not be read gets other permissions.
 pub type FileStamp = Option<(u64, i64, i64, u64)>;
 
-/// Those of some files, as they are now.
+/// Returns the current stamps of these files.
 pub fn stamps<'a>(paths: impl Iterator<Item = &'a Path>) -> Vec<FileStamp> {
     let stamp = |path| {
         let file = fs::metadata(path).ok()?;

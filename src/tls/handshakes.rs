@@ -1,22 +1,22 @@
-//! How many handshakes go on at once in a thread that has other things to do.
+//! Limits the TLS handshake work per iteration of an event loop.
 
-/// Connections whose handshake goes on in one turn. That takes some tenths of a millisecond for
-/// each, and everybody waits for it.
+/// The number of handshakes advanced per iteration. Each takes a few hundred microseconds, during
+/// which all other connections wait.
 const PER_TURN: usize = 4;
 
-/// Those that are left in this turn; none before the first one begins.
+/// The handshake budget of the current iteration; zero before the first.
 #[derive(Debug, Default)]
 pub struct Handshakes {
     left: usize,
 }
 
 impl Handshakes {
-    /// Another turn has begun.
+    /// Resets the budget for a new iteration.
     pub fn begin_turn(&mut self) {
         self.left = PER_TURN;
     }
 
-    /// Whether one more may go on in this turn.
+    /// Takes one handshake from the budget. Returns false if the budget is exhausted.
     pub fn take(&mut self) -> bool {
         let left = self.left.checked_sub(1);
         self.left = left.unwrap_or_default();

@@ -21,7 +21,7 @@ use super::session::Session;
 use super::trust::Trust;
 use super::verifier::{Remote, Verifier};
 
-/// What a node needs for TLS with the others, whoever calls.
+/// The TLS configurations for inbound and outbound peer connections.
 #[derive(Clone, Debug)]
 pub struct MemberConfigs {
     accepting: Arc<ServerConfig>,
@@ -29,10 +29,10 @@ pub struct MemberConfigs {
 }
 
 impl MemberConfigs {
-    /// Reads the files: what the node shows, and whose certificates it believes.
+    /// Reads the node's certificate and key, and the CA file.
     ///
     /// # Errors
-    /// A file that cannot be used, or a certificate that the other nodes would refuse.
+    /// A file is unreadable or invalid, or the other nodes would reject the certificate.
     pub fn load(identity: &Identity, authority: &Path) -> Result<MemberConfigs, FileError> {
         let provider = provider();
         let verifier = Arc::new(Verifier { trust: Trust::load(authority)?, remote: Remote::Peer });
@@ -45,7 +45,7 @@ impl MemberConfigs {
         let builder =
             builder.expect("ring has TLS 1.3").with_client_cert_verifier(verifier.clone());
         let mut accepting = builder.with_cert_resolver(certified.clone());
-        // Connections are few: each shows its certificate anew.
+        // Peer connections are few, so disable resumption and verify the certificate each time.
         accepting.session_storage = Arc::new(NoServerSessionStorage {});
         accepting.send_tls13_tickets = 0;
         let builder = ClientConfig::builder_with_provider(provider);
@@ -58,18 +58,18 @@ impl MemberConfigs {
         Ok(MemberConfigs { accepting: Arc::new(accepting), dialing: Arc::new(dialing) })
     }
 
-    /// For a connection that another node has made.
+    /// Creates a session for an inbound peer connection.
     ///
     /// # Errors
-    /// None that loaded files bring about.
+    /// Not expected with a loaded configuration.
     pub fn accept(&self) -> Result<Session, Failure> {
         Session::server(&self.accepting)
     }
 
-    /// For a connection to another node.
+    /// Creates a session for an outbound peer connection.
     ///
     /// # Errors
-    /// None that loaded files bring about.
+    /// Not expected with a loaded configuration.
     pub fn dial(&self) -> Result<Session, Failure> {
         // A name has to be given, and is neither sent nor compared.
         Session::client(&self.dialing, "node")

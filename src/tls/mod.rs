@@ -1,8 +1,8 @@
-//! TLS 1.2 and 1.3 without a socket, a thread or a runtime, for servers and clients alike.
+//! TLS 1.2 and 1.3 for servers and clients. This module owns no sockets, threads or async runtime.
 //!
-//! [`ServerFiles::load`] and [`ClientFiles::load`] make configurations of PEM files; a [`Session`]
-//! is one connection. It is used like the socket that it stands before, be that one that waits or
-//! one that does not:
+//! [`ServerFiles::load`] and [`ClientFiles::load`] build configurations from PEM files. A
+//! [`Session`] holds one connection's state, and is used like the underlying socket, which may be
+//! blocking or non-blocking:
 //!
 //! ```no_run
 //! use std::io::Write as _;

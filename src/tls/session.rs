@@ -1,4 +1,4 @@
-//! One connection's TLS.
+//! The TLS state of one connection.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -10,46 +10,44 @@ use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerCon
 use super::certificate::user_of;
 use super::failure::Failure;
 
-/// So many bytes are accepted beyond what the socket takes: four records, which leave with one
-/// system call.
+/// The maximum number of bytes buffered for sending: four records, sent with one system call.
 pub const UNSENT_BYTES_MAX: usize = 64 << 10;
 
-/// What a session takes besides what waits in it: keys, and room for a small record.
+/// The memory of a session without buffered data: its keys and space for a small record.
 pub const SESSION_BYTES: usize = 12 << 10;
 
-/// TLS on one connection, at either end. Used like a socket, with the socket as an argument: what
-/// that says, such as `WouldBlock`, is said here, too. The handshake needs no call of its own:
-/// reading goes on with it, and what is written before its end leaves behind it.
+/// Either end of a TLS connection. Its methods take the socket as an argument and pass on its
+/// errors, such as `WouldBlock`. Reads drive the handshake, and data written during the handshake
+/// is sent after it.
 ///
-/// Closed in order means that [`read`](Session::read) answers 0. An end without the words for it,
-/// which anybody on the way can bring about, is an error of kind `UnexpectedEof`.
+/// [`read`](Session::read) returns 0 after a clean shutdown. An EOF without `close_notify`, which
+/// an on-path attacker can cause, is an `UnexpectedEof` error.
 pub struct Session {
     connection: Connection,
-    /// What was read of the socket before it was known that this is TLS.
+    /// Bytes read from the socket before the protocol was detected as TLS.
     received: Vec<u8>,
     /// The last read of the socket has filled its buffer.
     socket_has_more: bool,
-    /// Something was decrypted and did not fit into the buffer, or the end waits behind it.
+    /// Decrypted data did not fit in the caller's buffer, or an EOF is pending.
     has_unread: bool,
-    /// Bytes that were accepted and not sent, as far as that is known: the last record may be
-    /// longer.
+    /// An estimate of the bytes accepted but not yet sent. The last record may be longer.
     unsent_bytes: usize,
 }
 
 impl Session {
-    /// The server's end.
+    /// Creates a server session.
     ///
     /// # Errors
-    /// None that a loaded configuration brings about.
+    /// Not expected with a loaded configuration.
     pub fn server(config: &Arc<ServerConfig>) -> Result<Session, Failure> {
         Ok(Session::new(ServerConnection::new(Arc::clone(config))?.into()))
     }
 
-    /// The client's end. The server has to show a certificate for `host`: a name or an address, an
-    /// IPv6 one with or without brackets.
+    /// Creates a client session. The server's certificate must match `host`, which is a DNS name or
+    /// an IP address. Brackets around an IPv6 address are optional.
     ///
     /// # Errors
-    /// A host that is neither.
+    /// `host` is neither a valid name nor an address.
     pub fn client(config: &Arc<ClientConfig>, host: &str) -> Result<Session, Failure> {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(bare.to_owned())
@@ -63,25 +61,25 @@ impl Session {
         Session { connection, received, socket_has_more: false, has_unread: false, unsent_bytes: 0 }
     }
 
-    /// The same for a socket of which `received` was read already.
+    /// Supplies bytes that were already read from the socket.
     #[must_use]
     pub fn after(self, received: &[u8]) -> Session {
         Session { received: received.to_vec(), ..self }
     }
 
-    /// Receives at least a byte: 0 is the end. Goes on with the handshake, for which it may have
-    /// to send. `WouldBlock` comes from the socket, which is empty then.
+    /// Reads at least one byte, or returns 0 at EOF. Also drives the handshake, which may write to
+    /// the socket. `WouldBlock` means that the socket is drained.
     ///
     /// # Errors
-    /// Those of the socket; `UnexpectedEof`; or a [`Failure`], of which the other side is told.
+    /// A socket error, `UnexpectedEof`, or a [`Failure`], for which an alert is sent.
     pub fn read<S: Read + Write>(&mut self, socket: &mut S, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.connection.reader().read(into) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // What is left over, or the end.
+                // Buffered plaintext, or EOF.
                 other => {
                     self.look_for_unread();
-                    // It was not asked, and may have got more since it was.
+                    // The socket was not read, and may have received more data.
                     self.socket_has_more = matches!(other, Ok(1..));
                     self.has_unread &= self.socket_has_more;
                     return other;
@@ -89,7 +87,7 @@ impl Session {
             }
             self.socket_has_more = false;
             if self.is_handshaking() {
-                // A client speaks first.
+                // The client sends the first handshake message.
                 self.flush_if_possible(socket)?;
             }
             let count = match self.received.is_empty() {
@@ -98,7 +96,7 @@ impl Session {
             };
             self.socket_has_more = count == into.len();
             let plain = self.decrypt(into, count);
-            // An answer of the handshake, or why it has failed.
+            // Send any handshake response or alert.
             let flushed = self.flush_if_possible(socket);
             match plain? {
                 0 => flushed?,
@@ -129,12 +127,12 @@ impl Session {
     fn decrypt(&mut self, bytes: &mut [u8], count: usize) -> io::Result<usize> {
         let (mut taken, mut plain) = (0, 0);
         loop {
-            // With nothing to read it notes the end.
+            // An empty input signals EOF to rustls.
             let read = self.connection.read_tls(&mut &bytes[taken..count])?;
             taken += read;
             self.connection.process_new_packets().map_err(Failure::from)?;
-            // A record is longer than what is in it, so this overtakes nothing that is unread, and
-            // leaves no more than one record behind.
+            // A record is longer than its plaintext, so this overwrites no unread ciphertext and
+            // leaves at most one record buffered.
             if plain < taken {
                 let read = self.connection.reader().read(&mut bytes[plain..taken]);
                 plain += read.unwrap_or_default();
@@ -145,20 +143,20 @@ impl Session {
         }
     }
 
-    /// Sends: answers how much was accepted, of which some may wait here for
-    /// [`flush`](Session::flush). `WouldBlock`: the socket takes no more, or, before the end of the
-    /// handshake, [`UNSENT_BYTES_MAX`] wait for that: read, then.
+    /// Writes plaintext and returns the number of bytes accepted, some of which may stay buffered
+    /// until [`flush`](Session::flush). `WouldBlock` means that the socket is full, or that
+    /// [`UNSENT_BYTES_MAX`] bytes are waiting for the handshake, which `read` advances.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// A socket error.
     pub fn write<S: Write>(&mut self, socket: &mut S, plain: &[u8]) -> io::Result<usize> {
         self.write_vectored(socket, &[IoSlice::new(plain)])
     }
 
-    /// The same with several pieces, one behind the other.
+    /// Like `write`, but takes several buffers.
     ///
     /// # Errors
-    /// As there.
+    /// A socket error.
     pub fn write_vectored<S: Write>(
         &mut self,
         socket: &mut S,
@@ -180,10 +178,10 @@ impl Session {
         }
     }
 
-    /// Sends what waits. `WouldBlock`: not all of it.
+    /// Sends buffered data.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// A socket error, including `WouldBlock` if data remains.
     pub fn flush<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         while self.connection.wants_write() {
             match self.connection.write_tls(socket) {
@@ -199,44 +197,43 @@ impl Session {
         Ok(())
     }
 
-    /// Says that nothing more will be sent, as soon as it is flushed. Only then may the socket be
-    /// closed.
+    /// Queues a `close_notify` alert. Flush it before closing the socket.
     pub fn close(&mut self) {
         self.connection.send_close_notify();
     }
 
-    /// Whether it is not known yet that the other side is who it should be.
+    /// Returns whether the handshake is incomplete, so the other side is not yet authenticated.
     #[must_use]
     pub fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// Whether something waits for the socket to take it.
+    /// Returns whether data is waiting for the socket to become writable.
     #[must_use]
     pub fn wants_write(&self) -> bool {
         self.connection.wants_write()
     }
 
-    /// Whether the next read may bring something that no event of the socket will tell of: the last
-    /// one has filled its buffer.
+    /// Returns whether the next read may return data without a new readiness event, because the
+    /// last read filled its buffer.
     #[must_use]
     pub fn has_more(&self) -> bool {
         self.socket_has_more || self.has_unread
     }
 
-    /// Whether the next read brings something without the socket.
+    /// Returns whether the next read can complete without reading the socket.
     #[must_use]
     pub fn has_unread(&self) -> bool {
         self.has_unread
     }
 
-    /// Bytes that were accepted and wait here.
+    /// Returns the number of bytes accepted but not yet sent.
     #[must_use]
     pub fn unsent_bytes(&self) -> usize {
         self.unsent_bytes
     }
 
-    /// Whom the certificate of the other side names, if it has shown one that is trusted.
+    /// Returns the user named by the other side's certificate, if it presented a trusted one.
     #[must_use]
     pub fn user(&self) -> Option<String> {
         self.connection.peer_certificates()?.first().and_then(user_of)

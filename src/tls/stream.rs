@@ -1,4 +1,4 @@
-//! A socket that speaks TLS, or does not.
+//! A socket with optional TLS.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::AsFd;
@@ -7,11 +7,11 @@ use rustix::buffer::spare_capacity;
 
 use super::Session;
 
-/// TLS needs its room filled with zeros first, also when little comes.
+/// Caps a TLS read, whose buffer must be zeroed first even if little data arrives.
 const SECURED_READ_BYTES: usize = 128 << 10;
 
-/// A socket, and the TLS on it if there is any. Used like the socket itself; flushed, too, when the
-/// system takes more again.
+/// A socket with an optional TLS session. Use it like the socket, but also flush it when the socket
+/// becomes writable.
 #[derive(Debug)]
 pub struct Stream<S> {
     socket: S,
@@ -19,20 +19,20 @@ pub struct Stream<S> {
 }
 
 impl<S> Stream<S> {
-    /// A socket on which this session begins; `None`: it stays as it is.
+    /// Wraps a socket. With `None`, the stream is plaintext.
     pub fn new(socket: S, session: Option<Session>) -> Stream<S> {
         Stream { socket, session: session.map(Box::new) }
     }
 
-    /// The same on the socket that `change` makes of this one.
+    /// Converts the socket with `change`, keeping the session.
     ///
     /// # Errors
-    /// Those of `change`.
+    /// `change` fails.
     pub fn try_map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Stream<T>> {
         Ok(Stream { socket: change(self.socket)?, session: self.session })
     }
 
-    /// Begins TLS on a socket that has said nothing yet.
+    /// Starts TLS on a socket that has not been used yet.
     pub fn secure(&mut self, session: Session) {
         self.session = Some(Box::new(session));
     }
@@ -42,7 +42,7 @@ impl<S> Stream<S> {
         &self.socket
     }
 
-    /// The socket, unless TLS is on it: what is written there arrives as it is.
+    /// Returns the socket for direct writes, or `None` if TLS is active.
     pub fn plain_socket(&self) -> Option<&S> {
         self.session.is_none().then_some(&self.socket)
     }
@@ -52,30 +52,30 @@ impl<S> Stream<S> {
         &mut self.socket
     }
 
-    /// The TLS on it.
+    /// Returns the TLS session, if any.
     pub fn session(&self) -> Option<&Session> {
         self.session.as_deref()
     }
 
-    /// Whether a read may bring something that no event of the socket will tell of, though the last
-    /// one has not filled its buffer.
+    /// Returns whether a read may return data without a new readiness event, even though the last
+    /// read did not fill its buffer.
     pub fn has_more(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.has_more())
     }
 
-    /// Bytes that were written and wait here.
+    /// Returns the number of bytes buffered in the TLS session.
     pub fn unsent_bytes(&self) -> usize {
         self.session.as_ref().map_or(0, |session| session.unsent_bytes())
     }
 
-    /// Says in TLS that nothing more will be written, as soon as it is flushed.
+    /// Queues a TLS `close_notify` alert for the next flush.
     pub fn close(&mut self) {
         if let Some(session) = &mut self.session {
             session.close();
         }
     }
 
-    /// Whether something that was written waits for the socket to take it.
+    /// Returns whether buffered data is waiting for the socket to become writable.
     pub fn wants_write(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.wants_write())
     }

@@ -11,7 +11,7 @@ use super::certificate::{Role, declares, parse};
 use super::defect::Defect;
 use super::trust::{Trust, is_signed};
 
-/// Who is on the other side.
+/// The role of the other side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remote {
     /// A server, whose certificate must match the host name.
