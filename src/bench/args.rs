@@ -188,8 +188,8 @@ pub struct Args {
 }
 
 impl Args {
-    /// The two sides of a comparison, each as if it were measured alone. What only one protocol has
-    /// is asked of the side that speaks it.
+    /// Returns the arguments for each side of a comparison. A protocol-specific option applies only
+    /// to a side that uses that protocol.
     pub(crate) fn sides(&self) -> [Args; 2] {
         let side = |servers: &[String], server_pid: &[u32], protocol| Args {
             servers: servers.to_vec(),
@@ -203,7 +203,7 @@ impl Args {
         [side(&self.servers, &self.server_pid, a), side(&self.beside, &self.beside_pid, b)]
     }
 
-    /// What is spoken with either side; the same twice where there is only one.
+    /// Returns the protocol of each side. Both are equal unless `--beside-protocol` is set.
     pub(crate) fn protocols(&self) -> [Protocol; 2] {
         [self.protocol, self.beside_protocol.unwrap_or(self.protocol)]
     }
@@ -250,7 +250,7 @@ impl Distribution {
     }
 }
 
-/// How many voters a read consults; there is no `all` for reads.
+/// Parses a read quorum, for which `all` is not allowed.
 fn read_quorum(word: &str) -> Result<Quorum, &'static str> {
     match word.parse()? {
         Quorum::All => Err("is not 'majority' or a number of voters"),

@@ -1,5 +1,5 @@
-//! Two sides that get the same work in turns, A B B A and so on: a machine whose speed drifts does
-//! the same to both.
+//! Compares two sides by running the same workload alternately (A B B A and so on), so that drift
+//! in the machine's speed affects both equally.
 
 use super::comparison::{Comparison, NAMES, Turn};
 use super::report::Report;
@@ -9,10 +9,10 @@ use super::{Args, BenchError, check_protocols};
 /// The flags that name the servers of A and of B.
 const FLAGS: [&str; 2] = ["--servers", "--beside"];
 
-/// Connects to both sides, fills both if that is asked for, and measures them round by round.
+/// Connects to both sides, preloads them if requested, and measures them round by round.
 ///
 /// # Errors
-/// Also when a single request fails: what is compared then is not the same work.
+/// Even a single failed request is an error, because the sides would then do different work.
 pub(crate) fn compare(args: &Args) -> Result<Comparison, BenchError> {
     check_protocols(args)?;
     let alone = args.sides();

@@ -1,7 +1,7 @@
-//! One cluster as a whole: who leads, who answers, and new connections in place of broken ones.
+//! Tracks a cluster's leader and live servers, and replaces broken connections.
 //!
-//! A thread for each server asks it for its STATUS, one more opens connections: the engine's own
-//! thread never waits for a server that may be gone.
+//! One thread per server polls its STATUS, and another opens connections, so the engine's thread
+//! never blocks on an unreachable server.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -18,10 +18,10 @@ use super::{BenchError, Protocol};
 use crate::client::greeting::Home;
 use crate::client::{self, Reply};
 
-/// Between two questions to a server.
+/// The interval between STATUS requests to a server.
 const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A server that does not answer for so long is taken for dead.
+/// A server that does not reply within this time is considered down.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a new connection may take.
@@ -30,47 +30,47 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the cluster may take to have a leader before the run.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a connection is for.
+/// The role of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Which requests it takes.
+    /// The kinds of requests that it sends.
     pub(crate) part: Part,
-    /// Reads alone: the server, by its number on the command line, that it is for while that
-    /// server lives.
+    /// For a read-only connection, the command-line index of the server to use while that server is
+    /// up.
     pub(crate) home: usize,
 }
 
-/// The leader, as it says itself.
+/// A server that reports itself as the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Leader {
     /// Its number on the command line.
     pub(crate) server: usize,
-    /// Since when.
+    /// Its term.
     pub(crate) term: u64,
 }
 
-/// What the servers say.
+/// The latest status of all servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
     /// By their number on the command line.
     servers: Vec<Server>,
 }
 
-/// What one server says.
+/// The latest status of one server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Server {
     is_alive: bool,
-    /// The term in which it leads, if it does.
+    /// Its term, if it is the leader.
     leads_in: Option<u64>,
 }
 
 impl View {
-    /// Who leads in the latest term. One that was cut off may take itself for the leader still.
+    /// Returns the leader with the highest term, since a partitioned leader may be stale.
     pub(crate) fn leader(&self) -> Option<Leader> {
         let leaders = self.servers.iter().enumerate().filter(|(_, said)| said.is_alive);
         let leaders =
             leaders.filter_map(|(server, said)| Some(Leader { server, term: said.leads_in? }));
-        // A node that has two addresses goes by the one that was given.
+        // For a node with two addresses, prefer the one from the command line.
         leaders.rev().max_by_key(|leader| leader.term)
     }
 
@@ -79,7 +79,7 @@ impl View {
         self.servers[server].is_alive
     }
 
-    /// Which server a connection should lead to; `None` when there is none now.
+    /// Returns the server that a connection should use, or `None` if none is available.
     pub(crate) fn target(&self, place: Place) -> Option<usize> {
         match place.part {
             Part::All | Part::Writes => self.leader().map(|leader| leader.server),
@@ -92,16 +92,16 @@ impl View {
     }
 }
 
-/// A new connection, or why there is none.
+/// The result of a connection attempt.
 pub(crate) struct Opened {
-    /// The connection of the engine that it is for.
+    /// The index of the engine's connection to replace.
     pub(crate) index: usize,
-    /// Where it leads.
+    /// The index of the server.
     pub(crate) server: usize,
     pub(crate) connection: Result<Connection, BenchError>,
 }
 
-/// The threads that keep an eye on a cluster; they end when this is dropped.
+/// A handle to the threads that monitor a cluster. They exit when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     addresses: Vec<SocketAddr>,
@@ -111,7 +111,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts to watch, and waits until a server leads.
+    /// Starts monitoring, and waits until there is a leader.
     ///
     /// # Errors
     /// [`BenchError::NoLeader`].
@@ -133,13 +133,13 @@ impl Cluster {
             if Instant::now() >= deadline {
                 return Err(BenchError::NoLeader);
             }
-            // The threads that watch look no more often.
+            // The view is not updated more often than this.
             thread::sleep(WATCH_INTERVAL);
         }
         Ok(cluster)
     }
 
-    /// What is known now.
+    /// Returns a copy of the current view.
     pub(crate) fn view(&self) -> View {
         lock(&self.view).clone()
     }
@@ -154,7 +154,7 @@ impl Cluster {
         self.addresses[server]
     }
 
-    /// Asks for a new connection; it comes with [`opened`](Cluster::opened).
+    /// Requests a new connection, which [`opened`](Cluster::opened) later returns.
     pub(crate) fn order(&self, index: usize, server: usize) {
         self.orders.send((index, server)).expect("the thread lives as long as this");
     }
@@ -180,7 +180,7 @@ fn open_as_ordered(
     }
 }
 
-/// Asks one server until nobody wants to know any more.
+/// Polls one server's status until the view is dropped.
 fn watch(view: &Weak<Mutex<View>>, server: usize, address: &str, home: &Home) {
     let mut connection = None;
     loop {
@@ -208,7 +208,7 @@ fn ask(connection: &mut Option<client::Connection>, address: &str, home: &Home) 
     }
 }
 
-/// The term in which the node of this STATUS line leads.
+/// Returns the term from a STATUS line, if the node is the leader.
 fn leads_in(status: &str) -> Option<u64> {
     let value = |name| {
         let pairs = status.split(' ').filter_map(|pair| pair.split_once('='));
@@ -217,7 +217,7 @@ fn leads_in(status: &str) -> Option<u64> {
     if value("role") == Some("leader") { value("term")?.parse().ok() } else { None }
 }
 
-/// Whoever panicked with the lock has left a view as good as any.
+/// Locks the view, ignoring poisoning: a panic cannot leave it inconsistent.
 fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
     view.lock().unwrap_or_else(PoisonError::into_inner)
 }

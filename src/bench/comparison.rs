@@ -1,4 +1,4 @@
-//! What two sides are to each other, for people and for programs.
+//! The comparison of two sides, as text and as JSON.
 
 use std::fmt;
 
@@ -7,47 +7,47 @@ use serde_json::{Value, json};
 use super::Args;
 use super::report::{data, load, thousands};
 
-/// What the sides are called.
+/// The names of the sides.
 pub(crate) const NAMES: [&str; 2] = ["A", "B"];
 
-/// What sides are compared by.
+/// The metrics used to compare sides.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figures {
-    /// Requests that did not fail.
+    /// Successful requests per second.
     pub(crate) per_second: f64,
-    /// Latencies of these, in microseconds.
+    /// The p50 latency of successful requests, in microseconds.
     pub(crate) p50_us: f64,
-    /// As `p50_us`.
+    /// The p99 latency of successful requests, in microseconds.
     pub(crate) p99_us: f64,
     /// CPU time of the servers for each request, in microseconds, where it can be read.
     pub(crate) cpu_us: Option<f64>,
 }
 
-/// What one side did in one round.
+/// One side's results in one round.
 #[derive(Debug)]
 pub(crate) struct Turn {
     pub(crate) figures: Figures,
-    /// All that a run alone prints.
+    /// The full JSON report, as for a standalone run.
     pub(crate) report: Value,
 }
 
-/// The rounds of two sides, and what they come down to.
+/// The results of all rounds, and their summary.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     sides: [Args; 2],
     rounds: Vec<[Turn; 2]>,
     medians: [Figures; 2],
-    /// Of A to B in the same round.
+    /// The per-round ratios A / B of throughput.
     rates: Spread,
-    /// As `rates`.
+    /// The per-round ratios A / B of server CPU time.
     cpu: Option<Spread>,
 }
 
 impl Comparison {
-    /// Compares the sides of which this was asked.
+    /// Summarizes the rounds.
     ///
     /// # Panics
-    /// Without any round.
+    /// If `rounds` is empty.
     pub(crate) fn new(sides: [Args; 2], rounds: Vec<[Turn; 2]>) -> Comparison {
         let figures = |[a, b]: &[Turn; 2]| [a.figures, b.figures];
         let figures: Vec<[Figures; 2]> = rounds.iter().map(figures).collect();
@@ -107,7 +107,7 @@ impl fmt::Display for Comparison {
     }
 }
 
-/// Each figure by itself.
+/// Returns the median of each metric separately.
 fn medians<'a>(rounds: impl Iterator<Item = &'a Figures> + Clone) -> Figures {
     let median = |figure: fn(&Figures) -> f64| Spread::of(rounds.clone().map(figure).collect());
     let cpu: Option<Vec<f64>> = rounds.clone().map(|figures| figures.cpu_us).collect();
@@ -119,10 +119,10 @@ fn medians<'a>(rounds: impl Iterator<Item = &'a Figures> + Clone) -> Figures {
     }
 }
 
-/// The middle of some figures, or between the two in the middle.
+/// Returns the median, which for an even count is the mean of the two middle values.
 ///
 /// # Panics
-/// Without any figure.
+/// If `figures` is empty.
 pub fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
     let mut figures: Vec<f64> = figures.into_iter().collect();
     figures.sort_by(f64::total_cmp);
@@ -134,7 +134,7 @@ pub fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
-/// The middle of some figures, and how far they are apart.
+/// The median, minimum and maximum of some values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Spread {
     median: f64,

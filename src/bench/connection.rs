@@ -23,31 +23,31 @@ use crate::tls::Stream;
 /// The most bytes of one reply. The limit of the servers is far below.
 const REPLY_BYTES_MAX: usize = 256 << 20;
 
-/// A whole window of replies comes with one read while it is below this.
+/// The read size. A pipeline window's replies arrive in one read if they are smaller.
 const INPUT_BYTES: usize = 256 << 10;
 
-/// Requests are encoded until there are so many bytes, and then sent while they are in the cache.
+/// Requests are sent in portions of this size, while they are still in the CPU cache.
 const PORTION_BYTES: usize = 128 << 10;
 
-/// A socket that waits.
+/// A blocking socket.
 type Waiting = Stream<std::net::TcpStream>;
 
-/// Whether a connection is to be used.
+/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// It is.
+    /// In use.
     Up,
-    /// Replies are taken and nothing is sent; nanoseconds of the engine's clock.
+    /// Receives replies but sends nothing. Times are in nanoseconds of the engine's clock.
     Paused {
         /// When that began.
         since_ns: u64,
     },
     /// It is lost, and should be replaced.
     Down {
-        /// Not before then.
+        /// The earliest time to reconnect.
         until_ns: u64,
     },
-    /// Another one is on its way.
+    /// A replacement is being opened.
     Opening,
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum State {
 pub(crate) enum Queued {
     /// One of the workload.
     Request { kind: Kind, key: u32, id: u32 },
-    /// The WAIT behind a window.
+    /// The WAIT after a pipeline window.
     Wait { replicas: u8 },
 }
 
@@ -66,11 +66,11 @@ pub(crate) enum Queued {
 pub(crate) struct Connection {
     stream: Stream<TcpStream>,
     server: SocketAddr,
-    /// What it is for, where the servers are one cluster.
+    /// The connection's role when following a cluster.
     pub(crate) place: Place,
-    /// The number of its server, where the servers are one cluster.
+    /// The index of its server when following a cluster.
     pub(crate) at: usize,
-    /// Always [`State::Up`] where the servers are no cluster.
+    /// Always [`State::Up`] unless following a cluster.
     pub(crate) state: State,
     /// The requests that were sent.
     pub(crate) in_flight: InFlight,
@@ -78,9 +78,9 @@ pub(crate) struct Connection {
     pub(crate) sent: u64,
     /// Whether a WAIT was sent and is not answered.
     pub(crate) is_waiting: bool,
-    /// Writes that were answered and are done when the WAIT behind them is answered too.
+    /// Acknowledged writes that complete once the following WAIT returns.
     pub(crate) unconfirmed: Vec<Sent>,
-    /// What comes behind `unsent`.
+    /// Requests to send after `unsent`.
     queued: VecDeque<Queued>,
     /// The kernel has taken `unsent[..taken]`, and not the rest.
     unsent: Vec<u8>,
@@ -90,18 +90,18 @@ pub(crate) struct Connection {
     kept: usize,
 }
 
-/// What [`Connection::receive`] has done.
+/// The result of [`Connection::receive`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Received {
     /// How many bytes of the buffer are to be decoded.
     pub(crate) bytes: usize,
-    /// Whether the kernel has no more for now: the next event will tell.
+    /// Whether the socket is drained, so that the caller should wait for the next event.
     pub(crate) drained: bool,
 }
 
 impl Connection {
-    /// Connects, and has the server show that it is of the cluster that `home` began with; each may
-    /// take so long. RESP is for other servers, too, and has no such question.
+    /// Connects, and verifies that the server belongs to the cluster of `home`. `timeout` applies
+    /// to each step. RESP skips the check, because it is also used with other servers.
     pub(crate) fn open(
         server: SocketAddr,
         home: &Home,
@@ -134,7 +134,7 @@ impl Connection {
         })
     }
 
-    /// The same in a cluster: what it is for, and the number of its server.
+    /// Sets the connection's role and server index in a cluster.
     pub(crate) fn placed(self, place: Place, at: usize) -> Connection {
         Connection { place, at, ..self }
     }
@@ -144,26 +144,25 @@ impl Connection {
         self.stream.socket_mut()
     }
 
-    /// Where it leads.
+    /// Returns the server's address.
     pub(crate) fn server(&self) -> SocketAddr {
         self.server
     }
 
-    /// Forgets the last run and makes room for `pipeline` requests.
+    /// Resets the state for a new run with up to `pipeline` requests in flight.
     pub(crate) fn prepare(&mut self, pipeline: u32) {
         assert_eq!(self.in_flight.len(), 0, "a run ends when all its requests are answered");
         self.in_flight = InFlight::new(pipeline);
         self.sent = 0;
     }
 
-    /// Goes on with another connection, to the server of this number. How much was sent before
-    /// stays known.
+    /// Replaces the connection with `other`, which goes to server `at`. Keeps the `sent` count.
     pub(crate) fn replace_by(&mut self, other: Connection, at: usize, pipeline: u32) {
         let in_flight = InFlight::new(pipeline);
         *self = Connection { sent: self.sent, in_flight, ..other.placed(self.place, at) };
     }
 
-    /// In a cluster: takes a refusal that says more of the server than of the request.
+    /// In a cluster, pauses the connection if the error concerns leadership, not the request.
     pub(crate) fn refused(&mut self, failure: &Failure<'_>, now_ns: u64) {
         if self.state == State::Up && failure.is_of_the_server() {
             self.state = State::Paused { since_ns: now_ns };
@@ -207,11 +206,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads once into `buffer`, behind what was [kept](Connection::keep) of the last time.
+    /// Reads once into `buffer`, after the bytes [kept](Connection::keep) from the last read.
     ///
-    /// A read that does not fill the buffer has taken everything there was (epoll(7), Q9), unless
-    /// the other side has closed: that would then go unnoticed, so `read_closed`, from the event,
-    /// asks for one more read.
+    /// A short read has drained the socket (epoll(7), Q9), but would miss an EOF. `read_closed`,
+    /// from the event, therefore forces one more read.
     pub(crate) fn receive(
         &mut self,
         buffer: &mut Vec<u8>,
@@ -243,9 +241,8 @@ impl Connection {
         }
     }
 
-    /// Keeps the beginning of a reply, at `place` in `buffer`, for the next
-    /// [`receive`](Connection::receive). A long one takes the buffer along: it would be copied
-    /// twice for each read.
+    /// Keeps the partial reply at `place` in `buffer` for the next
+    /// [`receive`](Connection::receive). A long one swaps buffers, to avoid two copies per read.
     pub(crate) fn keep(&mut self, buffer: &mut Vec<u8>, place: Range<usize>) {
         self.kept = place.len();
         if self.kept < INPUT_BYTES {
@@ -258,7 +255,7 @@ impl Connection {
     }
 }
 
-/// Overwrites the first bytes of `buffer`, which never gets shorter: it would need zeros again.
+/// Overwrites the start of `buffer`. Never shrinks it, since regrowing would zero it again.
 fn put_in_front(buffer: &mut Vec<u8>, bytes: &[u8]) {
     buffer.resize(buffer.len().max(bytes.len()), 0);
     buffer[..bytes.len()].copy_from_slice(bytes);
@@ -279,13 +276,13 @@ fn write_some(stream: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
     Ok(taken)
 }
 
-/// Whom a server takes for the members of its cluster; `None` when it does not say.
+/// Returns a server's member list, or `None` if it is unavailable.
 pub(crate) fn members(server: SocketAddr, home: &Home, timeout: Duration) -> Option<MembersLine> {
     let (_, line) = connect(server, home, Protocol::Binary, timeout).ok()?;
     MembersLine::parse(&line?).ok()
 }
 
-/// The leader that a server names in the protocol of the measurement, if that is another one.
+/// Asks a server for the leader's address. Returns `None` if it is unknown or is that server.
 pub(crate) fn other_leader(
     server: SocketAddr,
     home: &Home,
@@ -299,11 +296,11 @@ pub(crate) fn other_leader(
     line.members.get(leader)?.client.to_socket_addrs().ok()?.next()
 }
 
-/// Whom a replica follows, as kvorum and Redis tell it.
+/// Returns a replica's master from `INFO replication`, which kvorum and Redis both support.
 fn master_in_resp(stream: &mut Waiting) -> io::Result<Option<SocketAddr>> {
     stream.write_all(b"INFO replication\r\n")?;
     let mut said = Vec::new();
-    // A refusal has one line; the section has many, the last of them empty.
+    // An error reply is one line. The bulk reply ends with an empty line.
     while !said.ends_with(b"\r\n") || said.starts_with(b"$") && !said.ends_with(b"\r\n\r\n") {
         read_some(stream, &mut said)?;
     }
@@ -314,7 +311,7 @@ fn master_in_resp(stream: &mut Waiting) -> io::Result<Option<SocketAddr>> {
     Ok(master.to_socket_addrs()?.next())
 }
 
-/// A connection, and the line with which the server has shown that it is of the right cluster.
+/// Connects, and returns the stream with the verified MEMBERS line (`None` for RESP).
 fn connect(
     server: SocketAddr,
     home: &Home,
@@ -364,7 +361,7 @@ fn no_introduction(failure: client::Failure) -> io::Error {
     }
 }
 
-/// The same in the text protocol.
+/// Authenticates if needed, and returns the MEMBERS line, in the text protocol.
 fn greet_in_text(stream: &mut Waiting, home: &Home) -> io::Result<String> {
     if let Some(login) = home.login() {
         let words = format!("AUTH {} {}\n", login.user(), login.password());
@@ -377,7 +374,7 @@ fn greet_in_text(stream: &mut Waiting, home: &Home) -> io::Result<String> {
     }
 }
 
-/// Logs in, if there is anybody to, and has the server say something: then TLS stands.
+/// Authenticates if needed, and sends a PING to complete the TLS handshake.
 fn greet_in_resp(stream: &mut Waiting, home: &Home) -> io::Result<()> {
     if let Some(login) = home.login() {
         let mut words = b"*3\r\n".to_vec();
@@ -394,7 +391,7 @@ fn expect_ok(answer: &str, expected: &str) -> io::Result<()> {
     if answer == expected { Ok(()) } else { Err(io::Error::other(answer.to_owned())) }
 }
 
-/// Asks something that has an answer of one line.
+/// Sends a request and reads its one-line reply.
 fn ask_for_line(stream: &mut Waiting, asked: &[u8]) -> io::Result<String> {
     stream.write_all(asked)?;
     let mut said = Vec::new();

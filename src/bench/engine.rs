@@ -28,7 +28,7 @@ use follow::FOLLOW_INTERVAL;
 
 const EVENTS_PER_POLL: usize = 1024;
 
-/// A server that answers nothing for so long is given up.
+/// The run fails if no reply arrives for this long.
 const STALL: Duration = Duration::from_secs(30);
 
 /// With less time than this between two requests of a schedule it is cheaper to spin than to be
@@ -40,12 +40,12 @@ const PROGRESS_INTERVAL_NS: u64 = 1_000_000_000;
 /// Not the index of any connection.
 const TIMER: Token = Token(usize::MAX);
 
-/// How a run goes.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     /// The most requests in flight on a connection.
     pub(crate) pipeline: u32,
-    /// Closed loop: send whenever there is room, instead of when the whole window is answered.
+    /// Closed loop: send whenever a slot is free, instead of after the whole window is answered.
     pub(crate) refill: bool,
     /// Open loop: requests a second over all connections.
     pub(crate) per_second: Option<u32>,
@@ -63,7 +63,7 @@ pub(crate) struct Plan {
     pub(crate) timeline: Option<Duration>,
 }
 
-/// What a run has shown.
+/// The results of a run.
 #[derive(Debug)]
 pub(crate) struct Measurement {
     /// The replies.
@@ -76,7 +76,7 @@ pub(crate) struct Measurement {
     pub(crate) generator_cpu: Option<CpuUse>,
 }
 
-/// How a run is getting on.
+/// A progress report.
 #[derive(Debug)]
 pub(crate) struct Progress<'a> {
     /// Since the first request.
@@ -89,14 +89,14 @@ pub(crate) struct Progress<'a> {
     pub(crate) recorder: &'a Recorder,
 }
 
-/// Connections to servers, for one run after the other.
+/// A set of connections, reused across runs.
 #[derive(Debug)]
 pub(crate) struct Engine {
     poll: Poll,
     connections: Vec<Connection>,
     requests: Requests,
     server_pids: Vec<u32>,
-    /// `None`: connections stay where they are, and losing one ends the run.
+    /// With `None`, connections do not follow the leader, and losing one ends the run.
     cluster: Option<Cluster>,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -171,7 +171,7 @@ struct Run<'a> {
     offered: u64,
     next_progress_ns: u64,
     next_follow_ns: u64,
-    /// Of the cluster, as far as it was told.
+    /// The last known leader of the cluster.
     leader: Option<Leader>,
     answered_at_progress: u64,
     /// CPU times of the servers and of this process when the measurement began.
@@ -248,7 +248,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Does what a connection is ready for.
+    /// Handles a readiness event of a connection.
     fn serve<D: ReplyDecoder>(&mut self, index: usize, event: &Event) -> Result<(), BenchError> {
         let Engine { connections, requests, output, .. } = &mut *self.engine;
         let connection = &mut connections[index];
@@ -264,7 +264,7 @@ impl<'a> Run<'a> {
         self.send(index)
     }
 
-    /// Takes what has come on a connection.
+    /// Reads and records a connection's replies.
     fn receive<D: ReplyDecoder>(
         &mut self,
         index: usize,
@@ -320,7 +320,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Sends what a connection may send now.
+    /// Sends as many requests as the connection may send now.
     fn send(&mut self, index: usize) -> Result<(), BenchError> {
         let connection = &self.engine.connections[index];
         let part = connection.place.part;
@@ -388,7 +388,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Does what is to be done at certain times.
+    /// Runs the periodic tasks: following the leader, CPU sampling, progress and stall detection.
     fn mark_time(&mut self, now_ns: u64) -> Result<(), BenchError> {
         if now_ns >= self.next_follow_ns {
             self.follow(now_ns)?;
@@ -439,12 +439,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Open loop: whether to look for work all the time instead of being woken.
+    /// Open loop: returns whether to busy-poll instead of sleeping.
     fn spins(&self, schedule: &Schedule) -> bool {
         self.plan.spin || schedule.interval() < SPIN_BELOW
     }
 
-    /// Whether there is room on some connection, and a request left for it.
+    /// Returns whether requests remain and some connection has a free pipeline slot.
     fn may_send_before_a_reply(&self, schedule: &Schedule) -> bool {
         let room = self.engine.connections.len() as u64 * u64::from(self.plan.pipeline);
         self.sent < schedule.total() && self.sent - self.answered < room
@@ -501,7 +501,7 @@ fn confirmation(reply: Outcome<'_>, wanted: Option<u8>) -> Outcome<'_> {
     }
 }
 
-/// Lets a periodic timer go on: it rests until its count is read (timerfd_create(2)).
+/// Reads a periodic timer's count, without which it fires no new event (timerfd_create(2)).
 fn acknowledge(timer: &OwnedFd) -> std::io::Result<()> {
     match rustix::io::read(timer, &mut [0; 8]) {
         Ok(_) | Err(rustix::io::Errno::AGAIN) => Ok(()),

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use super::workload::Kind;
 
-/// What must be known of a request when its reply comes.
+/// The details of a request that are needed to record its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sent {
-    /// What was asked.
+    /// The operation.
     pub(crate) kind: Kind,
     /// The number of the key.
     pub(crate) key: u32,
@@ -16,11 +16,10 @@ pub(crate) struct Sent {
     pub(crate) at_ns: u64,
 }
 
-/// A bounded set of requests in flight, with ids for protocols whose replies may come in any
-/// order.
+/// A bounded set of requests in flight, with IDs for protocols whose replies may be reordered.
 ///
-/// Invariant: `free` holds exactly the slots whose request is `None`, longest free first. Without
-/// overtaking they are therefore taken and freed in one cycle, and `oldest` follows it.
+/// Invariant: `free` holds exactly the slots whose request is `None`, in FIFO order. With in-order
+/// replies, slots are therefore used cyclically, and `oldest` follows that cycle.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     slots: Vec<Slot>,
@@ -38,7 +37,7 @@ struct Slot {
 }
 
 impl InFlight {
-    /// Room for `capacity` requests.
+    /// Creates a set for up to `capacity` requests.
     pub(crate) fn new(capacity: u32) -> InFlight {
         InFlight {
             slots: (0..capacity).map(|id| Slot { id, request: None }).collect(),

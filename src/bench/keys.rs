@@ -1,4 +1,4 @@
-//! Which key a request is about, and how its name is spelled.
+//! Chooses the key of each request and formats its name.
 
 use rand::{Rng, RngExt};
 

@@ -1,34 +1,38 @@
-//! The load generator: `kvorum bench`.
+//! The load generator, `kvorum bench`.
 //!
-//! One thread, one `mio` poll, any number of connections. It speaks the binary protocol, text and
-//! RESP, the last also with Redis and its relatives, so that two servers can be compared by the
-//! same program.
+//! One thread drives any number of connections with one `mio` poll. It supports the binary, text
+//! and RESP protocols. RESP also works with Redis and compatible servers, so one tool can compare
+//! both.
 //!
-//! *Closed loop* shows what a server can do: each connection sends a window of P requests with one
-//! write, waits for all P replies, and sends the next window. These are the semantics of
-//! `redis-benchmark -P`; the latency of a request is that of its window. With `--refill` each reply
-//! makes room for the next request at once.
+//! *Closed loop* measures peak throughput: each connection sends a window of P requests in one
+//! write, waits for all P replies, and sends the next window. As with `redis-benchmark -P`, a
+//! request's latency is that of its window. With `--refill`, each reply immediately frees a slot
+//! for the next request.
 //!
-//! *Open loop* shows what users would feel: requests are due at a fixed rate, and their latency
-//! counts from when they were due, not from when the generator came to send them.
+//! *Open loop* measures the latency that users would see: requests are scheduled at a fixed rate,
+//! and latency counts from the scheduled time, not from the actual send.
 //!
-//! A request belongs to the measurement when it was sent (open loop: due) after the warm-up; the
-//! measurement ends with its last reply, but not before the time asked for. Failed requests are
-//! counted apart and are in no percentile.
+//! A request is measured if it was sent (in open loop: scheduled) after the warm-up. The
+//! measurement ends with its last reply, but not before the requested duration. Failed requests are
+//! counted separately and excluded from the percentiles.
 //!
-//! Reading order: [`Args`]; `workload`, `keys`, `zipf` and `sizes`, what is asked; `requests` and
-//! `replies`, as bytes; `pacer`, when; `connection`, `in_flight` and `engine`, the loop; `side` and
-//! `servers`, from the command line to a run; `recorder`, `cpu` and `report`, what came of it;
-//! `cluster` and `engine::follow`, who leads; `timeline` and `svg`, when what happened.
+//! Reading order:
+//! - [`Args`]: the command line
+//! - `workload`, `keys`, `zipf`, `sizes`: request generation
+//! - `requests`, `replies`: encoding and decoding
+//! - `pacer`: scheduling
+//! - `connection`, `in_flight`, `engine`: the event loop
+//! - `side`, `servers`: setting up a run
+//! - `recorder`, `cpu`, `report`: results
+//! - `cluster`, `engine::follow`: leader tracking
+//! - `timeline`, `svg`: results over time
+//! - `beside`, `comparison`: `--beside`, which measures two sides alternately
 //!
-//! With `--beside` there are two sides, which are measured in turns: `beside` and `comparison`.
+//! With `--follow`, or automatically if writes would otherwise be rejected, connections follow the
+//! cluster's leader. Lost requests are then counted, and a timeline shows the cost of a failover.
 //!
-//! With `--follow`, and by itself where writes would be refused otherwise, connections go to the
-//! leader of the servers' cluster wherever that is, what is lost on the way is counted, and a
-//! timeline shows what a failure costs.
-//!
-//! CAVEATS: one thread drives the connections, so one core; CPU time of the servers only on Linux
-//! and on this machine; where no leader is followed, a lost connection ends the run.
+//! Limits: the generator uses one core. Server CPU time is available only for local processes on
+//! Linux. Unless the leader is followed, a lost connection ends the run.
 
 mod args;
 mod beside;
@@ -70,37 +74,37 @@ use side::Side;
 /// The most bytes of requests in flight on one connection.
 const WINDOW_BYTES_MAX: usize = 64 << 20;
 
-/// Why there is no result.
+/// An error that aborts the benchmark.
 #[derive(Debug)]
 pub enum BenchError {
-    /// A file of TLS can not be used.
+    /// A TLS file cannot be used.
     Access(client::Error),
-    /// A server's name means no address.
+    /// A server's name cannot be resolved.
     Resolve {
         /// The name.
         server: String,
-        /// What the resolver says.
+        /// The resolver's error.
         source: io::Error,
     },
     /// A connection could not be made.
     Connect {
-        /// Where to.
+        /// The server.
         server: SocketAddr,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// A connection was lost.
     Connection {
-        /// Where to.
+        /// The server.
         server: SocketAddr,
-        /// How.
+        /// The cause.
         source: io::Error,
     },
-    /// What came back cannot be understood.
+    /// A reply is invalid.
     Reply {
-        /// Where from.
+        /// The server.
         server: SocketAddr,
-        /// What is wrong with it.
+        /// The cause.
         source: ReplyError,
     },
     /// The servers have stopped answering.
@@ -120,42 +124,42 @@ pub enum BenchError {
         /// Its message.
         first: String,
     },
-    /// Not one request of a round of a comparison was answered in the time that was measured.
+    /// No request was answered during the measured part of a comparison round.
     NothingMeasured,
-    /// What went wrong on one side of a comparison.
+    /// An error on one side of a comparison.
     Side {
         /// The flag that names its servers.
         flag: &'static str,
-        /// What it was.
+        /// The cause.
         source: Box<BenchError>,
     },
     /// The keys are too short to tell all of them apart.
     KeyBytes {
         /// Length of a key.
         key_bytes: u16,
-        /// How many are asked for.
+        /// The requested number of keys.
         key_space: u32,
     },
     /// All weights of the mix are zero.
     EmptyMix,
-    /// WAIT is a command of RESP.
+    /// `--wait` requires RESP.
     WaitNeedsResp,
-    /// Only the binary protocol says who leads, and has an R of its own for each read.
+    /// `--follow` and `--read-quorum` require the binary protocol.
     NeedsBinary,
-    /// Of a single connection not one part can read and one write.
+    /// `--spread-reads` with both reads and writes requires at least two connections.
     TooFewConnections,
-    /// No server has led in time.
+    /// No leader was found before the timeout.
     NoLeader,
-    /// The picture could not be written.
+    /// The SVG file could not be written.
     Picture {
-        /// Where to.
+        /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// The requests in flight on a connection would be too many bytes.
     Window {
-        /// So many.
+        /// The size of a full pipeline window.
         bytes: usize,
     },
     /// The event queue of the operating system failed.
@@ -247,8 +251,8 @@ impl std::error::Error for BenchError {
 }
 
 impl BenchError {
-    /// Whether the command line asks for something that cannot be (exit status 2), rather than
-    /// something having gone wrong (exit status 1).
+    /// Returns whether this is a usage error (exit status 2), not a runtime failure (exit status
+    /// 1).
     #[must_use]
     pub fn is_usage(&self) -> bool {
         matches!(
@@ -263,17 +267,17 @@ impl BenchError {
         )
     }
 
-    /// Says on which side of a comparison it happened, unless the command line is wrong for both.
+    /// Attributes the error to one side of a comparison, unless it is a usage error.
     fn on(self, flag: &'static str) -> BenchError {
         if self.is_usage() { self } else { BenchError::Side { flag, source: Box::new(self) } }
     }
 }
 
-/// Runs the benchmark: progress on standard error, the report on standard output. Requests that
-/// fail are part of the report, not an error, unless two sides are compared.
+/// Runs the benchmark, printing progress to standard error and the report to standard output.
+/// Failed requests are reported rather than returned as an error, except in a comparison.
 ///
 /// # Errors
-/// What keeps the run from starting or from coming to its end.
+/// The run cannot start or complete.
 pub fn run(args: &Args) -> Result<(), BenchError> {
     if !args.beside.is_empty() {
         let comparison = beside::compare(args)?;
@@ -306,7 +310,7 @@ fn measure(args: &Args) -> Result<Measurement, BenchError> {
     side.measure("run", args.seed)
 }
 
-/// Whether what only one protocol has is asked of somebody who speaks it.
+/// Checks that each protocol-specific option applies to at least one side.
 fn check_protocols(args: &Args) -> Result<(), BenchError> {
     let spoken = args.protocols();
     if args.wait.is_some() && !spoken.contains(&Protocol::Resp) {

@@ -1,4 +1,4 @@
-//! When a connection may send: as soon as it has its replies, or at times fixed beforehand.
+//! Schedules requests: as replies arrive (closed loop), or at a fixed rate (open loop).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(crate) struct Span {
     pub(crate) amount: Amount,
 }
 
-/// Decides how many requests a connection may send now, and which time they bear.
+/// Decides how many requests a connection may send now, and their timestamps.
 #[derive(Clone, Debug)]
 pub(crate) enum Pacer {
     /// Closed loop: a connection sends when its replies are there.
@@ -31,7 +31,7 @@ pub(crate) enum Pacer {
     Open(Schedule),
 }
 
-/// The end of a closed loop.
+/// The stop condition of a closed loop.
 #[derive(Clone, Debug)]
 pub(crate) struct Closed {
     span: Span,

@@ -1,4 +1,4 @@
-//! What came back, and when: counts and latency histograms for each kind of operation.
+//! Records reply counts and latency histograms for each kind of operation.
 
 use hdrhistogram::Histogram;
 
@@ -8,7 +8,7 @@ use super::requests::Requests;
 use super::timeline::Timeline;
 use super::workload::Kind;
 
-/// The longest latency that is told from longer ones.
+/// The highest trackable latency. Longer ones are clamped.
 pub(crate) const LATENCY_NS_MAX: u64 = 600_000_000_000;
 
 /// Three significant digits: an error of at most 0.1 %.
@@ -57,8 +57,8 @@ struct Run {
 }
 
 impl Recorder {
-    /// A recorder for the requests sent from this time on, with a timeline if it is told the length
-    /// of an interval.
+    /// Creates a recorder for requests sent from `from_ns` on, with a timeline if `interval_ns` is
+    /// set.
     pub(crate) fn new(from_ns: u64, interval_ns: Option<u64>) -> Recorder {
         let latency_ns = Histogram::new_with_max(LATENCY_NS_MAX, LATENCY_DIGITS)
             .expect("the bounds are constants");
@@ -73,13 +73,13 @@ impl Recorder {
         }
     }
 
-    /// Says when the replies that follow were read.
+    /// Sets the receive time of the following replies.
     pub(crate) fn begin_read(&mut self, now_ns: u64) {
         self.flush();
         self.now_ns = now_ns;
     }
 
-    /// Takes one reply. With `check`, a value must be the one that these requests store.
+    /// Records one reply. With `check`, a value must match what those requests store.
     #[inline]
     pub(crate) fn reply(&mut self, sent: Sent, outcome: Outcome<'_>, check: Option<&Requests>) {
         match (sent.kind, outcome) {
@@ -144,14 +144,14 @@ impl Recorder {
         }
     }
 
-    /// Notes in the timeline what has happened.
+    /// Adds an event to the timeline.
     pub(crate) fn mark(&mut self, now_ns: u64, words: String) {
         if let Some(timeline) = &mut self.timeline {
             timeline.mark(now_ns, words);
         }
     }
 
-    /// The connection of a request is gone, as of the last [`begin_read`](Recorder::begin_read).
+    /// Records a request whose connection was lost, at the time of the last `begin_read`.
     #[cold]
     pub(crate) fn lost(&mut self, sent: Sent) {
         self.count_error(sent, sent.kind != Kind::Get, || "the connection was lost".to_owned());

@@ -11,11 +11,11 @@ use memchr::memchr;
 pub(crate) struct Reply<'a> {
     /// The id of its request; `None` where replies come in the order of the requests.
     pub(crate) id: Option<u32>,
-    /// What it says.
+    /// The result.
     pub(crate) outcome: Outcome<'a>,
 }
 
-/// What a reply says.
+/// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome<'a> {
     /// A write was done.
@@ -30,14 +30,14 @@ pub(crate) enum Outcome<'a> {
     Failed(Failure<'a>),
 }
 
-/// Why the server did not do what it was asked, in its own words.
+/// The reason why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure<'a> {
     /// An error line of the text protocol or RESP.
     Line(&'a [u8]),
     /// An error of the binary protocol.
     Code(ErrorCode, &'a str),
-    /// The server is not the leader, which is there.
+    /// The server is not the leader. Holds the leader's address.
     NotLeader(&'a str),
     /// Fewer replicas hold a write than were waited for.
     TooFewReplicas(usize),
@@ -46,14 +46,13 @@ pub(crate) enum Failure<'a> {
 }
 
 impl Failure<'_> {
-    /// Whether a write may have been applied all the same. Of lines, whose codes differ from server
-    /// to server, this is not known.
+    /// Returns whether a failed write may still have been applied. Always false for error lines,
+    /// whose codes vary between servers.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self, Failure::Code(ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged, _))
     }
 
-    /// Whether the next request to this server would be refused for the same reason: there is no
-    /// leader, or it is elsewhere.
+    /// Returns whether this is a leadership error, which the next request would also get.
     pub(crate) fn is_of_the_server(&self) -> bool {
         let codes =
             matches!(self, Failure::Code(ErrorCode::NoLeader | ErrorCode::LeaderChanged, _));
@@ -73,14 +72,14 @@ impl fmt::Display for Failure<'_> {
     }
 }
 
-/// Why the bytes of a connection cannot be read on.
+/// An error that prevents further decoding on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplyError {
     /// A frame of the binary protocol is damaged.
     Frame(FrameError),
     /// The server ends the connection with this error.
     Farewell(String),
-    /// No reply of this protocol starts like this.
+    /// The input is not a reply of this protocol. Holds its first bytes.
     NotAReply(String),
     /// A reply came for which there is no request.
     Unasked,
@@ -104,8 +103,8 @@ impl std::error::Error for ReplyError {}
 
 /// How replies are read.
 pub(crate) trait ReplyDecoder {
-    /// Reads the reply at the start of `input` and says how many bytes it takes; `None` when there
-    /// is more to come.
+    /// Decodes the reply at the start of `input` and returns it with its length, or `None` if it is
+    /// incomplete.
     fn decode(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError>;
 }
 
@@ -188,7 +187,7 @@ impl ReplyDecoder for TextReplies {
 impl ReplyDecoder for RespReplies {
     #[inline]
     fn decode(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
-        // The line ends are near: a search by hand is quicker than a call for so few bytes.
+        // The line is short, so a simple scan is faster than calling `memchr`.
         let Some(end) = input.iter().take(24).position(|&byte| byte == b'\n') else {
             return long_resp_line(input);
         };
@@ -220,7 +219,7 @@ impl ReplyDecoder for RespReplies {
     }
 }
 
-/// A line beyond the length of all that can be hoped for: an error, or something else altogether.
+/// Handles input with no line end in its first 24 bytes: a long error, a partial line or garbage.
 #[cold]
 fn long_resp_line(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
     match input {

@@ -1,4 +1,4 @@
-//! The results for people and for programs.
+//! Formats the results as text and as JSON.
 
 use std::fmt::{self, Write};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use super::svg;
 use super::timeline::{Mark, Point, Timeline};
 use super::workload::Kind;
 
-/// What the reports call the percentiles, and which they are.
+/// The reported percentiles and their labels.
 const PERCENTILES: [(&str, f64); 5] =
     [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99)];
 
-/// A thread that is on a CPU for this share of the time can do no more.
+/// A thread at or above this CPU utilization counts as saturated.
 const SATURATED: f64 = 0.95;
 
 /// The results of one measurement, with what was asked for.
@@ -100,7 +100,7 @@ impl<'a> Report<'a> {
         ratio(used.busiest_thread_ns as f64 / 1e9, self.measurement.elapsed.as_secs_f64())
     }
 
-    /// Which side could do no more; `None` when not both of them are known.
+    /// Returns which side was CPU-bound, or `None` unless both CPU times are known.
     fn saturated(&self) -> Option<&'static str> {
         let is_saturated = |used: CpuUse| self.busiest_thread(used) >= SATURATED;
         let generator = is_saturated(self.generator_cpu()?);
@@ -113,8 +113,8 @@ impl<'a> Report<'a> {
         })
     }
 
-    /// What it is compared with others by, all kinds of operations together; `None` when no request
-    /// was answered.
+    /// Returns the metrics for a comparison, over all operations, or `None` if no request
+    /// succeeded.
     pub(crate) fn figures(&self) -> Option<Figures> {
         let latencies = self.kinds().map(|(_, record)| record.latency_ns.clone());
         let latency = latencies.reduce(|all, one| all + &one).filter(|all| !all.is_empty())?;
@@ -274,7 +274,7 @@ pub(crate) fn load(args: &Args) -> String {
     )
 }
 
-/// What they were about.
+/// Describes the keys and values, in one line.
 pub(crate) fn data(args: &Args) -> String {
     format!(
         "{} keys, {}, {} B; values {} B; seed {}",
@@ -368,7 +368,7 @@ fn microseconds(ns: u64) -> f64 {
     Duration::from_nanos(ns).as_secs_f64() * 1e6
 }
 
-/// 0 instead of a division by zero: nothing was done in no time.
+/// Divides, returning 0 for a zero denominator.
 fn ratio(numerator: f64, denominator: f64) -> f64 {
     if denominator == 0.0 { 0.0 } else { numerator / denominator }
 }

@@ -20,8 +20,8 @@ pub(crate) struct Requests {
     /// For each of the sizes.
     sets: Vec<Template>,
     delete: Template,
-    /// What values are made of, as long as the longest. A value starts with the name of its key,
-    /// where there is room, so that a reply that belongs to another request is noticed.
+    /// The filler for values, as long as the longest one. A value starts with its key if that fits,
+    /// so that a reply to the wrong request is detected.
     filler: Vec<u8>,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Requests {
 struct Template {
     bytes: Vec<u8>,
     key_at: usize,
-    /// Where the name of the key stands again, at the start of the value.
+    /// The offset of the key's copy at the start of the value.
     value_key_at: Option<usize>,
     /// Whether the bytes are a binary frame, with an id and a checksum.
     is_frame: bool,
@@ -39,7 +39,7 @@ struct Template {
 const FRAME_ID_AT: usize = 4;
 const FRAME_CRC_BYTES: usize = 4;
 
-/// How long a WAIT may take; what replicas do not hold by then, they will not hold in time.
+/// The timeout for WAIT, after which the writes count as failed.
 const WAIT_TIMEOUT_MS: u32 = 10_000;
 
 impl Requests {

@@ -1,4 +1,4 @@
-//! Which servers are meant, and the first connections to them.
+//! Resolves the target servers and opens the initial connections.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -15,14 +15,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Servers with as many connections as were asked for.
 pub(crate) struct Connected {
-    /// Those that do the work, also where others lead them. Some may stand here twice.
+    /// The named servers and the leaders that serve their writes. May contain duplicates.
     pub(crate) servers: Vec<SocketAddr>,
     pub(crate) connections: Vec<Connection>,
-    /// Where a leader is to be followed.
+    /// Set when following a cluster's leader.
     pub(crate) cluster: Option<Cluster>,
 }
 
-/// Connects to the servers of the command line, or to those that do their work.
+/// Connects to the servers on the command line, or to their leaders.
 pub(crate) fn connect(args: &Args, mix: Mix) -> Result<Connected, BenchError> {
     let home = Home::new(&args.access).map_err(BenchError::Access)?;
     let servers = resolve(&args.servers, &home)?;
@@ -57,9 +57,8 @@ fn connect_one(args: &Args, server: SocketAddr, home: &Home) -> Result<Connectio
     Connection::open(server, home, args.protocol, CONNECT_TIMEOUT)
 }
 
-/// The servers of the cluster whose leader is to be followed: because that is asked for, or because
-/// writes would be refused by those of the servers that do not lead. The members that were not
-/// named are among them, as one of them may lead.
+/// Returns the cluster's servers if its leader must be followed, either on request or because
+/// followers would reject the writes. Includes unlisted members, since one may be the leader.
 fn to_follow(
     args: &Args,
     mix: Mix,
@@ -89,7 +88,7 @@ fn to_follow(
     Some(all)
 }
 
-/// In the place of each server that follows the leader that takes its writes, each of them once.
+/// Replaces each follower with its leader, and removes duplicates.
 fn led(protocol: Protocol, servers: &[SocketAddr], home: &Home) -> Vec<SocketAddr> {
     let mut leaders = Vec::new();
     for &server in servers {
@@ -102,7 +101,7 @@ fn led(protocol: Protocol, servers: &[SocketAddr], home: &Home) -> Vec<SocketAdd
     leaders
 }
 
-/// Opens every connection where the cluster wants it now.
+/// Opens each connection to its current target server.
 fn connect_to_cluster(
     args: &Args,
     mix: Mix,

@@ -1,4 +1,4 @@
-//! The servers of a measurement with the work that they are given, for one run after the other.
+//! One side of a benchmark: its connected servers and its workload, reused across runs.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::workload::{Kind, Mix, Workload};
 use super::zipf::{YCSB_EXPONENT, Zipf};
 use super::{Args, BenchError, Distribution, WINDOW_BYTES_MAX, cpu};
 
-/// Filling the key space is always pipelined at least so deep.
+/// The minimum pipeline depth for preloading.
 const PRELOAD_PIPELINE: u32 = 64;
 
-/// Intervals of a picture that nobody has chosen.
+/// The default timeline interval for `--svg`.
 const PICTURE_INTERVAL_MS: u32 = 100;
 
 /// Servers that are connected.
@@ -54,7 +54,7 @@ impl<'a> Side<'a> {
         Ok(Side { args, engine, mix, keys })
     }
 
-    /// Measures the sequence of requests that belongs to this seed. Progress is told under `name`.
+    /// Measures the request sequence for `seed`. `name` labels the progress output.
     pub(crate) fn measure(&mut self, name: &str, seed: u64) -> Result<Measurement, BenchError> {
         let args = self.args;
         let plan = Plan {

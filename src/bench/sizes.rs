@@ -1,4 +1,4 @@
-//! How long values are: all alike, or several lengths with a weight each.
+//! Value sizes: a single length, or several weighted lengths.
 
 use std::fmt;
 use std::num::NonZeroU16;
@@ -30,9 +30,8 @@ impl ValueSizes {
         &self.sizes
     }
 
-    /// The place among [all](ValueSizes::all) of the length that the value of this key has. It
-    /// depends on nothing but the key, so that a later run with another seed, too, knows what was
-    /// stored.
+    /// Returns the index in [`all`](ValueSizes::all) of this key's value size. It depends only on
+    /// the key, so a later run with another seed can still verify stored values.
     #[inline]
     pub(crate) fn place_of(&self, key: u32) -> usize {
         if self.sizes.len() == 1 {

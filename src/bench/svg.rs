@@ -1,5 +1,5 @@
-//! A timeline as a picture: reads and writes a second, each on an axis of its own, and below them
-//! latency on a logarithmic scale. A time without answers is shaded, and says how long it was.
+//! Renders a timeline as SVG: read and write throughput in separate panels, and latency on a
+//! logarithmic scale below. Periods without replies are shaded and labelled with their duration.
 
 use std::fmt::{self, Display, Write as _};
 use std::ops::Range;
@@ -19,8 +19,8 @@ const BETWEEN: f64 = 48.0;
 /// Below the last panel: the times.
 const BELOW: f64 = 56.0;
 
-/// A time without answers is a gap when so many were to be expected in it; where there are few
-/// requests, an interval without one is nothing.
+/// A period without replies counts as a gap only if this many were expected, because empty
+/// intervals are normal at low rates.
 const MISSED_MIN: f64 = 10.0;
 
 const BLUE: &str = "#1f6feb";
@@ -243,7 +243,7 @@ fn write_gap(svg: &mut String, time: &TimeAxis, panel: Panel, gap: &Range<usize>
     )
 }
 
-/// How long each gap was; above all else, as the line of a new leader is often there, too.
+/// Labels each gap with its duration. Drawn last, since a leader change's line often overlaps.
 fn write_gap_lengths(
     svg: &mut String,
     timeline: &Timeline,
@@ -253,7 +253,7 @@ fn write_gap_lengths(
 ) -> fmt::Result {
     for gap in gaps(&kind.counts(timeline)) {
         let (start, end) = time.span(&gap);
-        // Beside the edge of the picture the words would leave it.
+        // Near an edge, a centred label would be cut off.
         let (x, anchor) = match (start + end) / 2.0 {
             x if x < LEFT + 80.0 => (start + 4.0, "start"),
             x if x > RIGHT - 80.0 => (end - 4.0, "end"),
@@ -370,8 +370,7 @@ fn write_legend(svg: &mut String, panel: Panel, all: &[Series<'_>]) -> fmt::Resu
     Ok(())
 }
 
-/// What happened, across all panels. The words take turns in height, so that neighbours can be
-/// read.
+/// Draws each event as a line across all panels. Labels are staggered so that they stay readable.
 fn write_marks(
     svg: &mut String,
     timeline: &Timeline,
@@ -447,7 +446,7 @@ fn duration(ns: f64) -> String {
     }
 }
 
-/// Text as XML has it; control characters, which XML has not, become spaces.
+/// XML-escaped text. Control characters, which XML forbids, become spaces.
 struct Escaped<'a>(&'a str);
 
 impl Display for Escaped<'_> {

@@ -1,20 +1,19 @@
-//! How a run went from interval to interval: how much was done, how long it took, what failed, and
-//! who led.
+//! A run's throughput, latency and errors per interval, and its leader changes.
 
 use hdrhistogram::Histogram;
 
 use super::recorder::{LATENCY_DIGITS, LATENCY_NS_MAX};
 
-/// What came back in one interval.
+/// The results of one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Point {
     /// Reads that were answered.
     pub(crate) reads: u64,
     /// Writes that were done.
     pub(crate) writes: u64,
-    /// Requests that failed, those with an open outcome included.
+    /// Failed requests, including writes with an unknown outcome.
     pub(crate) errors: u64,
-    /// Latencies of what did not fail, in nanoseconds; 0 when there was nothing.
+    /// The p50 latency of successful requests in nanoseconds, or 0 if there were none.
     pub(crate) p50_ns: u64,
     /// As `p50_ns`.
     pub(crate) p99_ns: u64,
@@ -22,12 +21,12 @@ pub(crate) struct Point {
     pub(crate) max_ns: u64,
 }
 
-/// Something that happened.
+/// An event, such as a leader change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     /// Since the measurement began.
     pub(crate) at_ns: u64,
-    /// For a person.
+    /// A human-readable description.
     pub(crate) words: String,
 }
 
@@ -77,7 +76,7 @@ impl Timeline {
         self.current.errors += 1;
     }
 
-    /// Something has happened. What happens before the measurement is not told.
+    /// Records an event, unless it precedes the measurement.
     pub(crate) fn mark(&mut self, now_ns: u64, words: String) {
         if let Some(at_ns) = now_ns.checked_sub(self.start_ns) {
             self.marks.push(Mark { at_ns, words });
@@ -91,8 +90,8 @@ impl Timeline {
         }
     }
 
-    /// Ends the timeline. The rate of an interval that has not come to its end would be too low: it
-    /// is told only when there is no other.
+    /// Ends the timeline. A partial last interval would understate the rate, so it is kept only if
+    /// it is the only one.
     pub(crate) fn finish(&mut self, now_ns: u64) {
         self.advance(now_ns);
         if self.points.is_empty() && self.current != Point::default() {
@@ -125,7 +124,7 @@ impl Timeline {
         &self.points
     }
 
-    /// What happened, in its order.
+    /// Returns the events in order.
     pub(crate) fn marks(&self) -> &[Mark] {
         &self.marks
     }

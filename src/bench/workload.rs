@@ -1,4 +1,4 @@
-//! What is asked: kinds of operations in a given mix, on keys of a given distribution.
+//! Generates requests from an operation mix and a key distribution.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -30,14 +30,14 @@ impl Kind {
     }
 }
 
-/// Which requests of a workload somebody takes.
+/// The subset of a workload that a connection sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     /// All of them.
     All,
-    /// Those that change nothing.
+    /// Only reads.
     Reads,
-    /// The others.
+    /// Only writes.
     Writes,
 }
 
@@ -69,8 +69,8 @@ impl Mix {
         self.get > 0 && self.has_writes()
     }
 
-    /// How many of so many connections should read when each either reads or writes; at least one
-    /// for each that there is, as long as there are two.
+    /// Returns how many connections should read when each one only reads or only writes. Given two
+    /// connections, each kind in the mix gets at least one.
     pub(crate) fn readers(self, connections: usize) -> usize {
         let writes = usize::from(self.set) + usize::from(self.delete);
         let (reads, all) = (usize::from(self.get), usize::from(self.get) + writes);
@@ -79,7 +79,7 @@ impl Mix {
         share.max(usize::from(reads > 0)).min(most)
     }
 
-    /// Whether it never asks for anything.
+    /// Returns whether all weights are zero.
     pub(crate) fn is_empty(self) -> bool {
         self.get == 0 && self.set == 0 && self.delete == 0
     }

@@ -1,5 +1,5 @@
-//! What an engine does when the servers are one cluster: its connections go where the cluster
-//! wants them, and a lost one is replaced instead of ending the run.
+//! Follows a cluster: moves connections to the right server when the leader changes, and replaces a
+//! lost connection instead of ending the run.
 
 use std::time::Duration;
 
@@ -10,21 +10,20 @@ use super::{Engine, Run, nanoseconds};
 use crate::bench::BenchError;
 use crate::bench::connection::{Connection, State};
 
-/// How often the connections are compared with what the cluster looks like.
+/// The interval between checks of the connections against the cluster view.
 pub(super) const FOLLOW_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a connection that was told that nobody leads, or another does, sends nothing: the
-/// next answer would be the same.
+/// The backoff after a leadership error, since an immediate retry would fail too.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// How long the answers of a server are waited for when another one has become the right one.
+/// How long to wait for outstanding replies before moving a connection to another server.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Between two attempts to reach a server.
 const RETRY: Duration = Duration::from_millis(50);
 
 impl Run<'_> {
-    /// Takes the loss of a connection, where the run is to survive it.
+    /// Absorbs a connection error when following a cluster, so that the run continues.
     pub(super) fn contain(
         &mut self,
         index: usize,
@@ -39,9 +38,9 @@ impl Run<'_> {
         }
     }
 
-    /// Brings the connections to where they belong now.
+    /// Moves the connections to their current target servers.
     pub(super) fn follow(&mut self, now_ns: u64) -> Result<(), BenchError> {
-        // Out of the engine meanwhile, whose connections change with what it says.
+        // Take the cluster out, so that `settle` can borrow the engine mutably.
         let Some(cluster) = self.engine.cluster.take() else { return Ok(()) };
         let result = self.settle(&cluster, now_ns);
         self.engine.cluster = Some(cluster);
@@ -99,7 +98,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A new connection in the place of one that was lost. Its first event makes it send.
+    /// Installs a replacement connection, which starts sending on its first event.
     fn install(
         &mut self,
         index: usize,
@@ -108,15 +107,15 @@ impl Run<'_> {
     ) -> Result<(), BenchError> {
         let Engine { connections, poll, .. } = &mut *self.engine;
         let old = &mut connections[index];
-        // A connection that was left in peace is registered still.
+        // The old socket may still be registered.
         let _ = poll.registry().deregister(old.stream_mut());
         old.replace_by(connection, server, self.plan.pipeline);
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(old.stream_mut(), Token(index), interest).map_err(BenchError::Poll)
     }
 
-    /// A connection is of no more use: its requests have failed, and what its writes have done is
-    /// not known.
+    /// Marks a connection as down. Its requests count as failed, and its writes have an unknown
+    /// outcome.
     fn lose(&mut self, index: usize, now_ns: u64) {
         let connection = &mut self.engine.connections[index];
         connection.state = State::Down { until_ns: now_ns };
