@@ -1,4 +1,4 @@
-//! What a client shows a server before it asks anything: TLS, and who it is.
+//! TLS settings and credentials for a client's connections.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,12 +12,12 @@ use super::failure::Failure;
 use super::options::Options;
 use crate::tls::{ClientConfig, ClientFiles, FileStamp, Identity, Session, stamps};
 
-/// A login that a server has refused is not tried there again for so long: it would most likely
-/// fail again, and servers slow down who guesses.
+/// How long a rejected login is not retried at the same server. A retry would most likely fail, and
+/// servers throttle password guessing.
 const LOGIN_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// TLS on all connections of a client. The default trusts the authorities that the system trusts,
-/// and shows no certificate:
+/// TLS for all connections of a client. The default trusts the system's CAs and presents no client
+/// certificate:
 ///
 /// ```
 /// # use kvorum::client::{Options, Tls};
@@ -25,21 +25,19 @@ const LOGIN_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// let options = Options { tls: Some(tls), ..Options::default() };
 /// ```
 ///
-/// The files are in PEM form. When they have changed, the next connection uses them as they are
-/// then.
+/// The files are in PEM format. If they change, the next connection reloads them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The authority that the certificates of the servers have to come from, or several. Default:
-    /// those that the system trusts.
+    /// The CA certificates that verify the servers. Default: the system's CAs.
     pub authority: Option<PathBuf>,
-    /// What the client shows a server that asks for a certificate. Default: none.
+    /// The client certificate, for servers that request one. Default: none.
     pub identity: Option<Identity>,
-    /// The name that the certificates of all servers have to be for. Default: the host of the
-    /// address that is connected to.
+    /// The name that all server certificates must match. Default: the host part of the server's
+    /// address.
     pub server_name: Option<String>,
 }
 
-/// Who logs in on all connections of a client. Its password shows itself nowhere.
+/// The credentials for all connections of a client. The password is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     user: String,
@@ -47,12 +45,12 @@ pub struct Login {
 }
 
 impl Login {
-    /// A user of the cluster, and what proves it.
+    /// Creates credentials from a user name and a password.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Login {
         Login { user: user.into(), password: password.into() }
     }
 
-    /// The name.
+    /// Returns the user name.
     #[must_use]
     pub fn user(&self) -> &str {
         &self.user
@@ -69,14 +67,14 @@ impl fmt::Debug for Login {
     }
 }
 
-/// The same for whoever makes connections.
+/// The loaded TLS settings and credentials, used to open connections.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     pub(crate) login: Option<Login>,
     tls: Option<Arc<Settings>>,
-    /// The servers that have refused the login, when, and how.
+    /// The time and reason of each server's last login rejection.
     refusals: Mutex<BTreeMap<String, (Instant, Failure)>>,
-    /// The hosts of servers that are called by their addresses.
+    /// Host names of the servers that are contacted by IP address.
     names: Mutex<BTreeMap<String, String>>,
 }
 
@@ -94,36 +92,36 @@ struct Loaded {
 }
 
 impl Access {
-    /// Reads the files.
+    /// Loads the TLS files.
     ///
     /// # Errors
-    /// One that can not be used; wrong usage.
+    /// A file is unusable, which is wrong usage.
     pub(crate) fn new(options: &Options) -> Result<Access, Error> {
         let tls = options.tls.as_ref().map(Settings::new).transpose()?.map(Arc::new);
         Ok(Access { login: options.login.clone(), tls, ..Access::default() })
     }
 
-    /// The same for another user.
+    /// Returns a copy with other credentials.
     pub(crate) fn as_user(&self, login: Login) -> Access {
         Access { login: Some(login), tls: self.tls.clone(), ..Access::default() }
     }
 
-    /// Whether a connection to `HOST:PORT` is worth a try.
+    /// Checks whether a connection to `HOST:PORT` may be attempted.
     ///
     /// # Errors
-    /// How the server has refused the login a moment ago.
+    /// The server recently rejected the login.
     pub(crate) fn check(&self, address: &str) -> Result<(), Failure> {
         let mut refusals = lock(&self.refusals);
         refusals.retain(|_, (at, _)| at.elapsed() < LOGIN_AGAIN_AFTER);
         refusals.get(address).map_or(Ok(()), |(_, failure)| Err(failure.clone()))
     }
 
-    /// The server has refused the login.
+    /// Records that the server rejected the login.
     pub(crate) fn refused(&self, address: &str, failure: &Failure) {
         lock(&self.refusals).insert(address.to_owned(), (Instant::now(), failure.clone()));
     }
 
-    /// The client's end of TLS for a connection to `HOST:PORT`; `None` where it is not spoken.
+    /// Creates the TLS session for a connection to `HOST:PORT`; `None` if TLS is off.
     pub(crate) fn session(&self, address: &str) -> Result<Option<Session>, Failure> {
         let Some(settings) = &self.tls else { return Ok(None) };
         let host = || lock(&self.names).get(address).cloned().unwrap_or_else(|| host_of(address));
@@ -132,7 +130,7 @@ impl Access {
         session.map(Some).map_err(|error| Failure::Tls(error.to_string()))
     }
 
-    /// The server that goes by the name `HOST:PORT` will be called by its address.
+    /// Records that the server `HOST:PORT` will be contacted by IP address.
     pub(crate) fn found(&self, name: &str, address: SocketAddr) {
         lock(&self.names).insert(address.to_string(), host_of(name));
     }
@@ -150,7 +148,7 @@ impl Settings {
         Ok(Settings { files, server_name, loaded: Mutex::new(Loaded { config, stamps }) })
     }
 
-    /// The files as they are now; as they were, while they can not be used.
+    /// Reloads the files if they changed. Keeps the previous configuration while they are unusable.
     fn config(&self) -> Arc<ClientConfig> {
         let mut loaded = lock(&self.loaded);
         let stamps = stamps(self.files.paths());
@@ -168,7 +166,7 @@ fn host_of(address: &str) -> String {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic of another thread is its own: each step leaves this whole.
+    // Ignore poisoning: every update leaves the state consistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -1,4 +1,4 @@
-//! What a program asks a cluster for.
+//! Basic reads and writes.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -13,10 +13,10 @@ use super::options::CallOptions;
 use super::reply::Reply;
 use super::route::{Course, Kind, ReadFrom};
 
-/// A buffer for lists that a large one has made larger than this is given up.
+/// A scratch buffer that has grown beyond this size is freed.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
-/// A value, and since when it is that.
+/// A value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned {
     /// The index of the log entry that last changed the key. It grows with every change.
@@ -25,16 +25,16 @@ pub struct Versioned {
     pub value: Vec<u8>,
 }
 
-/// What a delete has done.
+/// The result of a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deleted {
     /// The index of the log entry of the delete.
     pub version: LogIndex,
-    /// How many of the keys were there.
+    /// The number of keys that existed.
     pub count: u32,
 }
 
-/// The calls of a client under some options: [`Client::with`](super::Client::with).
+/// A client with per-call options, from [`Client::with`](super::Client::with).
 #[derive(Clone, Copy, Debug)]
 pub struct Calls<'a> {
     pub(super) cluster: &'a Cluster,
@@ -42,10 +42,10 @@ pub struct Calls<'a> {
 }
 
 impl Calls<'_> {
-    /// The value of a key; `None` when it is absent.
+    /// Returns the value of a key, or `None` if it is absent.
     ///
     /// # Errors
-    /// No server could answer in time; see [`Cause`].
+    /// No server answered in time; see [`Cause`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>, Error> {
         match self.read(&Read::Get(key.as_ref()))? {
             Reply::Value { version, value } => Ok(Some(Versioned { version, value })),
@@ -54,10 +54,10 @@ impl Calls<'_> {
         }
     }
 
-    /// The values of several keys in their order, all from one point of the log.
+    /// Returns the values of several keys in request order, read atomically.
     ///
     /// # Errors
-    /// As [`get`](Calls::get); nothing is returned in part.
+    /// As [`get`](Calls::get). There are no partial results.
     pub fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Versioned>>, Error> {
         let reply = with_scratch(|scratch| {
             let list = KeyList::encode(keys.iter().map(AsRef::as_ref), &Limits::MAX, scratch)?;
@@ -72,15 +72,15 @@ impl Calls<'_> {
         }
     }
 
-    /// Stores a value; returns its version.
+    /// Stores a value and returns its version.
     ///
     /// # Errors
-    /// [`Error::kind`] says whether it may have been stored.
+    /// [`Error::kind`] indicates whether the value may have been stored.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<LogIndex, Error> {
         written(self.write(Op::Set { key: key.as_ref(), value: value.as_ref() })?)
     }
 
-    /// Stores several values at once: all of them, or none; returns the version of all.
+    /// Stores several values atomically and returns their common version.
     ///
     /// # Errors
     /// As [`set`](Calls::set).
@@ -95,7 +95,7 @@ impl Calls<'_> {
         })
     }
 
-    /// Removes a key; says whether it was there.
+    /// Deletes a key and reports whether it existed.
     ///
     /// # Errors
     /// As [`set`](Calls::set).
@@ -103,7 +103,7 @@ impl Calls<'_> {
         deleted(&self.write(Op::Delete { key: key.as_ref() })?)
     }
 
-    /// Removes several keys at once; says how many of them were there.
+    /// Deletes several keys atomically and reports how many existed.
     ///
     /// # Errors
     /// As [`set`](Calls::set).
@@ -152,7 +152,7 @@ impl Calls<'_> {
         }
     }
 
-    /// Opening one twice wastes a little of the cluster's memory for a while, and nothing else.
+    /// Opens a session. Safe to retry: a duplicate only wastes a little server memory for a while.
     fn open_session(&self, deadline: Instant) -> Result<u64, Error> {
         let mut course = Course::new(Kind::Write { may_repeat: true }, deadline);
         let window = self.cluster.session.window();
@@ -164,14 +164,14 @@ impl Calls<'_> {
         }
     }
 
-    /// Asks whom it may concern; any server will do, or only the leader.
+    /// Sends a request that is not a key read or write, routed according to its type.
     pub(super) fn other(&self, request: &Request<'_>) -> Result<Reply, Error> {
         let kind = match request {
-            // Without a name, the next leader would hand the office on.
+            // Without a target, a retry would make the new leader transfer leadership again.
             Request::Transfer { to } => Kind::Write { may_repeat: to.is_some() },
-            // The second time it would be another change, or none that makes sense any more.
+            // A retry would be a different change, or an invalid one.
             Request::ChangeMembers { .. } => Kind::Write { may_repeat: false },
-            // The leader knows most of what is asked here; others are asked when it cannot be.
+            // The leader has the freshest information; other members are the fallback.
             _ => Kind::Read(ReadFrom::Leader),
         };
         self.once(kind, RequestHead::default(), request)
@@ -183,7 +183,7 @@ impl Calls<'_> {
         let mut course = Course::new(kind, now + self.timeout());
         match self.cluster.run(&mut course, head, request, now)? {
             Outcome::Reply(reply) => Ok(reply),
-            // There was none to be forgotten.
+            // This request has no session that could expire.
             Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
         }
     }
@@ -211,7 +211,7 @@ pub(super) fn wrong_answer(kind: ErrorKind) -> Error {
     Error::new(kind, Cause::WrongAnswer)
 }
 
-/// Lends this thread's buffer for lists.
+/// Runs `act` with this thread's scratch buffer.
 pub(super) fn with_scratch<T>(act: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     thread_local!(static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
     let mut scratch = SCRATCH.take();

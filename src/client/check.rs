@@ -1,11 +1,11 @@
-//! What is refused before it is sent.
+//! Request validation before sending.
 
 use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::{COMMAND_BYTES_MAX, VOTERS_MAX};
 use kvorum_protocol::resp::check_call;
 use kvorum_protocol::{DecodeError, Limits, Quorum, Read, Request};
 
-/// Refuses what no server accepts, and what could not even be encoded.
+/// Rejects requests that no server accepts or that cannot be encoded.
 pub(super) fn check(request: &Request<'_>) -> Result<(), DecodeError> {
     match request {
         Request::Write(command) => {
@@ -38,7 +38,7 @@ fn check_bytes(bytes: usize) -> Result<(), DecodeError> {
     Err(DecodeError::TooLarge { what: "request", limit: COMMAND_BYTES_MAX })
 }
 
-/// Refuses an R that does not exist.
+/// Rejects an invalid read quorum (R).
 pub(super) fn check_read_quorum(quorum: Option<Quorum>) -> Result<(), DecodeError> {
     match quorum {
         Some(Quorum::All) => Err(DecodeError::Invalid("read quorum 'all'")),
@@ -46,7 +46,7 @@ pub(super) fn check_read_quorum(quorum: Option<Quorum>) -> Result<(), DecodeErro
     }
 }
 
-/// Refuses a W that no cluster can have.
+/// Rejects a write quorum (W) that is invalid for every cluster.
 pub(super) fn check_write_quorum(quorum: Option<Quorum>) -> Result<(), DecodeError> {
     match quorum {
         Some(Quorum::Count(n)) if !(1..=VOTERS_MAX).contains(&n) => {

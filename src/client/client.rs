@@ -1,4 +1,4 @@
-//! A program's handle on a cluster.
+//! The `Client` handle.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, mpsc};
@@ -18,22 +18,22 @@ use super::reply::Reply;
 use super::route::{NODES_MAX, Router};
 use super::value::Value;
 
-/// How long the other servers of a command may take to answer when one has.
+/// How long to wait for the remaining servers after the first has answered.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A program's handle on a cluster. Clones share everything, and any number of threads may use one
-/// at the same time.
+/// A handle to a cluster. Clones share all state, and any number of threads may use one
+/// concurrently.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) cluster: Arc<Cluster>,
 }
 
 impl Client {
-    /// A client of the cluster to which these servers belong (`HOST:PORT`; one that lives is
-    /// enough), once one of them has answered.
+    /// Connects to the cluster that these servers (`HOST:PORT`) belong to. One live server is
+    /// enough.
     ///
     /// # Errors
-    /// [`Cause::NoServer`] when all of them were asked once in vain; wrong usage as
+    /// [`Cause::NoServer`] if each server was tried once and failed; wrong usage as for
     /// [`new`](Client::new).
     pub fn connect<S: AsRef<str>>(
         servers: impl IntoIterator<Item = S>,
@@ -44,10 +44,10 @@ impl Client {
         Ok(client)
     }
 
-    /// The same, but nobody is asked before the first call.
+    /// Like `connect`, but contacts no server before the first call.
     ///
     /// # Errors
-    /// Wrong usage: no servers, or more than any cluster has; or files of TLS that can not be used.
+    /// Wrong usage: no servers, more servers than a cluster can have, or unusable TLS files.
     pub fn new<S: AsRef<str>>(
         servers: impl IntoIterator<Item = S>,
         options: Options,
@@ -63,15 +63,14 @@ impl Client {
         if servers.is_empty() || servers.len() > NODES_MAX / 2 {
             return Err(Error::wrong_usage("give one server of the cluster, or some of them"));
         }
-        // The standard library's own source of chance, so that programs that start together do not
-        // wait in step.
+        // A random seed, so that programs started together do not retry in lockstep.
         let seed = RandomState::new().build_hasher().finish();
         let cluster = Arc::new(Cluster::new(&servers, options, seed)?);
         Ok((Client { cluster }, servers))
     }
 
-    /// For a program that makes one call at a time: the cluster keeps a single answer for it.
-    /// To be called before the first write.
+    /// Sets the session window to 1 for a sequential caller, so that the cluster caches only one
+    /// reply. Must be called before the first write.
     pub(crate) fn one_at_a_time(self) -> Client {
         self.cluster.session.narrow(1);
         self
@@ -83,7 +82,7 @@ impl Client {
         let count = u32::try_from(servers.len()).expect("no more than NODES_MAX");
         let mut last = None;
         for (at, server) in (0..).zip(servers) {
-            // Those behind it get their part of the time too.
+            // Leave a share of the time for the remaining servers.
             let now = Instant::now();
             let share = deadline.saturating_duration_since(now) / (count - at);
             match self.cluster.ask(server, &Request::Members, now + share) {
@@ -91,10 +90,10 @@ impl Client {
                     self.learn(server, &line);
                     return Ok(());
                 }
-                // It lives, and knows less.
+                // The server is up but does not support MEMBERS.
                 Err(error) if matches!(error.cause(), Cause::UnknownCommand) => return Ok(()),
                 Ok(_) => last = Some(wrong_answer(ErrorKind::NotApplied).at(server)),
-                // That one is down says less than that another does not let this client in.
+                // A permanent rejection is more informative than an unreachable server.
                 Err(_) if last.as_ref().is_some_and(Error::is_lasting) => {}
                 Err(error) => last = Some(error),
             }
@@ -112,8 +111,9 @@ impl Client {
         });
     }
 
-    /// Asks all servers at once. When one has answered, the others have a moment to show that they
-    /// are of the same cluster. For commands, which a person may give the servers of two.
+    /// Connects to all servers in parallel. After the first reply, waits briefly to check that the
+    /// others belong to the same cluster. Used by the CLI, where a user may mix servers of two
+    /// clusters.
     pub(crate) fn connect_to_all<S: AsRef<str>>(
         servers: impl IntoIterator<Item = S>,
         options: Options,
@@ -125,7 +125,7 @@ impl Client {
             let (client, tell) = (client.clone(), tell.clone());
             thread::spawn(move || {
                 let answer = client.cluster.ask(&server, &Request::Members, deadline);
-                // Nobody listens when the moment is over.
+                // The receiver is gone after the timeout.
                 let _ = tell.send((server, answer));
             });
         }
@@ -143,7 +143,7 @@ impl Client {
                 }
                 Ok(_) => last = wrong_answer(ErrorKind::NotApplied).at(&server),
                 Err(error) if error.is_of_another_cluster() => return Err(error),
-                // That one is down says less than that another does not let this client in.
+                // A permanent rejection is more informative than an unreachable server.
                 Err(_) if last.is_lasting() => {}
                 Err(error) => last = error,
             }
@@ -151,17 +151,17 @@ impl Client {
         if has_met { Ok(client) } else { Err(last) }
     }
 
-    /// The same calls under other options.
+    /// Returns a view of this client with per-call options.
     #[must_use]
     pub fn with(&self, options: CallOptions) -> Calls<'_> {
         Calls { cluster: &self.cluster, options }
     }
 
-    /// Thousands of requests in flight from one thread, over connections of its own. What the
-    /// pipeline's options leave open is as the client's have it.
+    /// Creates a pipeline, which keeps thousands of requests in flight from one thread, on its own
+    /// connections. Unset options are inherited from the client.
     ///
     /// # Errors
-    /// Options that make no sense, or the system refuses what it takes to wait for events.
+    /// The options are invalid, or the event poller cannot be created.
     pub fn pipeline(&self, options: PipelineOptions) -> Result<Pipeline, Error> {
         let Cluster { home, options: own, .. } = &*self.cluster;
         Pipeline::with_router(self.cluster.fork_router(), home.clone(), own, options)
@@ -222,11 +222,10 @@ impl Client {
         self.calls().delete_many(keys)
     }
 
-    /// The state of one server, whether or not it belongs to the cluster: the pairs of its STATUS
-    /// line.
+    /// Returns the STATUS line of one server, which need not belong to the cluster.
     ///
     /// # Errors
-    /// It could not be asked in time.
+    /// The server did not answer in time.
     pub fn status(&self, server: &str) -> Result<String, Error> {
         let deadline = Instant::now() + self.calls().timeout();
         match self.cluster.ask_stranger(server, &Request::Status, deadline)? {
@@ -235,11 +234,11 @@ impl Client {
         }
     }
 
-    /// What one server tells of itself, whether or not it belongs to the cluster: the answer to
-    /// `INFO` or `HOTKEYS`, with their arguments.
+    /// Runs `INFO` or `HOTKEYS`, with arguments, on one server, which need not belong to the
+    /// cluster.
     ///
     /// # Errors
-    /// It could not be asked in time, or refuses.
+    /// The server did not answer in time, or rejected the command.
     pub fn ask_server<W: AsRef<[u8]>>(&self, server: &str, words: &[W]) -> Result<Value, Error> {
         let deadline = Instant::now() + self.calls().timeout();
         let mut call = Vec::new();
@@ -252,11 +251,11 @@ impl Client {
         }
     }
 
-    /// Who is in the cluster, where, and who leads, as the leader knows it now; or if that can not
-    /// be asked, as one of its servers does, which may have missed the last change.
+    /// Returns the members, their addresses and the leader, according to the leader. If the leader
+    /// is unreachable, another server answers, and may have missed the last change.
     ///
     /// # Errors
-    /// No server could answer in time.
+    /// No server answered in time.
     pub fn members(&self) -> Result<MembersLine, Error> {
         let line = read_members(self.calls().other(&Request::Members)?)?;
         let is_other = line.leader.is_some_and(|leader| leader != line.id);
@@ -272,10 +271,11 @@ impl Client {
         Ok(line)
     }
 
-    /// The leader's client address, as one server knows it now; `None` when it knows none.
+    /// Returns the leader's client address according to one server, or `None` if that server has no
+    /// leader.
     ///
     /// # Errors
-    /// No server could answer in time.
+    /// No server answered in time.
     pub fn leader(&self) -> Result<Option<String>, Error> {
         match self.calls().other(&Request::WhoIsLeader)? {
             Reply::Leader(leader) => {
@@ -288,13 +288,12 @@ impl Client {
         }
     }
 
-    /// Changes the members, and waits until that is committed. `base` is the
-    /// [index](MembersLine::index) of the list that the change was made for, if it must be that
-    /// one. Answers the index of the new list.
+    /// Changes the membership, waits for the commit and returns the index of the new member list.
+    /// If `base` is given, the current list must have that [index](MembersLine::index).
     ///
     /// # Errors
-    /// The leader refuses, and nothing has changed; or the outcome is open: look at
-    /// [`members`](Client::members) then.
+    /// The leader rejected the change and nothing changed, or the outcome is unknown. In that case,
+    /// check [`members`](Client::members).
     pub fn change_members(
         &self,
         change: &Change,
@@ -310,12 +309,12 @@ impl Client {
         }
     }
 
-    /// Asks the leader to hand its office over: to this voter, or to the one whose log is
-    /// furthest. It has begun when this returns; [`leader`](Client::leader) shows its end.
+    /// Starts a leadership transfer to the given voter, or to the one with the most up-to-date log.
+    /// Poll [`leader`](Client::leader) to see it complete.
     ///
     /// # Errors
-    /// The leader refuses, or none could be asked in time. A request whose answer is lost is sent
-    /// again only when it names the next leader.
+    /// The leader rejected the request, or no leader answered in time. After a lost reply, the
+    /// request is retried only if it names a target.
     pub fn transfer(&self, to: Option<NodeId>) -> Result<(), Error> {
         match self.calls().other(&Request::Transfer { to })? {
             Reply::Ok => Ok(()),

@@ -1,4 +1,4 @@
-//! What all handles of a client share: what is known of the servers, and the connections to them.
+//! State shared by all clones of a client: routing information and connection pools.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -17,13 +17,13 @@ use super::reply::Reply;
 use super::route::{Course, End, EndReason, Heard, NodeIndex, Router, Step, Verdict};
 use super::session::Session;
 
-/// How much earlier than the call a server is to give up, so that its word arrives in time: this
-/// part of what is left, within these bounds.
+/// The server's timeout is shorter than the call's, so that its error arrives in time. The margin
+/// is the remaining time divided by this, within the bounds below.
 const HEAD_START_PART: u32 = 8;
 const HEAD_START_MIN: Duration = Duration::from_millis(1);
 const HEAD_START_MAX: Duration = Duration::from_millis(100);
 
-/// The servers of one cluster, for all threads.
+/// The servers of one cluster, shared by all threads.
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) options: Options,
@@ -36,31 +36,31 @@ pub(super) struct Cluster {
 #[derive(Debug)]
 struct State {
     router: Router,
-    /// One for each server of the router, in its order, from when it is first used.
+    /// One pool per server, indexed like the router and created on first use.
     pools: Vec<Option<Arc<Pool>>>,
 }
 
-/// What a call comes to.
+/// The result of a call.
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// The server's answer.
     Reply(Reply),
-    /// Nothing was applied, because the session is forgotten: number it in another.
+    /// Nothing was applied because the session expired. Retry in a new session.
     NewSession,
 }
 
-/// What has kept a call from its answer, for its error: the last of each sort.
+/// The last failure of each kind during a call, kept for its error.
 #[derive(Debug, Default)]
 struct Troubles {
-    /// A sending whose outcome is open.
+    /// An attempt with an unknown outcome.
     open: Option<Trouble>,
     /// A refusal.
     refusal: Option<Trouble>,
-    /// A server that could not be reached, which says less.
+    /// An unreachable server, the least informative kind.
     absence: Option<Trouble>,
 }
 
-/// What a server has said or done, if it was not an answer.
+/// An error reply or a connection failure from one server.
 #[derive(Debug)]
 struct Trouble {
     at: Arc<Pool>,
@@ -69,10 +69,10 @@ struct Trouble {
 }
 
 impl Cluster {
-    /// Nothing is known but addresses, and nobody was asked.
+    /// Creates the state from seed addresses, without contacting a server.
     ///
     /// # Errors
-    /// Files of TLS that can not be used.
+    /// The TLS files are unusable.
     pub(super) fn new(servers: &[String], options: Options, seed: u64) -> Result<Cluster, Error> {
         let router = Router::new(servers.iter().map(String::as_str), seed);
         let state = Mutex::new(State { router, pools: Vec::new() });
@@ -80,10 +80,10 @@ impl Cluster {
         Ok(Cluster { options, session: Session::new(), home, keeper, state })
     }
 
-    /// A request's way through the cluster, from `now` on.
+    /// Executes a request with redirects and retries, starting at `now`.
     ///
     /// # Errors
-    /// How it has ended without an answer.
+    /// The request failed permanently or timed out.
     pub(super) fn run(
         &self,
         course: &mut Course,
@@ -99,7 +99,7 @@ impl Cluster {
                 Step::Send(node) => node,
                 Step::Wait(until) => {
                     drop(state);
-                    // Only time brings what a round of questions has not: nobody would tell.
+                    // Every server was tried and none sends notifications, so back off.
                     thread::sleep(until.saturating_duration_since(Instant::now()));
                     now = Instant::now();
                     continue;
@@ -162,10 +162,10 @@ impl Cluster {
         }
     }
 
-    /// Asks this server and no other.
+    /// Sends a request to this server only.
     ///
     /// # Errors
-    /// Why it has not answered. As this is for requests that change nothing, nothing is open.
+    /// The server did not answer. The request must be read-only, so the outcome is never unknown.
     pub(super) fn ask(
         &self,
         server: &str,
@@ -175,10 +175,10 @@ impl Cluster {
         self.ask_at(&self.pool_of(server), request, deadline)
     }
 
-    /// The same of a server that may belong to any cluster.
+    /// Like `ask`, but the server may belong to any cluster.
     ///
     /// # Errors
-    /// As there.
+    /// As `ask`.
     pub(super) fn ask_stranger(
         &self,
         server: &str,
@@ -215,7 +215,7 @@ impl Cluster {
                     return Err(Error::of(end, None).at(server).saying(message));
                 }
                 Ok(answer) => return Ok(answer.reply),
-                // A connection may have broken that others had used: once more, with a new one.
+                // A reused connection may have been broken: retry once on a new one.
                 Err(Miss::Lost { may_have_arrived: true, .. }) if !is_second => is_second = true,
                 Err(Miss::Lost { failure, .. }) => {
                     return Err(Error::of(end(EndReason::Unreachable), Some(failure)).at(server));
@@ -225,12 +225,12 @@ impl Cluster {
         }
     }
 
-    /// What only reads what is known, or notes what is learned.
+    /// Runs `act` with the router locked.
     pub(super) fn with_router<T>(&self, act: impl FnOnce(&mut Router) -> T) -> T {
         act(&mut self.lock().router)
     }
 
-    /// The connections to a server; those to one that is none of the cluster's are not kept.
+    /// Returns the pool for a server. Pools for servers outside the cluster are not cached.
     fn pool_of(&self, server: &str) -> Arc<Pool> {
         let mut state = self.lock();
         match state.router.find(server) {
@@ -239,13 +239,13 @@ impl Cluster {
         }
     }
 
-    /// What is known of the servers, for somebody who goes on alone.
+    /// Returns an independent copy of the router.
     pub(super) fn fork_router(&self) -> Router {
         self.lock().router.fork()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic of another thread is its own: each step leaves the state whole.
+        // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -262,11 +262,11 @@ impl State {
         Arc::clone(pool)
     }
 
-    /// The answer to a question for the members.
+    /// Processes the reply to a MEMBERS request.
     fn learn(&mut self, node: NodeIndex, news: Option<Reply>, home: &Home, now: Instant) {
         match news {
             Some(Reply::Members(line)) => {
-                // Members that have come since then are known by it, once old ones have gone.
+                // Record new members, so that the cluster is recognized after the old ones leave.
                 let _ = home.admit(self.router.address(node), &line);
                 if let Ok(line) = MembersLine::parse(&line) {
                     self.router.met(node, line.id);
@@ -296,16 +296,16 @@ fn ask(pool: &Pool, call: Call<'_>, now: Instant) -> Result<Answer, Miss> {
     result
 }
 
-/// What a request may wait for its quorum at the server, when so much of the call is left.
+/// Returns the server-side quorum timeout for a call with `left` time remaining.
 fn timeout_ms(left: Duration) -> u16 {
     let head_start = (left / HEAD_START_PART).clamp(HEAD_START_MIN, HEAD_START_MAX);
-    // 0 would be the server's own timeout.
+    // 0 would select the server's default timeout.
     let ms = left.saturating_sub(head_start).as_millis().max(1);
     u16::try_from(ms).unwrap_or(u16::MAX)
 }
 
 impl Troubles {
-    /// That a server does not let this client in says more than that the next one is down.
+    /// Records an unreachable server, without replacing a more informative permanent rejection.
     fn absent(&mut self, trouble: Trouble) {
         let is_lasting =
             |trouble: &Trouble| trouble.failure.as_ref().is_some_and(Failure::is_lasting);
@@ -320,7 +320,7 @@ impl Troubles {
         *kept = Some(Trouble::said(at, reply));
     }
 
-    /// What the course has come to, with the words that belong to it.
+    /// Builds the call's error from the recorded failure that matches `end`.
     fn error(self, end: End) -> Error {
         let Troubles { open, refusal, absence } = self;
         let told = match end.reason {

@@ -1,5 +1,5 @@
-//! The commands of the table (`docs/redis.md`), which run where the data is: all of them through
-//! [`Calls::command`], and those of every day with types of their own.
+//! Redis commands (`docs/redis.md`): [`Calls::command`] runs any of them, and the common ones have
+//! typed methods.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::scan::Scan;
 use super::transaction::{Check, Command};
 use super::value::Value;
 
-/// How long a value lasts, and when it is stored at all:
+/// The TTL and condition of a write:
 ///
 /// ```
 /// # use kvorum::client::SetOptions;
@@ -41,18 +41,18 @@ enum Condition {
     #[default]
     None,
     Exists,
-    /// 0: it is absent.
+    /// Version 0 means that the key is absent.
     Version(LogIndex),
 }
 
 impl SetOptions {
-    /// The key ends after this time. Without it a value stays until it is deleted.
+    /// Expires the key after `ttl`. By default, a key does not expire.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> SetOptions {
         SetOptions { lifetime: Lifetime::For(ttl), ..self }
     }
 
-    /// The key ends when it would have ended without this write.
+    /// Keeps the key's current expiry time, like `KEEPTTL`.
     #[must_use]
     pub fn keep_ttl(self) -> SetOptions {
         SetOptions { lifetime: Lifetime::AsBefore, ..self }
@@ -70,13 +70,13 @@ impl SetOptions {
         SetOptions { condition: Condition::Exists, ..self }
     }
 
-    /// Only if nobody has changed the key since it had this [version](super::Versioned::version).
+    /// Only if the key still has this [version](super::Versioned::version).
     #[must_use]
     pub fn if_version(self, version: LogIndex) -> SetOptions {
         SetOptions { condition: Condition::Version(version), ..self }
     }
 
-    /// Gives `take` the words of the command.
+    /// Calls `take` with the command's name and arguments.
     pub(super) fn with_words<T>(
         self,
         key: &[u8],
@@ -104,14 +104,13 @@ impl SetOptions {
     }
 }
 
-/// What a write with a condition has done.
+/// The result of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SetOutcome {
     /// The value is stored, and this is its version.
     Stored(LogIndex),
-    /// The condition did not hold, and nothing has changed: the key has this version, or is absent
-    /// (0).
+    /// The condition failed and nothing changed. Holds the key's version, or 0 if it is absent.
     Conflict(LogIndex),
 }
 
@@ -123,30 +122,31 @@ impl SetOutcome {
     }
 }
 
-/// How long a key still lasts.
+/// The remaining time to live of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ttl {
     /// There is no such key.
     Absent,
-    /// It stays until it is deleted.
+    /// The key does not expire.
     Unlimited,
-    /// It ends after this time.
+    /// The key expires after this time.
     Left(Duration),
 }
 
 impl<'a> Calls<'a> {
-    /// Runs any command of the table, such as `["APPEND", "log", "more"]`, and returns what it has
-    /// answered. One that changes something happens once, like every write.
+    /// Executes any supported command, such as `["APPEND", "log", "more"]`, and returns its reply.
+    /// Like every write, a write command is applied once.
     ///
     /// # Errors
-    /// As [`set`](Calls::set), and [`Cause::CommandFailed`](super::Cause::CommandFailed) in the
-    /// words of the command, which has changed nothing then.
+    /// As [`set`](Calls::set). An error reply becomes
+    /// [`Cause::CommandFailed`](super::Cause::CommandFailed), and the command has then changed
+    /// nothing.
     pub fn command<W: AsRef<[u8]>>(&self, words: &[W]) -> Result<Value, Error> {
         Ok(self.run(words)?.1)
     }
 
-    /// Stores a value that ends by itself, or only if a condition holds.
+    /// Stores a value with a TTL or a condition.
     ///
     /// # Errors
     /// As [`command`](Calls::command).
@@ -159,7 +159,7 @@ impl<'a> Calls<'a> {
         let (key, value) = (key.as_ref(), value.as_ref());
         match options.with_words(key, value, |words| self.run(words))? {
             (version, Value::Status(_)) => Ok(SetOutcome::Stored(version)),
-            // Only an absent key is not there to be replaced.
+            // `XX` fails only for an absent key.
             (_, Value::Null) => Ok(SetOutcome::Conflict(LogIndex(0))),
             (_, Value::Integer(found)) => u64::try_from(found)
                 .map(|found| SetOutcome::Conflict(LogIndex(found)))
@@ -168,7 +168,7 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Stores a value if nobody has changed the key since it had this version; 0: if it is absent.
+    /// Stores a value if the key still has this version. Version 0 requires an absent key.
     ///
     /// # Errors
     /// As [`command`](Calls::command).
@@ -181,16 +181,16 @@ impl<'a> Calls<'a> {
         self.set_with(key, value, SetOptions::default().if_version(version))
     }
 
-    /// Adds to the number that a key holds, and returns the sum. An absent key counts as 0; its
-    /// deadline stays.
+    /// Increments a key's integer value and returns the result. An absent key counts as 0, and the
+    /// TTL is kept.
     ///
     /// # Errors
-    /// As [`command`](Calls::command): the value is no whole number, or the sum is too large.
+    /// As [`command`](Calls::command): the value is not an integer, or the result overflows.
     pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error> {
         self.number(&[b"INCRBY", key.as_ref(), by.to_string().as_bytes()])
     }
 
-    /// Lets a key end after this time; false when it does not exist.
+    /// Sets a key's TTL. Returns false if the key does not exist.
     ///
     /// # Errors
     /// As [`command`](Calls::command).
@@ -199,7 +199,7 @@ impl<'a> Calls<'a> {
         Ok(self.number(&[b"PEXPIRE", key.as_ref(), ms.as_bytes()])? != 0)
     }
 
-    /// Lets a key stay until it is deleted; false when it does not exist, or had no deadline.
+    /// Removes a key's TTL. Returns false if the key does not exist or has no TTL.
     ///
     /// # Errors
     /// As [`command`](Calls::command).
@@ -207,7 +207,7 @@ impl<'a> Calls<'a> {
         Ok(self.number(&[b"PERSIST", key.as_ref()])? != 0)
     }
 
-    /// How long a key still lasts.
+    /// Returns a key's remaining time to live.
     ///
     /// # Errors
     /// As [`get`](Calls::get).
@@ -220,11 +220,10 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Runs several commands at one point of the log, if all checks hold; returns what each has
-    /// answered, in order. `None`: a check has failed, and nothing has changed.
+    /// Executes several commands atomically if all checks hold, and returns their replies in order.
+    /// Returns `None` if a check failed, and nothing changed.
     ///
-    /// A command that fails by itself changes nothing and answers [`Value::Error`]; the others
-    /// count.
+    /// A failing command changes nothing and yields [`Value::Error`]; the others still take effect.
     ///
     /// # Errors
     /// As [`set`](Calls::set).
@@ -252,9 +251,9 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// The keys that begin with `prefix`, in no order. A key that is there all the time comes at
-    /// least once; one that comes or goes meanwhile may be missing. Nothing is asked before the
-    /// first step, and each page is a call of its own.
+    /// Iterates over the keys that start with `prefix`, in no particular order. A key that exists
+    /// throughout is returned at least once; a key created or deleted meanwhile may be missed. The
+    /// iterator is lazy, and each page is a separate call.
     #[must_use]
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan<'a> {
         Scan::new(*self, prefix.as_ref())
@@ -274,12 +273,12 @@ impl<'a> Calls<'a> {
         Ok(!answers.iter().any(|answer| matches!(answer, Value::Error(_))))
     }
 
-    /// What a command has answered, and the entry that it was.
+    /// Executes a command and returns its log index and reply.
     pub(super) fn run<W: AsRef<[u8]>>(&self, words: &[W]) -> Result<(LogIndex, Value), Error> {
         self.run_in(0, words)
     }
 
-    /// The same in one of the databases that Redis clients select.
+    /// Like `run`, in the given database, as after `SELECT`.
     pub(crate) fn run_in<W: AsRef<[u8]>>(
         &self,
         database: u8,
@@ -300,11 +299,10 @@ impl<'a> Calls<'a> {
     }
 }
 
-/// What is known of a write whose answer makes no sense.
+/// The error kind for a write with an unexpected reply.
 const UNKNOWN: ErrorKind = ErrorKind::OutcomeUnknown;
 
-/// What a command has answered, and the entry that it was. `kind` is what is known when that makes
-/// no sense.
+/// Decodes a command's log index and reply. `kind` is the error kind for a malformed reply.
 fn answer(reply: Reply, kind: ErrorKind) -> Result<(LogIndex, Value), Error> {
     let wrong = || wrong_answer(kind);
     let Reply::Value { version, value } = reply else { return Err(wrong()) };
@@ -314,7 +312,7 @@ fn answer(reply: Reply, kind: ErrorKind) -> Result<(LogIndex, Value), Error> {
     }
 }
 
-/// At least as long: a key never ends too early.
+/// Rounds up, so that a key never expires early.
 pub(super) fn milliseconds(ttl: Duration) -> String {
     ttl.as_nanos().div_ceil(1_000_000).to_string()
 }

@@ -1,14 +1,14 @@
-//! One blocking connection that speaks the binary protocol (`protocol/SPEC.md`).
+//! A blocking connection that uses the binary protocol (`protocol/SPEC.md`).
 //!
-//! Any number of requests may be in flight: [`send`](Connection::send) them, then
-//! [`receive_for`](Connection::receive_for) each by the id that `send` returned, in any order; or
-//! [`call`](Connection::call) for one at a time. Each function returns at its deadline at the
-//! latest. After an error the connection is of no more use: drop it. The one exception is a
-//! `receive` that has met its deadline: the answer may still come, and can be waited for again.
+//! Any number of requests may be in flight: [`send`](Connection::send) them, then call
+//! [`receive_for`](Connection::receive_for) with each id, in any order. [`call`](Connection::call)
+//! does both for one request. Every function returns by its deadline. After an error, drop the
+//! connection. The exception is a `receive` that timed out: the reply may still arrive, and the
+//! call can be repeated.
 //!
 //! CAVEATS. A node stops reading from a client that does not read its replies, and `send` does not
-//! read: with more replies in flight than the sockets' buffers hold, it waits until its deadline.
-//! Name resolution is the system's and knows no deadline.
+//! read. If the pending replies exceed the socket buffers, `send` blocks until its deadline. Name
+//! resolution uses the system resolver and ignores the deadline.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -28,7 +28,7 @@ use super::options::Options;
 use super::reply::Reply;
 use super::socket::Socket;
 
-/// Names a request among those in flight on its connection.
+/// Identifies an in-flight request on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RequestId(u32);
 
@@ -41,18 +41,18 @@ pub struct Connection {
     next_id: u32,
     /// An encoded request; empty between calls.
     output: Vec<u8>,
-    /// Answers that came before somebody asked for them.
+    /// Replies that arrived before the caller asked for them.
     early: HashMap<RequestId, Reply>,
 }
 
-/// Why there is no answer. The variants say what is known of a write's outcome.
+/// The reason for a missing reply. The variant determines the outcome of a write.
 #[derive(Debug)]
 pub enum ConnectionError {
-    /// The connection was never there: nothing was sent, **nothing was applied**.
+    /// The connection could not be opened: nothing was sent, and **nothing was applied**.
     Unreachable {
         /// The node.
         address: String,
-        /// What happened.
+        /// The cause.
         reason: Reason,
     },
     /// The connection broke, or the deadline passed, with requests in flight: each of them
@@ -60,18 +60,17 @@ pub enum ConnectionError {
     Lost {
         /// The node.
         address: String,
-        /// What happened.
+        /// The cause.
         reason: Reason,
     },
-    /// The request is one that no server accepts. It was not sent, and the connection is still
-    /// good.
+    /// The request is invalid. It was not sent, and the connection is still usable.
     WrongUsage(DecodeError),
 }
 
-/// What happened to a connection.
+/// The cause of a connection failure.
 #[derive(Debug)]
 pub enum Reason {
-    /// The operating system reported this.
+    /// An operating system error.
     Io(io::Error),
     /// The other side closed it.
     Closed,
@@ -79,9 +78,9 @@ pub enum Reason {
     Deadline,
     /// The other side does not speak this protocol.
     Preface(PrefaceError),
-    /// The other side sent something that can not be understood.
+    /// The other side sent a malformed frame.
     Frame(FrameError),
-    /// The server took its leave with these words.
+    /// The connection was rejected or closed with this message.
     Refused(String),
 }
 
@@ -95,10 +94,10 @@ impl Connection {
         Connection::open_anywhere(address, &Home::default(), deadline)
     }
 
-    /// The same with [`tls`](Options::tls) and [`login`](Options::login) as the options have them.
+    /// Like `open`, with the [`tls`](Options::tls) and [`login`](Options::login) of `options`.
     ///
     /// # Errors
-    /// As there; files of TLS that can not be used, too.
+    /// As `open`, or the TLS files are unusable.
     pub fn open_with(
         address: &str,
         options: &Options,
@@ -121,7 +120,7 @@ impl Connection {
         })
     }
 
-    /// The same, to a server of the cluster that `home` began with. After a failure nothing was
+    /// Like `open`, but the server must belong to `home`'s cluster. On failure, no request was
     /// sent.
     pub(crate) fn open_at_home(
         address: &str,
@@ -169,7 +168,7 @@ impl Connection {
         Ok(id)
     }
 
-    /// The next answer to arrive, with the request that it belongs to.
+    /// Returns the next reply and the id of its request.
     ///
     /// # Errors
     /// [`ConnectionError::Lost`].
@@ -181,7 +180,7 @@ impl Connection {
         self.try_receive(deadline).map_err(|failure| self.lost(failure))
     }
 
-    /// The answer to one request. Answers to others that arrive before it are kept.
+    /// Waits for the reply to one request, buffering other replies that arrive first.
     ///
     /// # Errors
     /// [`ConnectionError::Lost`].

@@ -7,10 +7,10 @@ use kvorum_protocol::{DecodeError, ErrorCode};
 use super::failure::{Failure, is_of_login};
 use super::route::{End, EndReason};
 
-/// Why a call has no result. [`kind`](Error::kind) says what is known of its effect and is what a
-/// program decides by; [`cause`](Error::cause) says why. Nothing has to be read from the words.
+/// The error of a failed call. Branch on [`kind`](Error::kind), which states whether the call took
+/// effect; [`cause`](Error::cause) gives the reason. There is no need to parse the message.
 ///
-/// It is one sentence in `{:?}` too, so that a `main` that returns it tells people what is wrong.
+/// `{:?}` prints the same sentence as `{}`, so that an error returned from `main` is readable.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Error(Box<Parts>);
 
@@ -19,15 +19,15 @@ struct Parts {
     kind: ErrorKind,
     cause: Cause,
     server: Option<String>,
-    /// Of the server.
+    /// The server's error message.
     message: Option<String>,
 }
 
-/// What is known of the effect of a call that failed.
+/// Whether a failed call took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
-    /// Nothing was applied, and nothing will be: calling again is safe. Reads that failed for
-    /// other reasons than wrong usage are of this kind, too.
+    /// Nothing was or will be applied, so a retry is safe. Failed reads have this kind too, except
+    /// for wrong usage.
     NotApplied,
     /// A write was sent, and may have been applied, or may yet be.
     OutcomeUnknown,
@@ -39,19 +39,19 @@ pub enum ErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// No server could be reached in all the time; the last one failed like this.
+    /// No server was reachable before the timeout. Holds the last failure.
     NoServer(Failure),
-    /// No server leads, or the servers do not agree on who does.
+    /// There is no leader, or the servers disagree on the leader.
     NoLeader,
     /// The connection broke before the answer came.
     Lost(Failure),
-    /// The call's time was over before there was an answer.
+    /// The call timed out before a reply arrived.
     Timeout,
     /// W or R voters did not answer in time.
     Quorum,
-    /// The leader lost its office before it answered.
+    /// The leader lost leadership before it replied.
     LeaderChanged,
-    /// The servers had too much to do in all the time.
+    /// The servers were overloaded until the timeout.
     Busy,
     /// The servers' `--memory-max` is reached; deletes still work.
     MemoryLimit,
@@ -59,22 +59,22 @@ pub enum Cause {
     DiskFull,
     /// A key, a value or the whole request is over its limit.
     TooLarge,
-    /// What was asked makes no sense, such as a W of more voters than there are.
+    /// The request is invalid, for example because W exceeds the number of voters.
     BadRequest,
-    /// The server is too old, or too new, to know the request.
+    /// The server is too old or too new to support the request.
     UnknownCommand,
-    /// The cluster has forgotten the session of a write while its outcome was open.
+    /// The session of a write expired while its outcome was unknown.
     SessionExpired,
-    /// The user may not do that; at a login: the server knows no such user with this password.
+    /// The user lacks permission, or the user name or password is wrong.
     Denied,
-    /// The server answers nobody who has not logged in.
+    /// The server requires authentication.
     LoginRequired,
-    /// The server's answer does not belong to the request.
+    /// The reply does not match the request.
     WrongAnswer,
-    /// A command has failed on the state, as one that adds to a value that is no number;
-    /// [`Error::message`] has its words. It has changed nothing.
+    /// A command returned an error, such as `INCR` on a non-integer, and changed nothing.
+    /// [`Error::message`] has the text.
     CommandFailed,
-    /// A write that was sent again had been applied, and what it has answered is not kept any more.
+    /// A retried write had already been applied, and its reply is no longer cached.
     ReplyGone,
 }
 
@@ -83,19 +83,19 @@ impl Error {
         Error(Box::new(Parts { kind, cause, server: None, message: None }))
     }
 
-    /// The same, said of this server.
+    /// Attaches the server's address.
     pub(super) fn at(mut self, server: &str) -> Error {
         self.0.server = Some(server.to_owned());
         self
     }
 
-    /// The same, in the words of the server.
+    /// Attaches the server's message.
     pub(super) fn saying(mut self, message: String) -> Error {
         self.0.message = Some(message);
         self
     }
 
-    /// The same, of a call that this has kept from sending anything.
+    /// Marks the error as having occurred before the request was sent, so nothing was applied.
     pub(super) fn before_sending(mut self) -> Error {
         if self.0.kind == ErrorKind::OutcomeUnknown {
             self.0.kind = ErrorKind::NotApplied;
@@ -103,12 +103,12 @@ impl Error {
         self
     }
 
-    /// A request that is refused before it is sent, and why in words.
+    /// Creates the error for a request that is rejected before sending.
     pub(super) fn wrong_usage(message: &str) -> Error {
         Error::new(ErrorKind::WrongUsage, Cause::BadRequest).saying(message.to_owned())
     }
 
-    /// A command has answered these words. The first one tells programs what has happened.
+    /// Converts a command's error reply, whose first word is the error code.
     pub(super) fn failed(words: &str) -> Error {
         let (code, rest) = words.split_once(' ').unwrap_or((words, ""));
         let (kind, cause, message) = match code {
@@ -120,7 +120,7 @@ impl Error {
         Error::new(kind, cause).saying(message.to_owned())
     }
 
-    /// How a call has ended; `failure` is the last one of a connection in its course.
+    /// Converts the end of a failed call. `failure` is its last connection failure.
     pub(super) fn of(end: End, failure: Option<Failure>) -> Error {
         let mut message = None;
         let cause = match end.reason {
@@ -156,7 +156,7 @@ impl Error {
         }
     }
 
-    /// What is known of the effect.
+    /// Returns whether the call took effect.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
@@ -168,7 +168,7 @@ impl Error {
         &self.0.cause
     }
 
-    /// Whether no server that was left lets this client in, and none will as things are.
+    /// Whether the remaining servers all reject this client, so that retrying cannot help.
     pub(crate) fn is_lasting(&self) -> bool {
         match &self.0.cause {
             Cause::NoServer(failure) => failure.is_lasting(),
@@ -181,13 +181,13 @@ impl Error {
         matches!(&self.0.cause, Cause::NoServer(failure) if failure.is_of_another_cluster())
     }
 
-    /// The server that said so, or failed, if it was one.
+    /// Returns the server that reported the error or failed, if any.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         self.0.server.as_deref()
     }
 
-    /// What the server said, for a person.
+    /// Returns the server's human-readable message.
     #[must_use]
     pub fn message(&self) -> Option<&str> {
         self.0.message.as_deref()
@@ -251,8 +251,8 @@ impl fmt::Display for Cause {
     }
 }
 
-/// In one line: the server, the cause, its words, and what is known of the effect unless it is
-/// that of a call that must be corrected.
+/// Prints one line: the server, the cause, the message and, except for wrong usage, whether the
+/// call took effect.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Parts { kind, cause, server, message } = &*self.0;

@@ -1,4 +1,4 @@
-//! What can happen to a connection.
+//! Connection failures.
 
 use std::fmt;
 use std::io;
@@ -8,48 +8,47 @@ use kvorum_protocol::binary::{FrameError, PrefaceError};
 
 use crate::tls;
 
-/// Requests with more bytes are the only ones that a server may call too long.
+/// A server may reject a request as too large only above this size.
 pub(super) const REQUEST_BYTES_SURE: u64 = 1 << 20;
 
-/// Why a connection could not be made, or is of no more use.
+/// The reason that a connection could not be opened or became unusable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The operating system reported this.
+    /// An operating system error.
     Io(io::ErrorKind),
     /// The name could not be resolved.
     Unresolved,
-    /// The server closed it, or ended.
+    /// The server closed the connection or exited.
     Closed,
-    /// The server gave no sign of life, asked or not, for longer than it may; or the connection
-    /// was not there in time.
+    /// The server was silent for too long, even after a ping, or connecting timed out.
     Silent,
-    /// TLS has not come about, or has broken: why, in words.
+    /// The TLS handshake or session failed, with this message.
     Tls(String),
-    /// The connection was there, and ended without an answer in TLS.
+    /// The TCP connection was established, but the server did not answer the TLS handshake.
     NoTls,
     /// The other side does not speak this protocol.
     Preface(PrefaceError),
-    /// The other side sent something that can not be understood.
+    /// The other side sent a malformed frame.
     Frame(FrameError),
-    /// The other side answered something that was not asked.
+    /// The other side sent an unsolicited reply.
     Unasked,
-    /// More requests than are kept in mind stayed without an answer.
+    /// Too many abandoned requests are still unanswered.
     Unanswered,
-    /// The server belongs to another cluster than the one that the client began with, or to that
-    /// one as it was restored from a backup. It was sent no request.
+    /// The server belongs to a different cluster than the client first connected to, which includes
+    /// that cluster after a restore from backup. No request was sent.
     OtherCluster {
-        /// Where the client began.
+        /// The server that the client first connected to.
         began_at: String,
     },
-    /// The server has not shown to which cluster it belongs, as one that has just started and has
-    /// met no other member yet. It was sent no request.
+    /// The server's cluster is not known yet, for example because it has just started and has not
+    /// contacted another member. No request was sent.
     NotIntroduced,
-    /// The server took its leave.
+    /// The server rejected or closed the connection with an error.
     Refused {
-        /// For programs; `None` for a code that this version does not know.
+        /// The error code; `None` if this version does not recognize it.
         code: Option<ErrorCode>,
-        /// For a person.
+        /// The human-readable message.
         message: String,
     },
 }
@@ -60,18 +59,18 @@ impl Failure {
         matches!(self, Failure::OtherCluster { .. })
     }
 
-    /// Whether the server does not let this client in, and will not as long as nothing is changed:
-    /// it belongs to another cluster, wants another login, or one side does not trust the other.
+    /// Whether the failure is permanent until something is reconfigured: a different cluster,
+    /// failed authentication or a TLS error.
     pub(crate) fn is_lasting(&self) -> bool {
         self.is_of_another_cluster() || self.is_of_login() || matches!(self, Failure::Tls(_))
     }
 
-    /// Whether the server wants another login.
+    /// Whether authentication failed or is required.
     pub(super) fn is_of_login(&self) -> bool {
         self.refused_login().is_some()
     }
 
-    /// How the server has refused the login, or the lack of one, if that is what has happened.
+    /// Returns the code and message if authentication failed or is required.
     pub(crate) fn refused_login(&self) -> Option<(ErrorCode, String)> {
         match self {
             Failure::Refused { code: Some(code), message } if is_of_login(*code) => {
@@ -81,14 +80,14 @@ impl Failure {
         }
     }
 
-    /// What to tell of two: the later one, unless only the earlier one is
-    /// [lasting](Failure::is_lasting). That says more than that the next server is down.
+    /// Picks the failure to report: the later one, unless only the earlier one is
+    /// [permanent](Failure::is_lasting) and therefore more informative.
     pub(super) fn or(self, later: Failure) -> Failure {
         if self.is_lasting() && !later.is_lasting() { self } else { later }
     }
 }
 
-/// Whether a server that says so to a new connection wants another login.
+/// Whether this code on a new connection means that authentication failed or is required.
 pub(super) fn is_of_login(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::Denied | ErrorCode::LoginRequired)
 }
@@ -100,7 +99,7 @@ impl From<io::Error> for Failure {
         }
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Failure::Silent,
-            // What has not been read at the end makes a reset of it.
+            // A close with unread data shows up as a reset.
             io::ErrorKind::UnexpectedEof
             | io::ErrorKind::ConnectionReset
             | io::ErrorKind::ConnectionAborted

@@ -1,9 +1,8 @@
-//! How a connection begins, whoever makes it, and the one place where a server shows that it
-//! belongs to the cluster that the client began with.
+//! The handshake of every client connection, and the only place that verifies a server's cluster
+//! identity.
 //!
-//! The preface leaves together with the login, if there is one, and the question for the members,
-//! so that neither costs a round trip of its own. Nothing else is sent before the answer was
-//! [admitted](Home::admit).
+//! The preface, the optional login and a MEMBERS request are sent together, to save round trips.
+//! Nothing else is sent until the reply is [admitted](Home::admit).
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,18 +20,18 @@ use super::input::Input;
 use super::options::Options;
 use crate::tls::Session;
 
-/// A server without room says so in one line of text, shorter than this.
+/// Maximum length of the text line with which a server at capacity rejects a connection.
 const REFUSAL_BYTES_MAX: usize = 512;
 
-/// The ids of what a client begins with.
+/// The request ids of the handshake.
 const MEMBERS_ID: u32 = 0;
 const LOGIN_ID: u32 = 1;
 
-/// The cluster that a client began with, that of the first server that has answered, and how the
-/// client gets in there. Clones share it.
+/// The client's cluster identity, taken from the first server that answered, and its TLS settings
+/// and credentials. Clones share the state.
 #[derive(Clone, Debug)]
 pub(crate) struct Home {
-    /// `None`: servers are not asked whose they are.
+    /// `None` disables the cluster identity check.
     begun: Option<Arc<Mutex<Option<Begun>>>>,
     access: Arc<Access>,
 }
@@ -43,10 +42,10 @@ struct Begun {
     mark: ClusterMark,
 }
 
-/// What a server has shown: the line of its members, if it was asked for that.
+/// The server's MEMBERS line, if the handshake requested it.
 pub(crate) type Introduction = Option<String>;
 
-/// A plain connection of nobody in particular.
+/// No TLS and no credentials.
 impl Default for Home {
     fn default() -> Home {
         Home::with(Arc::default())
@@ -54,10 +53,10 @@ impl Default for Home {
 }
 
 impl Home {
-    /// That of a new client.
+    /// Creates the state for a new client.
     ///
     /// # Errors
-    /// Files of TLS that can not be used; wrong usage.
+    /// The TLS files are unusable, which is wrong usage.
     pub(crate) fn new(options: &Options) -> Result<Home, Error> {
         Ok(Home::with(Arc::new(Access::new(options)?)))
     }
@@ -66,37 +65,37 @@ impl Home {
         Home { begun: Some(Arc::default()), access }
     }
 
-    /// The same way in, to begin with another cluster.
+    /// Returns a copy with the same TLS settings and credentials, not yet bound to a cluster.
     pub(crate) fn elsewhere(&self) -> Home {
         Home::with(Arc::clone(&self.access))
     }
 
-    /// The same for another user.
+    /// Returns a copy with other credentials.
     pub(crate) fn as_user(&self, login: Login) -> Home {
         Home { begun: self.begun.clone(), access: Arc::new(self.access.as_user(login)) }
     }
 
-    /// The same way in, to any server, which does not have to belong to a cluster yet.
+    /// Returns a copy that accepts any server, even one that has not joined a cluster.
     pub(crate) fn anywhere(&self) -> Home {
         Home { begun: None, access: Arc::clone(&self.access) }
     }
 
-    /// The client's end of TLS for a connection to `HOST:PORT`; `None` where it is not spoken.
+    /// Creates the TLS session for a connection to `HOST:PORT`; `None` if TLS is off.
     ///
     /// # Errors
-    /// The server has just refused the login: it is not tried again so soon.
+    /// The server recently rejected the login.
     pub(crate) fn session(&self, address: &str) -> Result<Option<Session>, Failure> {
         self.access.check(address)?;
         self.access.session(address)
     }
 
-    /// Who logs in.
+    /// Returns the credentials.
     pub(crate) fn login(&self) -> Option<&Login> {
         self.access.login.as_ref()
     }
 
-    /// The server that goes by the name `HOST:PORT` will be called by its address: it still has to
-    /// show a certificate for the name.
+    /// Records that the server `HOST:PORT` will be contacted by IP address. Its certificate must
+    /// still match the host name.
     pub(crate) fn found(&self, name: &str, address: SocketAddr) {
         self.access.found(name, address);
     }
@@ -117,11 +116,11 @@ impl Home {
         bytes
     }
 
-    /// What a server answers to the [`opening`](Home::opening), and the length of the answer.
-    /// `None` when it is not whole yet.
+    /// Parses the server's reply to the [`opening`](Home::opening) and returns it with its length,
+    /// or `None` if it is incomplete.
     ///
     /// # Errors
-    /// It does not speak the protocol, has no room, or does not let this user in.
+    /// The server uses another protocol, is at capacity or rejects the user.
     pub(crate) fn introduction(
         &self,
         said: &[u8],
@@ -157,11 +156,10 @@ impl Home {
         }
     }
 
-    /// Takes the [introduction](Home::introduction) of the server at an address from what it has
-    /// said, when it is there.
+    /// Consumes and verifies the server's [introduction](Home::introduction), once it is complete.
     ///
     /// # Errors
-    /// As there, and as [`admit`](Home::admit).
+    /// As `introduction` and [`admit`](Home::admit).
     pub(super) fn greet(
         &self,
         address: &str,
@@ -179,15 +177,15 @@ impl Home {
         Ok(Some(line))
     }
 
-    /// Takes the line with which the server at an address has answered MEMBERS. The first one says
-    /// which cluster it is; later ones of the same cluster add what they know.
+    /// Verifies a server's MEMBERS line. The first line fixes the cluster identity, and later lines
+    /// from the same cluster extend it.
     ///
     /// # Errors
-    /// The server is of another cluster, or has not shown of which.
+    /// The server belongs to another cluster, or its cluster is unknown.
     pub(crate) fn admit(&self, address: &str, line: &str) -> Result<(), Failure> {
         let Some(begun) = &self.begun else { return Ok(()) };
         let theirs = ClusterMark::parse(line).map_err(|_| Failure::NotIntroduced)?;
-        // A panic of another thread is its own: each step leaves the mark whole.
+        // Ignore poisoning: every update leaves the mark consistent.
         let mut begun = begun.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(Begun { at, mark }) = &mut *begun else {
             *begun = Some(Begun { at: address.to_owned(), mark: theirs });
@@ -204,8 +202,7 @@ impl Home {
     }
 }
 
-/// The answer to the request with this id, which is the next one, and its length; `None` when it is
-/// not whole yet.
+/// Decodes the next reply, which must be for `id`, and its length; `None` if it is incomplete.
 fn answer_to(id: u32, said: &[u8]) -> Result<Option<(Response<'_>, usize)>, Failure> {
     let decoded = decode_response(said).map_err(Failure::Frame)?;
     let Some((ResponseFrame { id: answers, response, .. }, length)) = decoded else {
@@ -227,13 +224,13 @@ fn refused(response: &Response<'_>) -> Failure {
     }
 }
 
-/// The length of a server's preface; `None` when it is not whole yet.
+/// Returns the length of the server's preface; `None` if it is incomplete.
 fn preface(said: &[u8]) -> Result<Option<usize>, Failure> {
     decode_preface(said).or_else(|error| refusal(said, error).map_or(Ok(None), Err))
 }
 
-/// What a server says in text when it has no room, before it knows which protocol is spoken;
-/// `None` when the line is not whole yet.
+/// Parses the text error that a server at capacity sends before it detects the protocol; `None` if
+/// the line is incomplete.
 fn refusal(said: &[u8], error: PrefaceError) -> Option<Failure> {
     const MARK: &[u8] = b"ERROR ";
     if !said.starts_with(&MARK[..said.len().min(MARK.len())]) || said.len() > REFUSAL_BYTES_MAX {
@@ -248,7 +245,7 @@ fn refusal(said: &[u8], error: PrefaceError) -> Option<Failure> {
     })
 }
 
-/// What a server of the tests says to a client that begins.
+/// Handshake replies for mock servers in tests.
 #[cfg(test)]
 pub(crate) fn greet(stream: &mut std::net::TcpStream) {
     use std::io::{Read as _, Write as _};

@@ -1,17 +1,17 @@
-//! The bytes that were received and not yet understood.
+//! The receive buffer.
 
 use kvorum_protocol::Response;
 use kvorum_protocol::binary::{CONNECTION_ID, ResponseFrame, decode_response, frame_bytes};
 
 use super::failure::Failure;
 
-/// The least room that is offered to the socket at once, unless it is to be more.
+/// The default minimum of free space for each read.
 const ROOM_BYTES_MIN: usize = 8 << 10;
 
-/// A buffer that a large answer has made larger than this is given up when it is empty.
+/// A buffer that has grown beyond this size is freed once it is empty.
 const KEEP_BYTES_MAX: usize = 1 << 20;
 
-/// A receive buffer. It grows with what has come, never with what a server says will come.
+/// A receive buffer. It grows with the bytes received, never with an announced length alone.
 #[derive(Debug)]
 pub(super) struct Input {
     buffer: Vec<u8>,
@@ -27,13 +27,12 @@ impl Default for Input {
 }
 
 impl Input {
-    /// One that always has so much room.
+    /// Creates a buffer that offers at least this much free space for each read.
     pub(super) fn with_room(room_bytes_min: usize) -> Input {
         Input { buffer: Vec::new(), start: 0, end: 0, room_bytes_min }
     }
 
-    /// The next answer, if all of it is there. What the server says of the whole connection is its
-    /// end.
+    /// Returns the next complete reply, if any. A connection-level frame is a fatal error.
     #[inline]
     pub(super) fn next_answer(&mut self) -> Result<Option<ResponseFrame<'_>>, Failure> {
         let decoded = decode_response(&self.buffer[self.start..self.end]);
@@ -48,29 +47,29 @@ impl Input {
         }
     }
 
-    /// Forgets what is there.
+    /// Discards the buffered bytes.
     pub(super) fn clear(&mut self) {
         self.start = self.end;
     }
 
-    /// Whether the last bytes that came have filled the room: there may be more.
+    /// Whether the last read filled the buffer, so that more bytes may be pending.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.end == self.buffer.len()
     }
 
-    /// What is there.
+    /// Returns the unconsumed bytes.
     pub(super) fn unread(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
 
-    /// The first bytes are dealt with.
+    /// Consumes the first `count` bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.start += count;
         assert!(self.start <= self.end, "only what is there can be dealt with");
     }
 
-    /// Room for more.
+    /// Returns free space for the next read.
     pub(super) fn room(&mut self) -> &mut [u8] {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -92,7 +91,7 @@ impl Input {
         &mut self.buffer[self.end..]
     }
 
-    /// So much of the room was filled.
+    /// Records that `count` bytes were read into the free space.
     pub(super) fn filled(&mut self, count: usize) {
         self.end += count;
         assert!(self.end <= self.buffer.len(), "only the room can be filled");

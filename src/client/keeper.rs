@@ -1,4 +1,4 @@
-//! Renews the leases of a client, all of them from one thread. It runs while there are any.
+//! Renews all leases of a client from one thread, which runs only while there are leases.
 
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,33 +14,33 @@ use super::error::{Error, ErrorKind};
 use super::options::CallOptions;
 use super::value::Value;
 
-/// A lease is renewed when such a part of its time is over: two renewals may be lost.
+/// Renewals per TTL, so that two renewals may be lost.
 const RENEWAL_PART: u32 = 3;
 
-/// One that is due so much earlier, in parts of its time, is renewed with the others.
+/// A lease due within its TTL divided by this is renewed early, in the same batch.
 const EARLY_PART: u32 = 20;
 
-/// When a renewal has failed, the next one is tried so much later.
+/// The delay before a failed renewal is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Nothing has an answer sooner.
+/// The minimum timeout of a renewal; a shorter one could not succeed.
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
-/// What is to be done when a lease is lost.
+/// A callback for a lost lease.
 type OnLost = Box<dyn FnOnce() + Send>;
 
 /// The leases of a client.
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
     state: Mutex<State>,
-    /// There is one more.
+    /// Signalled when a lease is added or removed.
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
     leases: Vec<Arc<Held>>,
-    /// There is a thread, which looks at them before it ends.
+    /// The renewal thread is running, and will check `leases` before it exits.
     runs: bool,
 }
 
@@ -48,17 +48,17 @@ struct State {
 pub(super) struct Held {
     pub(super) id: LogIndex,
     ttl: Duration,
-    /// Whether it counts as lost as soon as the cluster may have ended it, and not only when it
-    /// has.
+    /// Whether the lease counts as lost as soon as it may have expired, without confirmation by the
+    /// cluster.
     is_strict: bool,
     state: Mutex<HeldState>,
 }
 
 struct HeldState {
-    /// When the last renewal that has succeeded was sent: the cluster counts from later on.
+    /// When the last successful renewal was sent. The cluster's timer starts later.
     renewed_at: Instant,
     renews_at: Instant,
-    /// The cluster has said so.
+    /// The cluster reported that the lease no longer exists.
     has_ended: bool,
     on_lost: Vec<OnLost>,
 }
@@ -70,7 +70,7 @@ impl fmt::Debug for Held {
 }
 
 impl Held {
-    /// The cluster has granted it to a request that was sent at `sent_at`.
+    /// Creates a lease that was granted to a request sent at `sent_at`.
     pub(super) fn new(id: LogIndex, ttl: Duration, is_strict: bool, sent_at: Instant) -> Held {
         let state = HeldState {
             renewed_at: sent_at,
@@ -81,7 +81,7 @@ impl Held {
         Held { id, ttl, is_strict, state: Mutex::new(state) }
     }
 
-    /// For how long the cluster will not end it, whatever happens.
+    /// Returns the time for which the lease is guaranteed not to expire.
     pub(super) fn left(&self) -> Duration {
         self.left_of(&self.lock())
     }
@@ -112,7 +112,7 @@ impl Held {
         act();
     }
 
-    /// Tells those who want to know, if it is lost.
+    /// Runs the callbacks if the lease is lost.
     fn tell_if_lost(&self) {
         let mut state = self.lock();
         if !self.is_lost_in(&state) {
@@ -123,7 +123,7 @@ impl Held {
         told.into_iter().for_each(|act| act());
     }
 
-    /// When there is something to do.
+    /// Returns the time of the next renewal or loss notification.
     fn due_at(&self) -> Instant {
         let state = self.lock();
         let end = state.renewed_at + self.ttl;
@@ -131,7 +131,7 @@ impl Held {
         if tells { state.renews_at.min(end) } else { state.renews_at }
     }
 
-    /// What has come of a renewal that was sent at `sent_at`.
+    /// Records the result of a renewal sent at `sent_at`.
     fn renewed(&self, sent_at: Instant, has_ended: bool) {
         let mut state = self.lock();
         state.has_ended |= has_ended;
@@ -142,20 +142,20 @@ impl Held {
     }
 
     fn lock(&self) -> MutexGuard<'_, HeldState> {
-        // Each step leaves the state whole.
+        // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What is to be done now.
+/// A batch of leases to renew.
 struct Round {
     due: Vec<Arc<Held>>,
-    /// So that no other lease has to wait for its turn.
+    /// Short enough not to delay the renewal of other leases.
     timeout: Duration,
 }
 
 impl Keeper {
-    /// Renews a lease from now on, until it ends or is [let go](Keeper::let_go).
+    /// Renews a lease until it expires or is [released](Keeper::let_go).
     pub(super) fn keep(cluster: &Arc<Cluster>, lease: &Arc<Held>) -> Result<(), Error> {
         let keeper = &cluster.keeper;
         let mut state = keeper.lock();
@@ -175,7 +175,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Renews a lease no more; false when that was so before.
+    /// Stops renewing a lease. Returns false if it was not being renewed.
     pub(super) fn let_go(&self, id: LogIndex) -> bool {
         let mut state = self.lock();
         let before = state.leases.len();
@@ -184,7 +184,7 @@ impl Keeper {
         state.leases.len() < before
     }
 
-    /// Renews no lease any more; answers which there were.
+    /// Stops renewing all leases and returns their ids.
     pub(super) fn let_all_go(&self) -> Vec<LogIndex> {
         let leases = std::mem::take(&mut self.lock().leases);
         self.changed.notify_all();
@@ -201,7 +201,7 @@ impl Keeper {
         }
     }
 
-    /// Waits until there is something to do; `None` when there is no lease any more.
+    /// Waits until a lease is due. Returns `None` when no leases remain.
     fn next_round(&self) -> Option<Round> {
         let mut state = self.lock();
         loop {
@@ -222,15 +222,15 @@ impl Keeper {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Each step leaves the state whole.
+        // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Asks for more time for all of these at once.
+/// Renews these leases in one request.
 fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
     let sent_at = Instant::now();
-    // Whoever is to be told that its time is over is told then.
+    // Return by the earliest expiry, so that loss callbacks run on time.
     let ends = leases.iter().map(|lease| lease.left()).filter(|left| !left.is_zero());
     let timeout = ends.fold(timeout, Duration::min).max(TIMEOUT_MIN);
     let options = CallOptions { timeout: Some(timeout), ..CallOptions::default() };
@@ -244,7 +244,7 @@ fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
     }
 }
 
-/// Renews leases, and answers which of them there are.
+/// Sends `LEASE KEEPALIVE` and returns which of the leases still exist.
 fn renewed(calls: &Calls<'_>, leases: &[Arc<Held>]) -> Result<Vec<bool>, Error> {
     let ids = leases.iter().map(|lease| lease.id.to_string());
     let words: Vec<String> =

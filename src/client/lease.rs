@@ -1,4 +1,4 @@
-//! Leases: keys that are there as long as a program is.
+//! Leases: keys that exist as long as a program is running.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,15 +13,15 @@ use super::keeper::{Held, Keeper};
 use super::options::CallOptions;
 use super::transaction::Command;
 
-/// How long a lease that is dropped may keep its program for that. It ends by itself otherwise.
+/// How long dropping a lease may block. If revoking takes longer, the lease expires by itself.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn at_the_end() -> CallOptions {
     CallOptions { timeout: Some(DROP_TIMEOUT), ..CallOptions::default() }
 }
 
-/// Keys that end together: when it is dropped, or when its program is gone for longer than its time
-/// to live. A thread of the client renews it until then.
+/// A lease, whose keys are deleted when it is dropped or is not renewed within its TTL. A
+/// background thread of the client renews it.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -39,7 +39,8 @@ pub struct Lease {
 }
 
 impl Client {
-    /// A lease that ends when this program is gone for `ttl`: a second or longer.
+    /// Grants a lease that expires when it is not renewed for `ttl`, which must be at least a
+    /// second.
     ///
     /// # Errors
     /// As [`Calls::command`](super::Calls::command).
@@ -51,10 +52,10 @@ impl Client {
         Lease::keep(self, Held::new(id, ttl, false, sent_at))
     }
 
-    /// Ends all leases of this client, for a program that ends before it can drop them.
+    /// Revokes all leases of this client, for a program that exits without dropping them.
     pub(crate) fn end_leases(&self) {
         for id in self.cluster.keeper.let_all_go() {
-            // It ends by itself, only later.
+            // On failure, the lease expires later by itself.
             let _ = self.with(at_the_end()).command(&["LEASE", "REVOKE", &id.to_string()]);
         }
     }
@@ -68,61 +69,60 @@ impl Lease {
         Ok(Lease { client: client.clone(), held })
     }
 
-    /// How the cluster knows it.
+    /// Returns the lease id.
     #[must_use]
     pub fn id(&self) -> LogIndex {
         self.held.id
     }
 
-    /// Stores a value that ends with the lease, unless the key is written again by others. Returns
-    /// its version.
+    /// Stores a value attached to the lease and returns its version. Writing the key without the
+    /// lease detaches it.
     ///
     /// # Errors
-    /// As [`Calls::command`](super::Calls::command), also when the lease has ended: nothing is
-    /// stored then.
+    /// As [`Calls::command`](super::Calls::command). If the lease has expired, nothing is stored.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<LogIndex, Error> {
         let id = self.id().to_string();
         let words = [b"LEASE", &b"SET"[..], id.as_bytes(), key.as_ref(), value.as_ref()];
         Ok(self.client.calls().run(&words)?.0)
     }
 
-    /// Lets a key end with the lease that was written before in the same transaction. CAVEAT: when
-    /// the lease has ended this command fails, and the others count.
+    /// Returns a command that attaches a key, written earlier in the same transaction, to the
+    /// lease. CAVEAT: if the lease has expired, this command fails but the others take effect.
     #[must_use]
     pub fn attach(&self, key: impl AsRef<[u8]>) -> Command {
         let id = self.id().to_string();
         Command::new(&[b"LEASE", &b"ATTACH"[..], id.as_bytes(), key.as_ref()])
     }
 
-    /// For how long it will be there whatever happens, by the clock of this machine. It may last
-    /// longer: time in which the cluster has no leader does not count there.
+    /// Returns the guaranteed remaining lifetime, by the local clock. The lease may last longer,
+    /// because the cluster does not count time without a leader.
     #[must_use]
     pub fn left(&self) -> Duration {
         self.held.left()
     }
 
-    /// Whether the cluster has ended it, because it could not be renewed in time.
+    /// Whether the cluster has expired the lease because it was not renewed in time.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.held.is_lost()
     }
 
-    /// Calls `act` once when [`is_lost`](Lease::is_lost) becomes true: from the thread that renews
-    /// leases, so it must be quick. If it is lost already, at once.
+    /// Calls `act` once when [`is_lost`](Lease::is_lost) becomes true, or immediately if it already
+    /// is. `act` runs on the renewal thread, so it must be quick.
     pub fn on_lost(&self, act: impl FnOnce() + Send + 'static) {
         self.held.on_lost(Box::new(act));
     }
 
-    /// Ends it with its keys. So does dropping it, which tells nobody of an error.
+    /// Revokes the lease and deletes its keys. Dropping it does the same but ignores errors.
     ///
     /// # Errors
-    /// As [`Calls::command`](super::Calls::command); it ends by itself then.
+    /// As [`Calls::command`](super::Calls::command). The lease then expires by itself.
     pub fn release(self) -> Result<(), Error> {
         self.end(CallOptions::default())
     }
 
     fn end(&self, options: CallOptions) -> Result<(), Error> {
-        // One that has ended is kept no more, too.
+        // The keeper has also removed leases that expired.
         if !self.client.cluster.keeper.let_go(self.id()) {
             return Ok(());
         }
@@ -133,7 +133,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        // It ends by itself, only later.
+        // On failure, the lease expires later by itself.
         let _ = self.end(at_the_end());
     }
 }

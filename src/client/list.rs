@@ -7,12 +7,12 @@ use super::client::Client;
 use super::error::{Error, ErrorKind};
 use super::value::Value;
 
-/// Yields keys with their values, in the order of the keys: [`Calls::list`]. It ends behind the
-/// first error.
+/// An iterator over keys and values in key order, from [`Calls::list`]. It stops after the first
+/// error.
 #[derive(Clone, Debug)]
 pub struct List<'a>(Pages<'a>);
 
-/// Yields keys in their order: [`Calls::list_keys`]. It ends behind the first error.
+/// An iterator over keys in order, from [`Calls::list_keys`]. It stops after the first error.
 #[derive(Clone, Debug)]
 pub struct ListKeys<'a>(Pages<'a>);
 
@@ -21,27 +21,28 @@ struct Pages<'a> {
     calls: Calls<'a>,
     prefix: Vec<u8>,
     has_values: bool,
-    /// The last key that came.
+    /// The last key received.
     after: Option<Vec<u8>>,
-    /// There may be more behind the page.
+    /// More pages may follow.
     has_more: bool,
     page: Option<Page>,
 }
 
-/// Keys that a server has listed, as they were at one moment.
+/// One page of keys, read atomically.
 #[derive(Clone, Debug)]
 pub(super) struct Page {
-    /// The entry up to which it shows everything.
+    /// The log index that the page reflects.
     pub(super) version: LogIndex,
-    /// There are others behind the last key.
+    /// More keys follow the last one.
     pub(super) has_more: bool,
     has_values: bool,
     words: std::vec::IntoIter<Value>,
 }
 
 impl Page {
-    /// Asks for the keys that begin with `prefix` and come behind `after`; `options` are more words
-    /// of the command. None is older than the `min_version` of the calls, whoever answers.
+    /// Fetches the keys that start with `prefix` and sort after `after`. `options` are extra
+    /// command arguments. The page is at least as recent as the `min_version` of `calls`, on any
+    /// server.
     pub(super) fn ask(
         calls: &Calls<'_>,
         prefix: &[u8],
@@ -58,7 +59,7 @@ impl Page {
         let (Some(Value::Integer(more)), Some(version)) = (words.next(), words.next()) else {
             return Err(wrong());
         };
-        // A page with others behind it has keys, or there would be no end.
+        // An empty page must be the last, or the iteration would never end.
         let has_more = more == 1 && words.len() > 0;
         Ok(Page { version: index(&version)?, has_more, has_values, words })
     }
@@ -103,7 +104,7 @@ impl<'a> Pages<'a> {
             }
             let after = self.after.as_deref();
             let page = Page::ask(&self.calls, &self.prefix, after, self.has_values, &[])?;
-            // None shows an earlier moment than the one before.
+            // Monotonic reads: no page is older than the previous one.
             let seen = &mut self.calls.options.min_version;
             *seen = (*seen).max(page.version);
             (self.has_more, self.page) = (page.has_more, Some(page));
@@ -145,7 +146,7 @@ impl Iterator for ListKeys<'_> {
 }
 
 impl<'a> Calls<'a> {
-    /// The keys that begin with `prefix`, in the order of their bytes, with their values:
+    /// Iterates over the keys that start with `prefix`, in byte order, with their values:
     ///
     /// ```no_run
     /// # fn main() -> Result<(), kvorum::client::Error> {
@@ -158,14 +159,14 @@ impl<'a> Calls<'a> {
     /// # }
     /// ```
     ///
-    /// Nothing is asked before the first step. The keys come in pages of up to 1 MiB, each of which
-    /// shows one moment, and none an earlier one than the page before.
+    /// The iterator is lazy and fetches pages of up to 1 MiB. Each page is read atomically, and is
+    /// at least as recent as the previous one.
     #[must_use]
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> List<'a> {
         List(Pages::new(*self, prefix.as_ref(), true))
     }
 
-    /// The same without the values.
+    /// Like `list`, without the values.
     #[must_use]
     pub fn list_keys(&self, prefix: impl AsRef<[u8]>) -> ListKeys<'a> {
         ListKeys(Pages::new(*self, prefix.as_ref(), false))

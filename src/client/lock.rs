@@ -1,4 +1,4 @@
-//! Locks and elections: a key that one program has at a time, and the others wait for in turn.
+//! Distributed locks and elections: a key with one holder and a FIFO queue of waiters.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::{Duration, Instant};
@@ -16,13 +16,13 @@ use super::transaction::{Check, Command};
 use super::value::Value;
 use super::watch::{WatchEvent, WatchFrom};
 
-/// Whoever waits is told when it is its turn. Whether its place may be lost it looks so often.
+/// How often a waiter checks whether its lease is lost. A watch notifies it of its turn.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// The last look may take a little longer than there is time.
+/// The minimum timeout of a status check, which may slightly overrun the wait limit.
 const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// How a lock is taken:
+/// Options for acquiring a lock:
 ///
 /// ```
 /// # use kvorum::client::LockOptions;
@@ -43,32 +43,31 @@ impl Default for LockOptions {
 }
 
 impl LockOptions {
-    /// The next one has the lock when this program is gone for so long; a second or longer.
+    /// The lock passes to the next waiter if it is not renewed for this long. At least a second.
     /// Default: 10 s.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> LockOptions {
         LockOptions { ttl, ..self }
     }
 
-    /// How long to wait for one's turn. Default: as long as it takes.
+    /// How long to wait for the lock. Default: no limit.
     #[must_use]
     pub fn wait(self, wait: Duration) -> LockOptions {
         LockOptions { wait: Some(wait), ..self }
     }
 
-    /// What stands under the lock's name while this program has it. Default: something that nobody
-    /// else has.
+    /// The value of the lock's key while this program holds it. Default: a unique value.
     #[must_use]
     pub fn value(self, value: impl Into<Vec<u8>>) -> LockOptions {
         LockOptions { value: Some(value.into()), ..self }
     }
 }
 
-/// A lock that this program has, until it is dropped. A thread of the client renews it.
+/// A lock, held until it is dropped. A background thread of the client renews it.
 ///
-/// CAVEAT: a program that was not there for a while may not know yet that the lock has another
-/// holder. What must not happen then is written with [`write`](Lock::write), which the store
-/// refuses.
+/// CAVEAT: after a pause or a partition, a program may not have noticed that the lock has a new
+/// holder. Send writes that require the lock through [`write`](Lock::write), which the server then
+/// rejects.
 ///
 /// ```no_run
 /// # use kvorum::client::Command;
@@ -89,7 +88,7 @@ pub struct Lock {
     token: LogIndex,
 }
 
-/// A place in the queue of a lock, or at its end.
+/// A position in a lock's queue, as a waiter or as the holder.
 struct Place {
     lease: Lease,
     /// 0 while it waits.
@@ -97,7 +96,7 @@ struct Place {
 }
 
 impl Client {
-    /// Takes a lock, as soon as all who have come before have released it. The name is a key.
+    /// Acquires a lock, waiting until all earlier contenders have released it. The name is a key.
     ///
     /// # Errors
     /// As [`Calls::command`](super::Calls::command).
@@ -106,7 +105,7 @@ impl Client {
         Ok(lock.expect("it waits for as long as it takes"))
     }
 
-    /// Takes a lock if nobody has it.
+    /// Acquires a lock if it is free.
     ///
     /// # Errors
     /// As [`Calls::command`](super::Calls::command).
@@ -114,7 +113,7 @@ impl Client {
         self.lock_with(name, LockOptions::default().wait(Duration::ZERO))
     }
 
-    /// Takes a lock; `None` when that was not possible in the time to wait.
+    /// Acquires a lock. Returns `None` if the wait limit passes first.
     ///
     /// # Errors
     /// As [`Calls::command`](super::Calls::command).
@@ -137,14 +136,14 @@ impl Client {
                     return Ok(Some(Lock { client, lease: place.lease, name, token }));
                 }
                 Turn::TooLate => return Ok(None),
-                // This program was gone for so long that its place is lost: it begins at the end.
+                // The lease expired while waiting: rejoin at the back of the queue.
                 Turn::Lost => {}
             }
         }
     }
 
-    /// Waits until this program is elected, which it stays until the lock is dropped or lost. Until
-    /// then `value` stands under the name, and tells the others who leads.
+    /// Waits until this program is elected. It remains the leader until the lock is dropped or
+    /// lost, and meanwhile the key holds `value`, which identifies it to others.
     ///
     /// # Errors
     /// As [`Calls::command`](super::Calls::command).
@@ -153,7 +152,7 @@ impl Client {
         Ok(lock.expect("it waits for as long as it takes"))
     }
 
-    /// The value of who is elected now, if anybody is. Its version is the token of the lock.
+    /// Returns the value of the current election winner, if any. Its version is the lock's token.
     ///
     /// # Errors
     /// As [`Calls::get`](super::Calls::get).
@@ -161,7 +160,7 @@ impl Client {
         self.get(name)
     }
 
-    /// Takes the lock, or a place in its queue; `None` when it has a holder and nobody `does_wait`.
+    /// Acquires the lock or joins its queue. Returns `None` if it is held and `does_wait` is false.
     fn queue(
         &self,
         name: &[u8],
@@ -224,7 +223,7 @@ impl Client {
             let calls = self.with(CallOptions { timeout, ..CallOptions::default() });
             match turn(&calls, id) {
                 Ok(Some(turn)) => return Ok(turn),
-                // An outage ends no lease: the place in the queue is kept.
+                // Leases do not expire during an outage, so the queue position is kept.
                 Err(error) if error.kind() == ErrorKind::WrongUsage => return Err(error),
                 Ok(None) | Err(_) => {}
             }
@@ -232,16 +231,16 @@ impl Client {
     }
 }
 
-/// What has come of waiting.
+/// The result of waiting for a lock.
 enum Turn {
-    /// The lock is there, with this token.
+    /// The lock was acquired, with this token.
     Come(LogIndex),
     TooLate,
-    /// The lease has ended meanwhile.
+    /// The lease expired while waiting.
     Lost,
 }
 
-/// Whether the turn of a lease has come; `None`: not yet.
+/// Checks whether a lease holds the lock; `None` while it is still waiting.
 fn turn(calls: &Calls<'_>, id: LogIndex) -> Result<Option<Turn>, Error> {
     let Value::Map(facts) = calls.command(&["LEASE", "INFO", &id.to_string()])? else {
         return Ok(Some(Turn::Lost));
@@ -252,15 +251,15 @@ fn turn(calls: &Calls<'_>, id: LogIndex) -> Result<Option<Turn>, Error> {
     Ok((token != 0).then_some(Turn::Come(LogIndex(token.unsigned_abs()))))
 }
 
-/// The standard library's own source of chance, and the process, for people who look.
+/// Returns a unique lock value: the process id, for operators, and a random number.
 fn unique() -> Vec<u8> {
     let chance = RandomState::new().build_hasher().finish();
     format!("process {} {chance:016x}", std::process::id()).into_bytes()
 }
 
 impl Lock {
-    /// The entry of the log that has given the lock to this program: higher than that of all
-    /// holders before. Other stores can refuse writes with a lower one than they have seen.
+    /// Returns the fencing token: the index of the log entry that granted the lock, which exceeds
+    /// the tokens of all earlier holders. Other systems can use it to reject stale writes.
     #[must_use]
     pub fn token(&self) -> LogIndex {
         self.token
@@ -272,34 +271,34 @@ impl Lock {
         &self.name
     }
 
-    /// Whether another program may have the lock by now: it could not be renewed in time, by the
-    /// clock of this machine. Should a renewal succeed after all, nobody has had it, and it is not
-    /// lost any more.
+    /// Whether another program may hold the lock, because it was not renewed in time by the local
+    /// clock. If a later renewal succeeds, the lock never changed hands and this becomes false
+    /// again.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost()
     }
 
-    /// For how long nobody else can have it, whatever happens.
+    /// Returns the time for which the lock is guaranteed to stay held.
     #[must_use]
     pub fn left(&self) -> Duration {
         self.lease.left()
     }
 
-    /// Calls `act` once when [`is_lost`](Lock::is_lost) becomes true for the first time: from the
-    /// thread that renews leases, so it must be quick. If it is lost already, at once.
+    /// Calls `act` once when [`is_lost`](Lock::is_lost) first becomes true, or immediately if it
+    /// already is. `act` runs on the renewal thread, so it must be quick.
     pub fn on_lost(&self, act: impl FnOnce() + Send + 'static) {
         self.lease.on_lost(act);
     }
 
-    /// What holds as long as no other program has the lock, for transactions of one's own.
+    /// Returns a transaction check that passes only while this program holds the lock.
     #[must_use]
     pub fn check(&self) -> Check {
         Check::created_by(&self.name, self.token)
     }
 
-    /// Runs commands at one point of the log, if this program has the lock there; returns what each
-    /// has answered. `None`: it has not, and nothing has changed.
+    /// Executes commands atomically if this program still holds the lock, and returns their
+    /// replies. Otherwise returns `None` and changes nothing.
     ///
     /// # Errors
     /// As [`Calls::transaction`](super::Calls::transaction).
@@ -307,10 +306,10 @@ impl Lock {
         self.client.transaction(&[self.check()], commands)
     }
 
-    /// Gives the lock to the next in line. So does dropping it, which tells nobody of an error.
+    /// Releases the lock to the next waiter. Dropping it does the same but ignores errors.
     ///
     /// # Errors
-    /// As [`Calls::command`](super::Calls::command); it ends by itself then.
+    /// As [`Calls::command`](super::Calls::command). The lock then expires by itself.
     pub fn release(self) -> Result<(), Error> {
         self.lease.release()
     }

@@ -1,5 +1,5 @@
-//! The client library: how a program talks to a kvorum cluster. Synchronous, for any number of
-//! threads, without threads of its own but one that renews leases, while there are any.
+//! The kvorum client library. It is synchronous and thread-safe. Its only background thread renews
+//! leases, and runs only while there are any.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -46,40 +46,40 @@
 //! # }
 //! ```
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! - **A call ends in time.** [`Options::timeout`] is for the whole call, with all its retries.
-//!   Only name resolution, which is the system's, knows no deadline.
-//! - **A failure of a server is latency, not an error**, as long as the cluster recovers before the
-//!   call's timeout. Reads go to another server; writes go to the leader, whoever that is by then.
-//! - **A write happens once.** Writes are numbered in a session that the cluster remembers
-//!   ([`Options::exactly_once`]): when an answer was lost the write is sent again under the same
-//!   number, and the cluster answers what it did the first time, also after a change of leaders or
-//!   a restart. A session that the cluster has forgotten (after an hour without a write; or
-//!   earlier, when there are so many sessions that the one longest without use has to go) is
-//!   replaced without a word; if a write's outcome was open at that time, its call fails with
-//!   [`Cause::SessionExpired`] and is not executed a second time. CAVEAT: a write in a session
-//!   waits for a majority, even if its W is less.
-//! - **An error says what is true.** [`ErrorKind::NotApplied`] is a promise; when it can not be
-//!   made, it is [`ErrorKind::OutcomeUnknown`].
-//! - **Reads are as fresh as R says**, from whatever server they come: linearizable by default; see
+//! - **Calls are bounded.** [`Options::timeout`] covers the whole call, including retries. Only
+//!   name resolution, which uses the system resolver, ignores it.
+//! - **A server failure adds latency, not errors**, if the cluster recovers before the call's
+//!   timeout. Reads fail over to another server, and writes go to the new leader.
+//! - **A write is applied once.** Writes carry sequence numbers in a client session
+//!   ([`Options::exactly_once`]). After a lost reply, the write is retried with the same number and
+//!   the cluster returns the original result, even after a leader change or a restart. A session
+//!   expires after an hour without a write, or earlier if it is the least recently used and there
+//!   are too many. An expired session is replaced silently. A write whose outcome was unknown at
+//!   that point fails with [`Cause::SessionExpired`] and is not executed again. CAVEAT: a write in
+//!   a session waits for a majority, even if its W is lower.
+//! - **Errors are accurate.** [`ErrorKind::NotApplied`] is a guarantee. When in doubt, the kind is
+//!   [`ErrorKind::OutcomeUnknown`].
+//! - **R determines the freshness of reads**, on any server. They are linearizable by default; see
 //!   `docs/consistency.md`. With R = 1 they may be stale, but not older than
 //!   [`CallOptions::min_version`].
-//! - **Nothing reaches another store.** A server gets no request before it has shown that it
-//!   belongs to the cluster that the client began with, whatever address it answers at. Others are
-//!   left like servers that are down ([`Failure::OtherCluster`]); when there are only such, a call
-//!   ends at once. After a restore from a backup the cluster is another one: programs have to start
-//!   again.
-//! - **Connections are few.** Threads share them ([`pool`]), at most
-//!   [`Options::connections_max`] to each server.
+//! - **Requests never reach another cluster.** Before it receives a request, a server must show
+//!   that it belongs to the cluster that the client first connected to, whatever its address. Other
+//!   servers are treated as down ([`Failure::OtherCluster`]), and a call fails immediately if only
+//!   such servers remain. A cluster restored from a backup counts as another cluster, so programs
+//!   must restart.
+//! - **Connections are pooled.** Threads share them ([`pool`]), at most
+//!   [`Options::connections_max`] per server.
 //!
-//! # Inside, from below
+//! # Internals, bottom up
 //!
-//! `socket` is a connection, `secured` its TLS, and `greeting` how it begins; [`route`] decides,
-//! and is pure; [`pool`] holds the connections to one server; `cluster` leads a call from the one
-//! through the other; `session` numbers the writes; [`Calls`] is what a program sees, with its
-//! `commands`. `keeper` renews what `lease` and `lock` hold, and `watch` has a connection of its
-//! own.
+//! - `socket` is a TCP connection, `secured` its TLS layer and `greeting` its handshake.
+//! - [`route`] selects servers and decides on retries, without I/O.
+//! - [`pool`] holds the connections to one server.
+//! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
+//! - [`Calls`] and `commands` are the public API.
+//! - `keeper` renews the leases of `lease` and `lock`, and `watch` uses a dedicated connection.
 
 mod access;
 mod calls;

@@ -1,4 +1,4 @@
-//! What a program may ask of a client, and of a single call.
+//! Client and per-call options.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use kvorum_protocol::{LogIndex, Quorum};
 use super::access::{Login, Tls};
 use super::route::ReadFrom;
 
-/// A call that may take longer than this has all the time there is.
+/// Longer timeouts are clamped to this, which is effectively unlimited.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 
-/// What holds for all calls of a client. Change what you need of the default:
+/// Options for all calls of a client. Override the defaults as needed:
 ///
 /// ```
 /// # use kvorum::client::{Options, ReadFrom};
@@ -23,7 +23,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How long a call may take in all, every retry included. Default: 5 s.
+    /// The total timeout of a call, including retries. Default: 5 s.
     pub timeout: Duration,
     /// Where reads go. Default: to the leader.
     pub read_from: ReadFrom,
@@ -33,17 +33,17 @@ pub struct Options {
     /// R: how many voters a read consults; `None`, the default, leaves it to the server's
     /// `--read-quorum`. There is no [`Quorum::All`] for reads.
     pub read_quorum: Option<Quorum>,
-    /// The most connections to one server, at least 1; more calls share them. Default: 10.
+    /// The maximum number of connections per server, at least 1. Further calls share them. Default:
+    /// 10.
     pub connections_max: usize,
-    /// A connection that was not used for so long is closed instead of being used again. Default:
-    /// 60 s.
+    /// A connection that was idle for this long is closed instead of reused. Default: 60 s.
     pub idle_timeout: Duration,
-    /// Whether writes are numbered in a session, so that one whose answer was lost is sent again
-    /// and still happens once. Without it such a write fails with an unknown outcome. Default: yes.
+    /// Whether writes are numbered in a session, so that they can be retried after a lost reply and
+    /// are still applied once. Otherwise such a write fails with an unknown outcome. Default: true.
     pub exactly_once: bool,
-    /// How connections are secured. Default: not at all.
+    /// TLS settings. Default: no TLS.
     pub tls: Option<Tls>,
-    /// Who logs in. Default: nobody, for clusters that let everybody in.
+    /// Credentials. Default: none, for clusters without authentication.
     pub login: Option<Login>,
 }
 
@@ -63,10 +63,10 @@ impl Default for Options {
     }
 }
 
-/// What holds for some calls; what is `None` stays as the client's [`Options`] have it.
+/// Per-call options. A field that is `None` is inherited from the client's [`Options`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallOptions {
-    /// How long the call may take in all.
+    /// The total timeout of the call.
     pub timeout: Option<Duration>,
     /// Where a read goes.
     pub read_from: Option<ReadFrom>,
@@ -74,14 +74,14 @@ pub struct CallOptions {
     pub write_quorum: Option<Quorum>,
     /// R of a read.
     pub read_quorum: Option<Quorum>,
-    /// A read is answered from a state that has at least this index, whoever answers it and
-    /// whatever R is: the version of one's own last write makes one read it on any replica. A
-    /// server that lacks it waits until it comes. 0, the default: any state will do.
+    /// The minimum log index that a read must reflect, on any server and with any R. Pass the
+    /// version of your last write to read your own writes on any replica. A lagging server waits
+    /// until it reaches the index. Default: 0, any state.
     pub min_version: LogIndex,
 }
 
 impl CallOptions {
-    /// How long the call of a client with these options may take in all.
+    /// Returns the effective timeout, given the client's options.
     pub(super) fn timeout_with(&self, client: &Options) -> Duration {
         self.timeout.unwrap_or(client.timeout).min(TIMEOUT_MAX)
     }

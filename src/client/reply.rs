@@ -4,10 +4,10 @@ use kvorum_protocol::{ErrorCode, LogIndex, Response};
 
 use super::route::Heard;
 
-/// What [`Response`] says, owned.
+/// An owned [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// The request needed no more words.
+    /// Success, with no payload.
     Ok,
     /// A write was applied.
     Written {
@@ -21,24 +21,24 @@ pub enum Reply {
         /// How many of the keys existed.
         count: u32,
     },
-    /// The value of a key, or what a command has answered.
+    /// The value of a key, or the reply of a command.
     Value {
-        /// The index of the entry that last changed the key, or that the command was.
+        /// The index of the entry that last changed the key, or of the command's entry.
         version: LogIndex,
-        /// The value; of a command its reply in RESP3, in which a null array is `*-1`.
+        /// The value, or a command's reply in RESP3, with a null array encoded as `*-1`.
         value: Vec<u8>,
     },
     /// The key is absent.
     NotFound,
     /// The values of several keys in their order, each with its version; `None` when absent.
     Values(Vec<Option<(LogIndex, Vec<u8>)>>),
-    /// How many keys exist, how long a value is, or which is the last entry that a snapshot covers.
+    /// A key count, a value length, or the last index that a snapshot covers.
     Number(u64),
     /// The leader's client address, or that none is known.
     Leader(Option<String>),
     /// The node's state in one line of `name=value` pairs.
     Status(String),
-    /// Who is in the cluster: a [`kvorum_protocol::MembersLine`].
+    /// The cluster membership, as a [`kvorum_protocol::MembersLine`].
     Members(String),
     /// A part of a snapshot file.
     SnapshotPart {
@@ -56,9 +56,9 @@ pub enum Reply {
     },
     /// The request failed; the code says what is known of its outcome.
     Error {
-        /// For programs.
+        /// The error code.
         code: ErrorCode,
-        /// For a person.
+        /// The human-readable message.
         message: String,
     },
 }
@@ -99,7 +99,7 @@ impl From<Response<'_>> for Reply {
     }
 }
 
-/// What a course wants to know of it.
+/// Extracts the part of a reply that determines retries.
 impl<'a> From<&'a Reply> for Heard<'a> {
     fn from(reply: &'a Reply) -> Heard<'a> {
         match reply {

@@ -7,18 +7,18 @@ use super::calls::{Calls, wrong_answer};
 use super::error::{Cause, Error, ErrorKind};
 use super::value::Value;
 
-/// How many keys a server looks at for one page, about.
+/// The `COUNT` hint: roughly how many keys a server examines per page.
 const KEYS_PER_PAGE: &str = "1000";
 
-/// Between two questions while a server brings its keys into another order.
+/// The retry delay while a server is reordering its keys.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Yields keys: [`Calls::scan`]. It ends behind the first error.
+/// An iterator over keys, from [`Calls::scan`]. It stops after the first error.
 #[derive(Clone, Debug)]
 pub struct Scan<'a> {
     calls: Calls<'a>,
     pattern: Vec<u8>,
-    /// Where the next page begins; `None` behind the last one.
+    /// The cursor of the next page; `None` after the last page.
     cursor: Option<Vec<u8>>,
     page: std::vec::IntoIter<Value>,
 }
@@ -75,8 +75,7 @@ impl Iterator for Scan<'_> {
     }
 }
 
-/// The pattern of all keys that begin with `prefix`, whatever a pattern would read as special in
-/// it.
+/// Returns the glob pattern for all keys that start with `prefix`, with special characters escaped.
 fn pattern(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for byte in prefix {

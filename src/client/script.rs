@@ -1,4 +1,4 @@
-//! Scripts that run where the data is.
+//! Server-side Lua scripts.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -10,7 +10,7 @@ use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
 use super::value::Value;
 
-/// A script in Lua, which the cluster keeps: it is sent once, and called by its name from then on.
+/// A Lua script. It is loaded into the cluster once, and then called by its SHA-1 digest.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), kvorum::client::Error> {
@@ -32,7 +32,7 @@ pub struct Script {
     loaded: Mutex<Option<Loaded>>,
 }
 
-/// What the cluster calls a script, and the entry that has loaded it.
+/// A script's digest, and the index of the log entry that loaded it.
 #[derive(Clone, Debug)]
 struct Loaded {
     name: String,
@@ -49,19 +49,19 @@ impl Client {
 }
 
 impl Script {
-    /// The same under other options.
+    /// Sets the call options for this script.
     #[must_use]
     pub fn with(mut self, options: CallOptions) -> Script {
         self.options = options;
         self
     }
 
-    /// Runs the script with these `KEYS` and `ARGV`, and returns what it has answered. Like every
-    /// write it happens once, also when its answer was lost and it is sent again.
+    /// Runs the script with these `KEYS` and `ARGV` and returns its reply. Like every write, it is
+    /// applied once, even if it is retried after a lost reply.
     ///
     /// # Errors
-    /// As [`Calls::command`](super::Calls::command). A script that fails by itself keeps what it
-    /// has done before; one that is over the limits has done nothing.
+    /// As [`Calls::command`](super::Calls::command). A script that raises an error keeps its
+    /// earlier writes; one that exceeds the limits has no effect.
     pub fn run<K: AsRef<[u8]>, A: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -70,10 +70,10 @@ impl Script {
         self.call(b"EVALSHA", keys, arguments)
     }
 
-    /// The same for a script that changes nothing: it is a read, and goes where reads go.
+    /// Like `run`, for a read-only script, which is routed like any read.
     ///
     /// # Errors
-    /// As there; and the script has tried to write.
+    /// As `run`, or the script attempted a write.
     pub fn read<K: AsRef<[u8]>, A: AsRef<[u8]>>(
         &self,
         keys: &[K],
@@ -99,7 +99,7 @@ impl Script {
             let mut words: Vec<&[u8]> = vec![command, name.as_bytes(), count.as_bytes()];
             words.extend(keys.iter().map(AsRef::as_ref));
             words.extend(arguments.iter().map(AsRef::as_ref));
-            // Whoever answers a read must have the script.
+            // The replica that answers a read must have loaded the script.
             let min_version = self.options.min_version.max(version);
             let options = CallOptions { min_version, ..self.options };
             attempts -= 1;
@@ -125,7 +125,7 @@ impl Script {
     }
 }
 
-/// Somebody may flush the scripts between a load and a call.
+/// Another client may flush the script cache between a load and a call.
 const ATTEMPTS: u32 = 3;
 
 fn is_no_script(error: &Error) -> bool {

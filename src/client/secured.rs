@@ -10,7 +10,7 @@ use super::input::Input;
 use super::socket::{receive_now, send_now};
 use crate::tls::Session;
 
-/// The most that one record of TLS carries. Who has not got all of a record has got nothing of it.
+/// The maximum payload of a TLS record. A partly received record yields no data.
 const RECORD_BYTES_MAX: usize = 16 << 10;
 
 /// The client's end of TLS on one connection.
@@ -20,12 +20,12 @@ pub(super) struct Secured(Mutex<State>);
 #[derive(Debug)]
 struct State {
     session: Session,
-    /// Bytes of a record that was made and is not sent yet, or not to its end. They are not counted
-    /// as sent, and so are the first of those that are sent next.
+    /// Plaintext bytes in a record that is encrypted but not fully sent. They are not reported as
+    /// sent, so the next `send` starts with them.
     held: usize,
 }
 
-/// The socket, which nobody waits for here.
+/// A non-blocking view of the socket.
 struct Unwaited<'s>(&'s TcpStream);
 
 impl Read for Unwaited<'_> {
@@ -45,28 +45,28 @@ impl Write for Unwaited<'_> {
 }
 
 impl Secured {
-    /// For a connection to this address; `None` if this client speaks no TLS.
+    /// Creates the TLS state for a connection to `address`; `None` if TLS is off.
     pub(super) fn new(address: &str, home: &Home) -> Result<Option<Box<Secured>>, Failure> {
         let session = home.session(address)?;
         let state = |session| State { session, held: 0 };
         Ok(session.map(|session| Box::new(Secured(Mutex::new(state(session))))))
     }
 
-    /// Whether it is not known yet that the server is who it should be.
+    /// Whether the handshake, which authenticates the server, is still in progress.
     pub(super) fn is_handshaking(&self) -> bool {
         self.lock().session.is_handshaking()
     }
 
-    /// Tells the server that this is the end.
+    /// Sends a TLS `close_notify`.
     pub(super) fn close(&self, stream: &TcpStream) {
         let session = &mut self.lock().session;
         session.close();
-        // Whoever misses it sees that the connection is closed.
+        // Best effort: the server sees the TCP close in any case.
         let _ = session.flush(&mut Unwaited(stream));
     }
 
-    /// Sends, and counts what the server may have: the records that the system has taken whole.
-    /// What is said before the server has shown who it is leaves behind that, by itself.
+    /// Sends bytes and returns how many the server may have received: those in fully written
+    /// records. Bytes passed during the handshake are buffered and sent automatically after it.
     pub(super) fn send(&self, stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
         let State { session, held } = &mut *self.lock();
         let mut socket = Unwaited(stream);
@@ -84,7 +84,7 @@ impl Secured {
                     break;
                 }
                 Ok(count) => sent += count,
-                // It comes again with the next call, if it matters.
+                // A persistent error recurs on the next call.
                 Err(_) if sent > 0 => break,
                 Err(error) => return Err(error),
             }
@@ -92,7 +92,8 @@ impl Secured {
         Ok(sent)
     }
 
-    /// Receives what is there; of what has come nothing stays here, where nobody would look for it.
+    /// Receives available data and drains all decrypted bytes, because polling the socket would not
+    /// report them.
     pub(super) fn receive(&self, stream: &TcpStream, input: &mut Input) -> io::Result<usize> {
         let session = &mut self.lock().session;
         let mut received = 0;
@@ -112,13 +113,13 @@ impl Secured {
         }
     }
 
-    /// Whether there may be more to receive, of which nobody will tell.
+    /// Whether more data may be available without a further readiness event.
     pub(super) fn has_more(&self) -> bool {
         self.lock().session.has_more()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic of another thread is its own; a session that is not whole breaks the connection.
+        // Ignore poisoning: an inconsistent session only breaks the connection.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

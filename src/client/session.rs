@@ -8,21 +8,21 @@ use kvorum_protocol::SessionSequence;
 use super::error::{Cause, Error, ErrorKind};
 use super::route::{Numbered, Sequences};
 
-/// How many writes of one client may be under way at once; threads beyond it wait.
+/// The maximum number of concurrent writes per client. Further threads wait.
 const WINDOW: u32 = 64;
 
-/// Gives numbers to the writes of many threads; opened with the first of them.
+/// Assigns sequence numbers to the writes of all threads. The first write opens the session.
 #[derive(Debug)]
 pub(super) struct Session {
     state: Mutex<State>,
-    /// A number was resolved, or a session opened, or that has failed.
+    /// Signalled when a number is resolved, or opening a session succeeds or fails.
     changed: Condvar,
 }
 
 #[derive(Debug)]
 struct State {
     sequences: Sequences,
-    /// One thread does it for all.
+    /// One thread is opening the session for all.
     is_opening: bool,
 }
 
@@ -32,8 +32,8 @@ impl Session {
         Session { state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    /// Lets only so many writes be under way at once, in sessions that are yet to be opened: the
-    /// cluster keeps that many answers of each.
+    /// Sets the window of future sessions, which limits concurrent writes and the replies that the
+    /// cluster caches.
     pub(super) fn narrow(&self, window: u32) {
         self.lock().sequences = Sequences::new(window);
     }
@@ -43,10 +43,10 @@ impl Session {
         self.lock().sequences.window()
     }
 
-    /// A number for one write; `open` opens a session if there is none, and names it.
+    /// Assigns a sequence number. If there is no session, calls `open`, which returns a session id.
     ///
     /// # Errors
-    /// That of `open`, or that the deadline has come first. Nothing was applied then.
+    /// `open` failed, or the deadline passed. Nothing was applied.
     pub(super) fn number(
         &self,
         deadline: Instant,
@@ -78,13 +78,13 @@ impl Session {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic of another thread is its own: each step leaves the state whole.
+        // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The number of a write that is under way. Resolved when it is dropped: the write is not sent
-/// again then.
+/// The sequence number of a pending write. Dropping it resolves the number, and the write must not
+/// be retried after that.
 #[derive(Debug)]
 pub(super) struct Number<'a> {
     session: &'a Session,
@@ -92,12 +92,12 @@ pub(super) struct Number<'a> {
 }
 
 impl Number<'_> {
-    /// How the cluster knows the write.
+    /// Returns the session id and sequence number.
     pub(super) fn sequence(&self) -> SessionSequence {
         self.sequence
     }
 
-    /// The cluster has forgotten the session.
+    /// Records that the session expired.
     pub(super) fn expired(self) {
         self.session.lock().sequences.expired(self.sequence.session);
     }

@@ -1,7 +1,7 @@
-//! One TCP connection to a server: the one place where the client library speaks with the system.
+//! A TCP connection to a server. All socket system calls of the client library are here.
 //!
-//! Who waits uses [`Socket::open`]. A pipeline waits for many at once, and goes the same way in
-//! steps: [`connect_soon`](Socket::connect_soon), [`is_connected`](Socket::is_connected),
+//! Blocking callers use [`Socket::open`]. A pipeline performs the same steps without blocking:
+//! [`connect_soon`](Socket::connect_soon), [`is_connected`](Socket::is_connected) and
 //! [`begin`](Socket::begin).
 
 use std::io::{self, ErrorKind};
@@ -20,46 +20,44 @@ use super::greeting::{Home, Introduction};
 use super::input::Input;
 use super::secured::Secured;
 
-/// How long one server may take to accept a connection and to say what it speaks.
+/// The timeout for connecting to one server, including the handshake.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The least that each address of a name gets of the time.
+/// The minimum connect timeout for each address of a host.
 const ADDRESS_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// How long [`Socket::receive`] waits at most. The system's own timeout of the socket, so that the
-/// common wait costs one system call.
+/// The maximum wait of [`Socket::receive`]. It is set as `SO_RCVTIMEO`, so that the common wait
+/// costs one system call.
 pub(super) const TICK: Duration = Duration::from_millis(500);
 
-/// A connected socket. Sending never waits; receiving waits for as long as it is told.
+/// A connected socket. Sends never block, and receives block up to a timeout.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
-    /// `None`: what is said is said in clear.
+    /// `None` for plaintext.
     tls: Option<Box<Secured>>,
 }
 
-/// A server that was greeted, what it has said behind that, and what it has shown.
+/// A socket after its handshake, any further bytes received, and the server's MEMBERS line.
 pub(super) type Opened = (Socket, Input, Introduction);
 
-/// What a wait was for, and what has come.
+/// A set of readiness events, requested or returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ready {
-    /// There is something to receive; the end, perhaps.
+    /// Readable, possibly at EOF.
     pub input: bool,
-    /// There is room to send.
+    /// Writable.
     pub output: bool,
 }
 
 impl Socket {
-    /// Connects to `HOST:PORT`, as the client gets in at `home`, and greets the server, which has
-    /// to show that it belongs there. Tries each address of the host until one leads to such a
-    /// server.
+    /// Connects to `HOST:PORT` with `home`'s TLS settings and credentials, and verifies the
+    /// server's cluster. Tries each address of the host until one succeeds.
     pub(super) fn open(address: &str, home: &Home, deadline: Instant) -> Result<Opened, Failure> {
         Socket::open_first(&resolve(address)?, address, home, deadline)
     }
 
-    /// Each address gets its part of the time, so that one where nobody answers leaves some to the
-    /// others.
+    /// Splits the time among the addresses, so that an unresponsive one does not use it all.
     fn open_first(
         places: &[SocketAddr],
         address: &str,
@@ -99,7 +97,7 @@ impl Socket {
         }
     }
 
-    /// Why a greeting has had no answer.
+    /// Refines a handshake failure: no response during the TLS handshake becomes `NoTls`.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match failure {
             Failure::Closed | Failure::Silent if self.is_handshaking() => Failure::NoTls,
@@ -111,7 +109,7 @@ impl Socket {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// Begins to connect to an address, and does not wait.
+    /// Starts a non-blocking connect.
     pub(super) fn connect_soon(
         place: SocketAddr,
         address: &str,
@@ -121,14 +119,14 @@ impl Socket {
         Ok(Socket { stream: mio::net::TcpStream::connect(place)?.into(), tls })
     }
 
-    /// Has the system tell whatever happens to it.
+    /// Registers the socket for read and write events.
     pub(super) fn register(&self, registry: &Registry, token: Token) -> Result<(), Failure> {
-        // The system takes a closed socket off its list by itself.
+        // Closing the socket also deregisters it.
         let interest = Interest::READABLE | Interest::WRITABLE;
         Ok(registry.register(&mut SourceFd(&self.stream.as_raw_fd()), token, interest)?)
     }
 
-    /// Whether connecting has come to its end; an error when that is a bad one.
+    /// Whether the connect has completed. Returns an error if it failed.
     pub(super) fn is_connected(&self) -> Result<bool, Failure> {
         if let Some(error) = self.stream.take_error()? {
             return Err(error.into());
@@ -140,15 +138,15 @@ impl Socket {
         }
     }
 
-    /// Says the first words on a new connection.
+    /// Sends the handshake bytes on a new connection.
     pub(super) fn begin(&self, words: &[u8]) -> Result<(), Failure> {
-        // Requests are gathered here: there is nothing for Nagle's algorithm to do.
+        // The client batches requests itself, so Nagle's algorithm is not needed.
         self.stream.set_nodelay(true)?;
-        // There is room for them in a buffer that was never used.
+        // They always fit into an empty send buffer.
         if self.send(words)? == words.len() { Ok(()) } else { Err(Failure::Silent) }
     }
 
-    /// Hands bytes to the system, as many as it takes without waiting.
+    /// Writes as many bytes as possible without blocking.
     #[inline]
     pub(super) fn send(&self, bytes: &[u8]) -> Result<usize, Failure> {
         let sent = match &self.tls {
@@ -161,7 +159,7 @@ impl Socket {
         }
     }
 
-    /// Hands all bytes to the system, and waits while it has no room.
+    /// Writes all bytes, blocking while the send buffer is full.
     pub(super) fn send_all(&self, mut bytes: &[u8], deadline: Instant) -> Result<(), Failure> {
         while !bytes.is_empty() {
             let left = remaining(deadline)?;
@@ -174,17 +172,17 @@ impl Socket {
         Ok(())
     }
 
-    /// Receives what is there, or what comes within one [`TICK`]; 0 when nothing does.
+    /// Receives data, waiting for up to one [`TICK`]. Returns 0 on timeout.
     pub(super) fn receive(&self, input: &mut Input) -> Result<usize, Failure> {
         if self.tls.is_none() {
             return self.receive_with(input, RecvFlags::empty());
         }
-        // Whoever sends needs the session meanwhile.
+        // Wait without locking the TLS session, which a sender may need.
         let wanted = Ready { input: true, output: false };
         if self.wait(wanted, TICK)?.input { self.receive_now(input) } else { Ok(0) }
     }
 
-    /// Receives what is there; 0 when that is nothing.
+    /// Receives without blocking. Returns 0 if no data is available.
     #[inline]
     pub(super) fn receive_now(&self, input: &mut Input) -> Result<usize, Failure> {
         match &self.tls {
@@ -193,8 +191,8 @@ impl Socket {
         }
     }
 
-    /// Whether there may be more behind what has just come: a read that does not fill its buffer
-    /// has taken everything there was (epoll(7), Q9).
+    /// Whether more data may be available. A read that does not fill its buffer has drained the
+    /// socket (epoll(7), Q9).
     #[inline]
     pub(super) fn has_more(&self, input: &Input) -> bool {
         match &self.tls {
@@ -203,7 +201,7 @@ impl Socket {
         }
     }
 
-    /// Waits until something has come.
+    /// Blocks until some data is received.
     pub(super) fn receive_until(
         &self,
         input: &mut Input,
@@ -225,24 +223,23 @@ impl Socket {
                 input.filled(count);
                 Ok(count)
             }
-            // Only a wait is interrupted.
+            // Only a blocking receive can be interrupted.
             Err(Errno::AGAIN | Errno::INTR) => Ok(0),
             Err(error) => Err(io::Error::from(error).into()),
         }
     }
 
-    /// Waits until there is something to receive, or else, if that is asked for, room to send; or
-    /// until the time is over.
+    /// Waits until one of the `wanted` events occurs or the timeout passes.
     pub(super) fn wait(&self, wanted: Ready, timeout: Duration) -> Result<Ready, Failure> {
         let mut events = PollFlags::empty();
         events.set(PollFlags::IN, wanted.input);
         events.set(PollFlags::OUT, wanted.output);
         let mut polled = [PollFd::new(&self.stream, events)];
-        // One of more than centuries is none.
+        // A timeout too large to represent means no timeout.
         let timeout = Timespec::try_from(timeout).ok();
         match poll(&mut polled, timeout.as_ref()) {
             Ok(_) => {
-                // An error or the end shows in whatever is done next.
+                // The next read or write reports the error or EOF.
                 let met = polled[0].revents();
                 let is_over = met.intersects(PollFlags::ERR | PollFlags::HUP);
                 Ok(Ready {
@@ -255,13 +252,13 @@ impl Socket {
         }
     }
 
-    /// Ends the connection, for all who wait for it, too.
+    /// Shuts the connection down, which wakes all threads blocked on it.
     pub(super) fn shut_down(&self) {
-        // One that has ended already is no error worth knowing.
+        // Ignore the error if it is already closed.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Whether there are bytes to receive; an error when the end is there.
+    /// Whether data is available. Returns an error at EOF.
     pub(super) fn has_input(&self) -> Result<bool, Failure> {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         match recv(&self.stream, &mut [0; 1][..], flags) {
@@ -281,7 +278,7 @@ impl Drop for Socket {
     }
 }
 
-/// Hands bytes to the system, as many as it takes without waiting; `WouldBlock` when that is none.
+/// Writes without blocking. Returns `WouldBlock` if the send buffer is full.
 pub(super) fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     loop {
         match send(stream, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
@@ -291,19 +288,18 @@ pub(super) fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     }
 }
 
-/// Receives what is there; `WouldBlock` when that is nothing.
+/// Reads without blocking. Returns `WouldBlock` if no data is available.
 pub(super) fn receive_now(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
     Ok(recv(stream, into, RecvFlags::DONTWAIT)?.1)
 }
 
-/// The addresses of `HOST:PORT`, at least one. CAVEAT: name resolution is the system's, and knows
-/// no deadline.
+/// Resolves `HOST:PORT` to at least one address. CAVEAT: the system resolver has no deadline.
 pub(super) fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
     let places: Vec<_> = address.to_socket_addrs().map_err(|_| Failure::Unresolved)?.collect();
     if places.is_empty() { Err(Failure::Unresolved) } else { Ok(places) }
 }
 
-/// How much of the time that is left each of the addresses gets.
+/// Returns each address's share of the remaining time.
 pub(super) fn part(left: Duration, places: usize) -> Duration {
     (left / u32::try_from(places).unwrap_or(u32::MAX)).max(ADDRESS_TIMEOUT_MIN)
 }

@@ -1,4 +1,4 @@
-//! What a transaction is made of.
+//! The checks and commands of a transaction.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kvorum_protocol::{DecodeError, Limits, LogIndex};
 use super::commands::{SetOptions, milliseconds};
 use super::error::Error;
 
-/// Something that must hold of a key.
+/// A precondition on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     key: Vec<u8>,
@@ -24,15 +24,15 @@ enum Condition {
 }
 
 impl Check {
-    /// Nobody has changed the key since it had this [version](super::Versioned::version); 0: it is
-    /// absent.
+    /// The key still has this [version](super::Versioned::version). Version 0 requires an absent
+    /// key.
     #[must_use]
     pub fn version(key: impl AsRef<[u8]>, version: LogIndex) -> Check {
         Check::new(key.as_ref(), Condition::Version(version))
     }
 
-    /// It is still the key that this entry of the log has made, however often it was changed since;
-    /// 0: it is absent.
+    /// The key was created by this log entry, regardless of later updates. Version 0 requires an
+    /// absent key.
     #[must_use]
     pub fn created_by(key: impl AsRef<[u8]>, version: LogIndex) -> Check {
         Check::new(key.as_ref(), Condition::CreatedBy(version))
@@ -83,13 +83,13 @@ pub struct Command {
 }
 
 impl Command {
-    /// Any command of the table: its name, then the arguments.
+    /// Creates any supported command from its name and arguments.
     #[must_use]
     pub fn new<W: AsRef<[u8]>>(words: &[W]) -> Command {
         Command { words: words.iter().map(|word| word.as_ref().to_vec()).collect() }
     }
 
-    /// Answers the value of a key, or null.
+    /// Returns the value of a key, or null.
     #[must_use]
     pub fn get(key: impl AsRef<[u8]>) -> Command {
         Command::new(&[b"GET", key.as_ref()])
@@ -101,8 +101,8 @@ impl Command {
         Command::new(&[b"SET", key.as_ref(), value.as_ref()])
     }
 
-    /// Stores a value that ends by itself, or only if a condition holds; the other commands run
-    /// also when it does not.
+    /// Stores a value with a TTL or a condition. The other commands run even if the condition
+    /// fails.
     #[must_use]
     pub fn set_with(
         key: impl AsRef<[u8]>,
@@ -112,19 +112,19 @@ impl Command {
         options.with_words(key.as_ref(), value.as_ref(), |words| Command::new(words))
     }
 
-    /// Removes a key; answers how many there were.
+    /// Deletes a key and returns the number of keys deleted.
     #[must_use]
     pub fn delete(key: impl AsRef<[u8]>) -> Command {
         Command::new(&[b"DEL", key.as_ref()])
     }
 
-    /// Adds to a number, and answers the sum.
+    /// Increments an integer and returns the result.
     #[must_use]
     pub fn incr(key: impl AsRef<[u8]>, by: i64) -> Command {
         Command::new(&[b"INCRBY", key.as_ref(), by.to_string().as_bytes()])
     }
 
-    /// Lets a key end after this time.
+    /// Sets a key's TTL.
     #[must_use]
     pub fn expire(key: impl AsRef<[u8]>, ttl: Duration) -> Command {
         Command::new(&[b"PEXPIRE", key.as_ref(), milliseconds(ttl).as_bytes()])

@@ -1,40 +1,38 @@
-//! What commands answer.
+//! Decoded command replies.
 
 use kvorum_protocol::limits::RESP_ARGS_MAX;
 
-/// Arrays within arrays: deeper ones are of a script that nobody means, or of a server that sends
-/// what no command answers.
+/// The maximum nesting depth. Only a runaway script or a faulty server exceeds it.
 const DEPTH_MAX: usize = 128;
 
-/// What a command has answered, in the types of RESP3. What each command answers is what Redis
-/// documents for it.
+/// A command's reply, in RESP3 types. Each command replies as documented by Redis.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Value {
     /// Nothing: the key is absent, or a condition did not hold.
     Null,
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// A number with a fraction.
+    /// A floating-point number.
     Double(f64),
-    /// Yes or no.
+    /// A boolean.
     Boolean(bool),
-    /// A word such as `OK`.
+    /// A simple string, such as `OK`.
     Status(String),
-    /// A value, or a text.
+    /// A bulk or verbatim string.
     Bytes(Vec<u8>),
-    /// Several, in order.
+    /// An ordered list.
     Array(Vec<Value>),
-    /// Several, each once.
+    /// A set of unique elements.
     Set(Vec<Value>),
-    /// Names and what they stand for.
+    /// Key-value pairs.
     Map(Vec<(Value, Value)>),
-    /// This command of a transaction has failed, and changed nothing; the others count.
+    /// A command in a transaction failed and changed nothing. The other commands still take effect.
     Error(String),
 }
 
 impl Value {
-    /// The bytes of a value or text.
+    /// Returns the bytes of a string reply.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
@@ -44,7 +42,7 @@ impl Value {
         }
     }
 
-    /// The number, if it is a whole one.
+    /// Returns the value of an integer reply.
     #[must_use]
     pub fn as_integer(&self) -> Option<i64> {
         match self {
@@ -53,7 +51,7 @@ impl Value {
         }
     }
 
-    /// Reads a reply that fills `reply` exactly; `None` when it is none.
+    /// Decodes exactly one reply. Returns `None` if it is malformed or bytes remain.
     pub(crate) fn decode(mut reply: &[u8]) -> Option<Value> {
         let value = take(&mut reply, DEPTH_MAX)?;
         reply.is_empty().then_some(value)
@@ -72,7 +70,7 @@ fn take(rest: &mut &[u8], depth: usize) -> Option<Value> {
     let line = line.ok()?;
     Some(match kind {
         b'_' => Value::Null,
-        // No type of its own: only a script that asks for it answers one.
+        // Big numbers have no variant, because only scripts can return them.
         b'(' => Value::Bytes(line.into()),
         b'*' | b'$' if line == "-1" => Value::Null,
         b'+' => Value::Status(line.to_owned()),
@@ -80,7 +78,7 @@ fn take(rest: &mut &[u8], depth: usize) -> Option<Value> {
         b',' => Value::Double(line.parse().ok()?),
         b'#' => Value::Boolean(line == "t"),
         b'$' => Value::Bytes(take_bytes(rest, line)?.to_vec()),
-        // Its first four bytes tell what kind of text it is.
+        // Skip the four-byte format prefix of a verbatim string.
         b'=' => Value::Bytes(take_bytes(rest, line)?.get(4..)?.to_vec()),
         b'*' => Value::Array(take_values(rest, line, depth)?),
         b'~' => Value::Set(take_values(rest, line, depth)?),
@@ -102,7 +100,7 @@ fn take_values(rest: &mut &[u8], length: &str, depth: usize) -> Option<Vec<Value
     (0..count(length)?).map(|_| take(rest, depth)).collect()
 }
 
-/// No command has more elements to answer than another may have arguments.
+/// Parses an element count. No reply has more elements than a command may have arguments.
 fn count(length: &str) -> Option<usize> {
     length.parse().ok().filter(|count| *count <= RESP_ARGS_MAX)
 }

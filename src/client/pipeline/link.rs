@@ -1,4 +1,4 @@
-//! A connection of a pipeline to one server: nothing here waits.
+//! A pipeline's non-blocking connection to one server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,42 +14,42 @@ use crate::client::greeting::Home;
 use crate::client::input::Input;
 use crate::client::socket::{OPEN_TIMEOUT, Socket, part, resolve};
 
-/// A whole window of answers comes with one read while it is below this.
+/// One read receives a whole window of replies, up to this size.
 const ROOM_BYTES_MIN: usize = 128 << 10;
 
-/// How far a connection is.
+/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// There is none.
+    /// Not connected.
     Closed,
-    /// The system is at it.
+    /// The TCP connect is in progress.
     Connecting,
-    /// The server has not shown yet that it is of this cluster. Requests wait.
+    /// The handshake has not yet verified the server's cluster. Requests are held back.
     Greeting,
-    /// Answers may come.
+    /// Ready for requests and replies.
     Open,
 }
 
-/// A connection, or the place for one.
+/// A connection that is opened on demand.
 #[derive(Debug)]
 pub(super) struct Link {
     home: Home,
     stage: Stage,
     socket: Option<Socket>,
-    /// When the address that is being tried has had its time.
+    /// The deadline of the current connection attempt.
     opens_until: Option<Instant>,
-    /// How many addresses were tried in vain: a name with several is tried at each in turn.
+    /// The number of failed attempts, used to rotate through a host's addresses.
     failures: usize,
-    /// Bytes to send; those before `sent` are.
+    /// The send buffer. The first `sent` bytes are already sent.
     output: Vec<u8>,
     sent: usize,
-    /// The system takes no more for now; an event will tell.
+    /// The socket's send buffer is full; wait for a writable event.
     is_full: bool,
     input: Input,
 }
 
 impl Link {
-    /// No connection yet; each will be one to a server of the cluster that `home` began with.
+    /// Creates an unconnected link, which only accepts servers of `home`'s cluster.
     pub(super) fn new(home: &Home) -> Link {
         Link {
             home: home.clone(),
@@ -69,13 +69,13 @@ impl Link {
         self.opens_until
     }
 
-    /// Adds a request to what will be sent, be there a connection or not.
+    /// Buffers a request, whether or not the link is connected.
     #[inline]
     pub(super) fn append(&mut self, head: &RequestHead, request: &Request<'_>) {
         encode_request(&mut self.output, head, request);
     }
 
-    /// Sends as much as the system takes, over a new connection if there is none.
+    /// Sends as much as the socket accepts, or starts connecting if necessary.
     #[inline]
     pub(super) fn flush(
         &mut self,
@@ -87,7 +87,7 @@ impl Link {
         match self.stage {
             _ if self.output.is_empty() => Ok(Taken::default()),
             Stage::Closed => {
-                // CAVEAT: name resolution is the system's, and waits.
+                // CAVEAT: name resolution blocks.
                 self.connect(&resolve(address)?, address, registry, token, now)?;
                 Ok(Taken::default())
             }
@@ -116,7 +116,7 @@ impl Link {
         Ok(())
     }
 
-    /// The system says that it takes bytes, or that connecting has come to an end.
+    /// Handles a writable event, which also signals that connecting has finished.
     pub(super) fn writable(&mut self) -> Result<Taken, Failure> {
         let Some(socket) = &self.socket else { return Ok(Taken::default()) };
         let was_full = std::mem::take(&mut self.is_full);
@@ -155,7 +155,8 @@ impl Link {
         self.stage == Stage::Open
     }
 
-    /// Receives once; whether there may be more. There always may when the other side has closed.
+    /// Reads once and returns whether to read again. After the peer has closed, reading continues
+    /// until EOF.
     #[inline]
     pub(super) fn receive(&mut self, is_closed: bool) -> Result<bool, Failure> {
         let Some(socket) = self.socket.as_ref().filter(|_| self.stage != Stage::Connecting) else {
@@ -166,7 +167,7 @@ impl Link {
         Ok(count > 0 && (socket.has_more(&self.input) || is_closed))
     }
 
-    /// Why the connection is over, if that says little by itself.
+    /// Refines a failure that occurred during the handshake.
     fn explained(&self, failure: Failure) -> Failure {
         match &self.socket {
             Some(socket) if self.stage == Stage::Greeting => socket.explain(failure),
@@ -174,13 +175,14 @@ impl Link {
         }
     }
 
-    /// The next answer in what was received.
+    /// Returns the next buffered reply.
     #[inline]
     pub(super) fn next_answer(&mut self) -> Result<Option<ResponseFrame<'_>>, Failure> {
         if self.stage == Stage::Open { self.input.next_answer() } else { Ok(None) }
     }
 
-    /// The line with which the server introduces itself, when it comes. Requests leave then.
+    /// Completes the handshake once its reply has arrived, and returns the server's MEMBERS line.
+    /// Requests can then be sent.
     #[inline]
     pub(super) fn introduction(&mut self, address: &str) -> Result<Option<String>, Failure> {
         if self.stage != Stage::Greeting {
@@ -194,9 +196,9 @@ impl Link {
         Ok(introduction.flatten())
     }
 
-    /// Forgets the connection and what was to be sent.
+    /// Closes the connection and discards unsent requests.
     pub(super) fn close(&mut self) {
-        // The system takes a closed socket off its list of events by itself.
+        // Closing the socket also deregisters it from the poller.
         self.socket = None;
         self.stage = Stage::Closed;
         self.failures += usize::from(self.opens_until.take().is_some());
@@ -207,7 +209,7 @@ impl Link {
     }
 }
 
-/// For errors of the system that no server has caused.
+/// Converts a local I/O error that no server caused.
 pub(super) fn no_server(error: io::Error) -> crate::client::Error {
     use crate::client::{Cause, Error, ErrorKind};
     Error::new(ErrorKind::NotApplied, Cause::NoServer(error.into()))

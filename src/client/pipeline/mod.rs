@@ -1,4 +1,4 @@
-//! Thousands of requests in flight from one thread.
+//! Pipelining: thousands of requests in flight from one thread.
 //!
 //! ```no_run
 //! # use kvorum::client::{Client, Options, Outcome, PipelineOptions};
@@ -20,33 +20,32 @@
 //! # }
 //! ```
 //!
-//! Everything happens on the thread that calls: there is no other. `set`, `get` and `delete`
-//! queue a request and return a [`Ticket`]; the requests leave many at a time, when enough are
-//! queued, or as soon as an answer is asked for. Answers are taken one by one, in the order in
-//! which they come ([`next`](Pipeline::next)) or by ticket ([`wait`](Pipeline::wait)), and borrow
-//! from the pipeline. In the long run nothing is allocated for a request.
+//! All work happens on the calling thread. `set`, `get` and `delete` queue a request and return a
+//! [`Ticket`]. Requests are sent in batches, when enough are queued or when the caller asks for a
+//! reply. Replies are taken in arrival order ([`next`](Pipeline::next)) or by ticket
+//! ([`wait`](Pipeline::wait)), and borrow from the pipeline. In the steady state, a request
+//! allocates nothing.
 //!
-//! # What is promised
-//! The same as for a single call of a [`Client`](crate::client::Client), for each request:
+//! # Guarantees
+//! Each request has the guarantees of a single [`Client`](crate::client::Client) call:
 //!
-//! - Writes find the leader, reads go where [`Options::read_from`] says, and what fails for want of
-//!   a server is sent again to another, until the request's own deadline. Its time begins when it
-//!   may first be sent, not when it is queued.
-//! - Writes are numbered in a session of the pipeline's own ([`Options::exactly_once`]), so that
-//!   one that is sent again is applied once. Without, a write whose answer is lost fails with
+//! - Writes go to the leader, and reads follow [`Options::read_from`]. If a server fails, the
+//!   request is retried on another until its deadline. Its timeout starts when it can first be
+//!   sent, not when it is queued.
+//! - Writes are numbered in the pipeline's own session ([`Options::exactly_once`]), so a retried
+//!   write is applied once. Without a session, a write whose reply is lost fails with
 //!   [`OutcomeUnknown`](crate::client::ErrorKind::OutcomeUnknown).
-//! - The order of two requests that are in flight at the same time is not promised; to have one
-//!   after the other, wait for the first. In practice writes, and reads of the leader, are applied
-//!   in the order of queueing, also across a change of leaders, unless a server refuses one of
-//!   them and takes the next.
+//! - Concurrent requests have no guaranteed order; to order two, wait for the first. In practice,
+//!   writes and leader reads are applied in queue order, even across a leader change, unless a
+//!   server rejects one and accepts the next.
 //!
-//! The rules, and why they are the same, are in [`plan`].
+//! [`plan`] describes the retry rules.
 //!
-//! # What to keep in mind
-//! - A request counts as in flight until it is answered, and its answer is kept until it is taken:
-//!   whoever never takes answers keeps them all in memory.
-//! - A pipeline that is not called neither sends nor receives. A server waits for a client that
-//!   does not read, but it may close a connection whose client leaves too much unread.
+//! # Caveats
+//! - A request is in flight until it is answered, and its reply is buffered until it is taken.
+//!   Replies that are never taken accumulate in memory.
+//! - A pipeline sends and receives only while it is called. A server pauses a client that does not
+//!   read, and may close the connection if too much is unread.
 
 mod link;
 mod options;
@@ -69,15 +68,13 @@ use plan::{Asked, Plan};
 pub use options::PipelineOptions;
 pub use plan::{Outcome, Ticket};
 
-/// Keys and values in flight are at most so many bytes, whatever their number; a single request may
-/// be larger.
+/// The limit on key and value bytes in flight. A single request may exceed it.
 const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
 
-/// So many queued requests are sent without waiting for more. Not fewer: what arrives together is
-/// made durable together.
+/// The queue is flushed at this many requests. Large batches benefit from group commit.
 const QUEUED_MAX: usize = 1024;
 
-/// A request with so large a value is not held back.
+/// A request with a value of this size is sent immediately.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 
 const EVENTS_PER_POLL: usize = 64;
@@ -87,25 +84,23 @@ const EVENTS_PER_POLL: usize = 64;
 pub struct Pipeline {
     plan: Plan,
     home: Home,
-    /// By their [`NodeIndex`].
+    /// Indexed by [`NodeIndex`].
     links: Vec<Link>,
     poll: Poll,
     events: Events,
     in_flight_max: usize,
     min_version: LogIndex,
-    /// Lent to the caller until the next call.
+    /// The reply that the caller borrows until the next call.
     lent: Option<Ticket>,
     /// The last failure of a connection.
     failure: Option<Failure>,
 }
 
 impl Pipeline {
-    /// A pipeline to the cluster that these servers are in, or know of. It connects when there is
-    /// something to send.
+    /// Creates a pipeline from seed servers. It connects when it first sends.
     ///
     /// # Errors
-    /// Options that make no sense, files of TLS that can not be used, or the system refuses what it
-    /// takes to wait for events.
+    /// The options are invalid, the TLS files are unusable, or the event poller cannot be created.
     pub fn connect<'a>(
         servers: impl IntoIterator<Item = &'a str>,
         client: &Options,
@@ -115,7 +110,7 @@ impl Pipeline {
         Pipeline::with_router(router, Home::new(client)?, client, options)
     }
 
-    /// A pipeline that begins with what a client knows of the servers, and stays in its cluster.
+    /// Creates a pipeline from a client's routing state, bound to that client's cluster.
     pub(super) fn with_router(
         router: Router,
         home: Home,
@@ -163,11 +158,11 @@ impl Pipeline {
         self.queue(Asked::Get, key, &[], self.min_version)
     }
 
-    /// Queues a read of `key` from a state that has at least this index, whoever answers it: the
-    /// version of one's own last write makes one read it on any replica.
+    /// Queues a read of `key` that reflects at least this log index, on any server. Pass the
+    /// version of your last write to read your own writes on any replica.
     ///
     /// # Errors
-    /// A key that no server accepts. Nothing is queued then.
+    /// The key is invalid. Nothing is queued then.
     pub fn get_at_least(&mut self, key: &[u8], min_version: LogIndex) -> Result<Ticket, Error> {
         self.queue(Asked::Get, key, &[], min_version.max(self.min_version))
     }
@@ -204,19 +199,19 @@ impl Pipeline {
         self.plan.under_way()
     }
 
-    /// How many answers are here and not taken.
+    /// Returns the number of replies that are ready to be taken.
     #[must_use]
     pub fn ready(&self) -> usize {
         self.plan.ready()
     }
 
-    /// Sends what is queued, as much as the servers take without waiting.
+    /// Sends as many queued requests as possible without blocking.
     pub fn flush(&mut self) {
         self.send(Instant::now());
     }
 
-    /// The next answer of those that were not taken, in the order in which they come. Waits for it;
-    /// `None` when nothing is in flight.
+    /// Waits for the next reply, in arrival order. Returns `None` if no reply is ready and nothing
+    /// is in flight.
     #[inline]
     #[expect(clippy::should_implement_trait, reason = "what it yields borrows from it")]
     pub fn next(&mut self) -> Option<(Ticket, Result<Outcome<'_>, Error>)> {
@@ -232,7 +227,7 @@ impl Pipeline {
         }
     }
 
-    /// The next answer that is here, without waiting for one. Sends what is queued when none is.
+    /// Returns the next reply without blocking. If none is ready, sends the queued requests.
     #[inline]
     pub fn try_next(&mut self) -> Option<(Ticket, Result<Outcome<'_>, Error>)> {
         self.release();
@@ -243,13 +238,13 @@ impl Pipeline {
         Some((ticket, self.lend(ticket)))
     }
 
-    /// The answer to one request. Waits for it; answers to others that come meanwhile are kept.
+    /// Waits for the reply to one request, buffering other replies that arrive meanwhile.
     ///
     /// # Errors
-    /// How the request has failed, and what is known of its effect.
+    /// The request failed. The error's kind states whether it took effect.
     ///
     /// # Panics
-    /// When the answer was taken already.
+    /// If the reply was already taken.
     pub fn wait(&mut self, ticket: Ticket) -> Result<Outcome<'_>, Error> {
         self.release();
         while !self.plan.is_ready(ticket) {
@@ -272,7 +267,7 @@ impl Pipeline {
         }
     }
 
-    /// Sends what can be sent, waits if that is wanted, takes what has come, and ends what is over.
+    /// Runs one iteration of the event loop: sends, polls, receives and expires requests.
     fn turn(&mut self, wait: Wait) {
         let before = Instant::now();
         let is_calm = self.send(before);
@@ -316,7 +311,7 @@ impl Pipeline {
         }
     }
 
-    /// Sends what can be sent; whether no connection was lost over it.
+    /// Sends as much as possible. Returns false if a connection failed.
     fn send(&mut self, now: Instant) -> bool {
         self.plan.begin_turn(now);
         while let Some((node, head, request)) = self.plan.next_sending(now) {
@@ -341,7 +336,7 @@ impl Pipeline {
         is_calm
     }
 
-    /// Takes what has come from a server.
+    /// Receives and processes a server's replies.
     fn receive(&mut self, node: NodeIndex, is_closed: bool, now: Instant) -> Result<(), Failure> {
         let link = &mut self.links[node.0];
         loop {
@@ -362,7 +357,7 @@ impl Pipeline {
         }
     }
 
-    /// A connection is of no more use.
+    /// Closes a failed connection and retries or fails its requests.
     #[cold]
     fn lose(&mut self, node: NodeIndex, failure: Failure, now: Instant) {
         let link = &mut self.links[node.0];
@@ -382,7 +377,7 @@ impl Pipeline {
     }
 }
 
-/// Whether a turn waits.
+/// Whether `turn` blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     No,

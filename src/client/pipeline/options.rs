@@ -1,4 +1,4 @@
-//! What a program may ask of a pipeline.
+//! Pipeline options.
 
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::limits::SESSION_WINDOW_MAX;
@@ -7,13 +7,13 @@ use super::plan::Terms;
 use crate::client::check::{check_read_quorum, check_write_quorum};
 use crate::client::options::{CallOptions, Options};
 
-/// How a [`Pipeline`](super::Pipeline) works.
+/// Options for a [`Pipeline`](super::Pipeline).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PipelineOptions {
-    /// The most requests without an answer, at least 1; queueing one more waits. Writes are also
-    /// bounded by the window of a session, 8192. Default: 1024.
+    /// The maximum number of unanswered requests, at least 1. Queueing blocks at the limit. Writes
+    /// are also limited by the maximum session window, 8192. Default: 1024.
     pub in_flight_max: usize,
-    /// What holds for all its requests; what is `None` stays as the client's options have it.
+    /// Options for all requests. A field that is `None` is inherited from the client.
     pub call: CallOptions,
 }
 
@@ -24,7 +24,7 @@ impl Default for PipelineOptions {
 }
 
 impl PipelineOptions {
-    /// With what they leave open from the client's.
+    /// Merges these options with the client's and validates them.
     pub(super) fn terms(&self, client: &Options) -> Result<Terms, DecodeError> {
         let window = u32::try_from(self.in_flight_max).unwrap_or(u32::MAX);
         let terms = Terms {

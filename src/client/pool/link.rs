@@ -1,9 +1,8 @@
-//! One connection that many threads share.
+//! One connection shared by many threads.
 //!
-//! Nobody else works for them: of those who wait for answers one receives for all, and hands this
-//! office on when its own answer has come. So a caller that is alone sends, receives and returns
-//! without ever waking another thread. Whoever adds a request while another is being sent leaves
-//! it to that sender, so that requests that meet go out together.
+//! There is no I/O thread. One of the waiting callers receives for all, and passes that role on
+//! when its own reply arrives. A lone caller therefore never wakes another thread. A request added
+//! during a send is left to the current sender, so concurrent requests are batched.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,23 +19,22 @@ use crate::client::input::Input;
 use crate::client::reply::Reply;
 use crate::client::socket::{OPEN_TIMEOUT, Ready, Socket, TICK};
 
-/// A server that owes an answer and has said nothing for so long is asked for a sign of life.
+/// A server that owes a reply and is silent for this long is sent a PING.
 const PING_AFTER: Duration = TICK;
 
-/// How long it may take with that sign.
+/// The timeout of that PING.
 const PING_PATIENCE: Duration = Duration::from_millis(500);
 
-/// The slowest line that is taken for alive: so much longer may a server be silent for each byte
-/// that is on its way to it.
+/// Extends both timeouts for each byte in transit. This sets the slowest link that counts as alive.
 const PATIENCE_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// A PING may be late by this much, if that saves a system call for each answer.
 const PING_SLACK: Duration = Duration::from_millis(20);
 
-/// A buffer that a large request has made larger than this is given up.
+/// A buffer that has grown beyond this size is freed.
 const KEEP_BYTES_MAX: usize = 1 << 20;
 
-/// How often what has come before the end is looked for in a connection that can not be sent to.
+/// The maximum number of reads that drain a connection after a send error.
 const LAST_READS_MAX: usize = 64;
 
 /// A connection that many threads share.
@@ -46,39 +44,39 @@ pub(super) struct Link {
     state: Mutex<State>,
     is_broken: AtomicBool,
     is_retired: AtomicBool,
-    /// How many calls have it at this time; the pool's count.
+    /// The number of calls using this connection, maintained by the pool.
     pub(super) users: AtomicUsize,
 }
 
 #[derive(Debug)]
 struct State {
     waiting: Waiting,
-    /// Encoded requests that nobody has begun to send.
+    /// Encoded requests that no thread has started to send.
     output: Vec<u8>,
-    /// The other buffer, while nobody sends.
+    /// The second send buffer, while no send is in progress.
     spare: Vec<u8>,
-    /// How many bytes were ever put into `output`, and handed to the system.
+    /// Total bytes appended to `output`, and total bytes written to the socket.
     queued: u64,
     sent: u64,
-    /// How many bytes are being handed over: the server may have them before `sent` counts them.
+    /// Bytes being written. The server may receive them before `sent` counts them.
     sending: u64,
     is_sending: bool,
-    /// The system takes no more bytes for now.
+    /// The socket's send buffer is full.
     is_full: bool,
-    /// `None` while somebody receives.
+    /// `None` while a thread is receiving.
     receiver: Option<Box<Receiver>>,
-    /// The last sign of life, or when the first of the requests was made that wait for one.
+    /// When the server last responded, or began to owe a reply.
     heard_at: Instant,
     sent_when_heard: u64,
     pinged_at: Option<Instant>,
     used_at: Instant,
     news: Option<Reply>,
-    /// A buffer for those to be woken.
+    /// A reusable list of threads to wake.
     to_wake: Vec<Thread>,
     broken: Option<Failure>,
 }
 
-/// What belongs to whoever receives.
+/// State owned by the receiving thread.
 #[derive(Debug, Default)]
 struct Receiver {
     input: Input,
@@ -90,42 +88,43 @@ struct Receiver {
 pub enum Miss {
     /// The connection broke.
     Lost {
-        /// Why.
+        /// The cause.
         failure: Failure,
-        /// False: the server has certainly not seen all of the request.
+        /// If false, the server has certainly not received the whole request.
         may_have_arrived: bool,
     },
-    /// The deadline has come; the answer may come, and nobody will know.
+    /// The deadline passed. A later reply is discarded.
     Late,
 }
 
-/// A request, and by when its answer is wanted.
+/// A request and its deadline.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
-    /// The terms; the connection numbers its requests itself, whatever `id` says.
+    /// The request header. Its `id` is ignored, because the connection assigns ids.
     pub head: RequestHead,
-    /// What to ask.
+    /// The request.
     pub request: &'a Request<'a>,
-    /// Asked along with it; the answer comes as [`Answer::news`] to this call or to a later one.
+    /// A piggybacked request, whose reply is delivered as [`Answer::news`] to this call or a later
+    /// one.
     pub along: Option<&'a Request<'a>>,
     /// When to give up.
     pub deadline: Instant,
 }
 
-/// What a server has said.
+/// The result of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// To the request.
+    /// The reply to the request.
     pub reply: Reply,
-    /// When.
+    /// The arrival time.
     pub came_at: Instant,
-    /// To what was asked along with this call or one before.
+    /// The reply to a request piggybacked on this call or an earlier one.
     pub news: Option<Reply>,
 }
 
 impl Link {
-    /// Connects to `HOST:PORT`, a server of this cluster. Its line of members comes as news with
-    /// the first answer.
+    /// Connects to `HOST:PORT`, which must belong to `home`'s cluster. The server's MEMBERS line is
+    /// delivered as `news` with the first reply.
     pub(super) fn open(address: &str, home: &Home, deadline: Instant) -> Result<Link, Failure> {
         let deadline = deadline.min(Instant::now() + OPEN_TIMEOUT);
         let (socket, input, line) = Socket::open(address, home, deadline)?;
@@ -142,23 +141,23 @@ impl Link {
         })
     }
 
-    /// Whether it may be given out.
+    /// Whether the pool may hand out this connection.
     pub(super) fn is_of_use(&self) -> bool {
         !self.is_broken.load(Ordering::Relaxed) && !self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// It is not to be given out again; who has it may go on.
+    /// Stops the pool from handing out this connection. Current users may continue.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
 
-    /// How long nobody has used it.
+    /// Returns the time since the last use.
     pub(super) fn idle_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.lock().used_at)
     }
 
-    /// Whether a connection that nobody uses still stands: the server has not closed it, nor said
-    /// anything that was not asked.
+    /// Whether an idle connection is still usable: the server has neither closed it nor sent
+    /// unsolicited data.
     pub(super) fn stands(&self) -> bool {
         match self.socket.has_input() {
             Ok(true) => self.lock().waiting.is_expecting(),
@@ -167,7 +166,7 @@ impl Link {
         }
     }
 
-    /// Asks, and waits for the answer. `now` is the time.
+    /// Sends a request and waits for its reply. `now` is the current time.
     pub(super) fn call(&self, call: &Call<'_>, mut now: Instant) -> Result<Answer, Miss> {
         let mut state = self.lock();
         if let Some(failure) = &state.broken {
@@ -211,8 +210,8 @@ impl Link {
         }
     }
 
-    /// Leaves nothing undone that others rely on: what they have left to this sender goes out,
-    /// and one of those who sleep takes over what remains.
+    /// Before a caller returns, sends the requests that others left to it and wakes a sleeping
+    /// caller to take over the remaining work.
     fn leave<'a>(&'a self, mut state: MutexGuard<'a, State>) {
         state.is_full = false;
         while state.is_to_send() && !state.is_full && state.broken.is_none() {
@@ -226,7 +225,7 @@ impl Link {
         }
     }
 
-    /// One step towards an answer: sends, or receives, or sleeps while others do.
+    /// Makes one step of progress: sends, receives, or sleeps while other threads do.
     fn work_or_wait<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
@@ -242,7 +241,7 @@ impl Link {
             return self.receive(state, receiver, is_to_send, now, deadline);
         }
         if is_to_send {
-            // Somebody else receives, and does not look for room.
+            // The receiving thread does not poll for writability, so do it here.
             state.is_sending = true;
             drop(state);
             let wanted = Ready { input: false, output: true };
@@ -261,13 +260,13 @@ impl Link {
         (state, Instant::now())
     }
 
-    /// Sends what there is to send, as far as the system takes it.
+    /// Sends as much pending output as the socket accepts.
     fn send<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         let batch = state.begin_to_send();
         drop(state);
         let sent = self.socket.send(&batch);
         let mut state = self.lock();
-        // An error means that nothing of it was taken.
+        // On error, no bytes were written.
         state.end_sending(batch, sent.as_ref().map_or(0, |count| *count));
         if let Err(failure) = sent {
             self.hear_the_last(&mut state, failure);
@@ -275,7 +274,7 @@ impl Link {
         state
     }
 
-    /// Receives once for all, and wakes those whose answers have come.
+    /// Reads once for all callers, and wakes those whose replies arrived.
     fn receive<'a>(
         &'a self,
         state: MutexGuard<'a, State>,
@@ -316,7 +315,7 @@ impl Link {
             Err(failure) => self.give_up(&mut state, failure),
         }
         if !to_wake.is_empty() {
-            // Whoever wakes wants the lock.
+            // Unlock first, because the woken threads need the lock.
             drop(state);
             to_wake.drain(..).for_each(|sleeper| sleeper.unpark());
             state = self.lock();
@@ -325,7 +324,7 @@ impl Link {
         (state, now)
     }
 
-    /// Nothing was heard for too long.
+    /// Handles a silence timeout: sends a PING, or fails the connection if one is already pending.
     fn miss_a_sign(&self, state: &mut State, now: Instant) {
         if state.pinged_at.is_some() {
             self.give_up(state, Failure::Silent);
@@ -335,7 +334,7 @@ impl Link {
         }
     }
 
-    /// The server takes nothing more. It may have said why.
+    /// After a send error, drains the input, which may contain the server's reason for closing.
     fn hear_the_last(&self, state: &mut State, failure: Failure) {
         let Some(mut receiver) = state.receiver.take() else {
             return self.give_up(state, failure);
@@ -354,7 +353,7 @@ impl Link {
             }
         }
         let mut to_wake = std::mem::take(&mut state.to_wake);
-        // What is wrong with these answers matters no more.
+        // The connection is closing, so protocol errors no longer matter.
         let _ = state.give_out(&mut receiver, &mut to_wake);
         to_wake.drain(..).for_each(|sleeper| sleeper.unpark());
         state.to_wake = to_wake;
@@ -362,17 +361,17 @@ impl Link {
         self.give_up(state, last);
     }
 
-    /// The connection is of no more use, and everybody learns it.
+    /// Marks the connection as broken and wakes all callers.
     fn give_up(&self, state: &mut State, failure: Failure) {
         self.is_broken.store(true, Ordering::Relaxed);
         state.broken.get_or_insert(failure);
-        // Also those who receive or wait for room.
+        // This also wakes threads that are blocked on the socket.
         self.socket.shut_down();
         state.waiting.everybody().for_each(|sleeper| sleeper.unpark());
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic of another thread is its own: each step leaves the state whole.
+        // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -399,12 +398,12 @@ impl State {
         }
     }
 
-    /// Whether there are bytes that nobody is sending.
+    /// Whether there is output and no thread is sending.
     fn is_to_send(&self) -> bool {
         !self.output.is_empty() && !self.is_sending
     }
 
-    /// Puts a request behind those that wait to be sent.
+    /// Appends a request to the output and returns its id.
     fn put(&mut self, head: RequestHead, request: &Request<'_>, by: Wanted, now: Instant) -> u32 {
         if !self.waiting.is_expecting() {
             self.heard(now);
@@ -418,7 +417,7 @@ impl State {
         id
     }
 
-    /// Takes what is to be sent. Its bytes count as handed over until it is known how many are.
+    /// Takes the pending output. All of it counts as possibly sent until the write returns.
     fn begin_to_send(&mut self) -> Vec<u8> {
         let spare = std::mem::take(&mut self.spare);
         let batch = std::mem::replace(&mut self.output, spare);
@@ -427,7 +426,7 @@ impl State {
         batch
     }
 
-    /// The system has taken the first `count` bytes; the others wait for room.
+    /// Records that `count` bytes were written, and requeues the rest.
     fn end_sending(&mut self, mut batch: Vec<u8>, count: usize) {
         self.is_sending = false;
         self.sending = 0;
@@ -444,28 +443,28 @@ impl State {
         }
     }
 
-    /// How the wait for an answer ends now that the connection has broken.
+    /// Returns the outcome of a request on a broken connection.
     fn end(&self, id: u32) -> Ended {
         self.waiting.end(id, self.sent + self.sending)
     }
 
-    /// The server lives.
+    /// Records that the server is alive.
     fn heard(&mut self, now: Instant) {
         self.heard_at = now;
         self.sent_when_heard = self.sent;
         self.pinged_at = None;
     }
 
-    /// The system takes bytes again, which it does when the server has taken some.
+    /// Records that the socket is writable again, which proves that the server is reading.
     fn has_room(&mut self, now: Instant) {
         self.is_full = false;
         self.heard(now);
     }
 
-    /// When a sign of life is due.
+    /// Returns the deadline for the server's next response.
     fn sign_due(&self) -> Instant {
         let on_the_way = self.sent - self.sent_when_heard;
-        // One that does not fit is more than an hour.
+        // Saturates at more than an hour.
         let more = PATIENCE_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
         match self.pinged_at {
             None => self.heard_at + PING_AFTER + more,
@@ -473,7 +472,7 @@ impl State {
         }
     }
 
-    /// Gives the answers that have come to those who want them.
+    /// Delivers the received replies to their callers.
     fn give_out(
         &mut self,
         receiver: &mut Receiver,
@@ -491,7 +490,7 @@ impl State {
 }
 
 impl Receiver {
-    /// Takes the whole frames from the input.
+    /// Decodes the complete frames in the input.
     fn understand(&mut self) -> Result<(), Failure> {
         while let Some(frame) = self.input.next_answer()? {
             self.arrived.push((frame.id, Reply::from(frame.response)));

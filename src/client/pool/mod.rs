@@ -1,16 +1,15 @@
-//! Connections to one server, shared by all threads of a program.
+//! A pool of connections to one server, shared by all threads.
 //!
-//! - A call takes a connection that nobody uses; opens one while there are fewer than the maximum;
-//!   and else shares the one with the fewest calls. Requests carry numbers, so that any number of
-//!   calls may be under way on one connection, and nobody ever waits for another's answer.
-//! - A connection that has broken is never given out, nor one that the server has closed while
-//!   nobody used it. One that was not used for long is closed.
-//! - A server that owes an answer and gives no sign of life for a second is taken for dead: all who
-//!   wait on that connection learn it at once.
-//! - Where no more can be opened those that there are do: they are shared, and another is tried
-//!   after a while. Who waits for a first one that can not be opened learns why, and does not try
-//!   it again.
-//! - Every wait ends at the deadline of its call.
+//! - A call takes an idle connection, or opens one if the pool is below its maximum, or else shares
+//!   the least loaded one. Requests carry ids, so any number of calls can share a connection
+//!   without waiting for each other's replies.
+//! - The pool never hands out a broken connection, or one that the server closed while it was idle.
+//!   Connections that stay idle for too long are closed.
+//! - A server that owes a reply and is silent for a second counts as dead, and all calls on that
+//!   connection fail at once.
+//! - If another connection cannot be opened, calls share the existing ones, and the pool retries
+//!   later. Calls waiting for a first connection that fails get its error and do not retry.
+//! - Every wait ends at the call's deadline.
 
 mod link;
 mod waiting;
@@ -25,13 +24,13 @@ use super::failure::Failure;
 use super::greeting::Home;
 use link::Link;
 
-/// A connection that was used a moment ago is used again without a look whether it still stands.
+/// A connection used this recently is reused without a liveness check.
 const LOOK_AFTER: Duration = Duration::from_millis(5);
 
-/// How often connections that nobody uses are looked through, in parts of their idle timeout.
+/// The number of sweeps for idle connections per idle timeout.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
 
-/// When no further connection could be opened, the next one is tried so much later.
+/// The delay before opening an additional connection after a failure.
 const OPEN_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// The connections to one server.
@@ -42,7 +41,7 @@ pub struct Pool {
     connections_max: usize,
     idle_timeout: Duration,
     state: Mutex<State>,
-    /// A connection was opened, or could not be.
+    /// Signalled when a connection attempt succeeds or fails.
     opened: Condvar,
 }
 
@@ -51,22 +50,22 @@ struct State {
     links: Vec<Arc<Link>>,
     /// How many are being opened.
     opening: usize,
-    /// How many could not be opened, and the last of these: when, and why.
+    /// The number of failed connection attempts, and the time and cause of the last.
     failures: u64,
     failed: Option<(Instant, Failure)>,
     swept_at: Option<Instant>,
 }
 
 impl Pool {
-    /// No connection yet to `HOST:PORT`; never more to be given out than `connections_max`, at
-    /// least one. CAVEAT: one that was [retired](Taken::retire) and is still in use is beyond
-    /// that number.
+    /// Creates an empty pool for `HOST:PORT` with up to `connections_max` connections, at least
+    /// one. CAVEAT: [retired](Taken::retire) connections that are still in use do not count towards
+    /// the limit.
     #[must_use]
     pub fn new(address: &str, connections_max: usize, idle_timeout: Duration) -> Pool {
         Pool::at_home(address, &Home::default(), connections_max, idle_timeout)
     }
 
-    /// The same of a server that has to belong to the cluster that `home` began with.
+    /// Like `new`, but the server must belong to `home`'s cluster.
     pub(super) fn at_home(
         address: &str,
         home: &Home,
@@ -95,10 +94,10 @@ impl Pool {
         self.lock().links.iter().filter(|link| link.is_of_use()).count()
     }
 
-    /// Takes a connection, which is given back when it is dropped. `now` is the time.
+    /// Borrows a connection until the result is dropped. `now` is the current time.
     ///
     /// # Errors
-    /// Why none could be opened by the deadline.
+    /// No connection could be opened by the deadline.
     pub fn take(&self, now: Instant, deadline: Instant) -> Result<Taken, Failure> {
         let mut state = self.lock();
         let failures = state.failures;
@@ -147,22 +146,22 @@ impl Pool {
             }
             Err(failure) => {
                 let now = Instant::now();
-                // That the caller had no more time says nothing of the server.
+                // The caller's own timeout does not count as a server failure.
                 if now < deadline {
                     state.failures += 1;
                     state.failed = Some((now, failure.clone()));
                 }
                 state.links.retain(|link| link.is_of_use());
-                // The server may have no room for another, and serve those that there are.
+                // A server at its connection limit still serves existing connections.
                 share(&state).ok_or(failure)
             }
         };
-        // Those who wait share it, or learn why there is none.
+        // Waiting callers share the new connection or get the error.
         self.opened.notify_all();
         taken
     }
 
-    /// Closes what nobody has used for long.
+    /// Closes connections that exceeded the idle timeout.
     fn sweep(&self, state: &mut State, now: Instant) {
         let interval = self.idle_timeout / SWEEPS_PER_TIMEOUT;
         let is_recent = |at| now.saturating_duration_since(at) < interval;
@@ -176,18 +175,18 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic of another thread is its own: each step leaves the state whole.
+        // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The one with the fewest calls.
+/// Shares the connection with the fewest calls.
 fn share(state: &State) -> Option<Taken> {
     let users = |link: &&Arc<Link>| link.users.load(Ordering::Relaxed);
     state.links.iter().min_by_key(users).map(Taken::new)
 }
 
-/// The first of those that nobody uses, so that the others grow old when few are needed.
+/// Takes the first idle connection, so that the others time out under low load.
 fn take_idle(state: &mut State, now: Instant) -> Option<Taken> {
     loop {
         let is_idle = |link: &Arc<Link>| link.users.load(Ordering::Relaxed) == 0;
@@ -200,7 +199,7 @@ fn take_idle(state: &mut State, now: Instant) -> Option<Taken> {
     }
 }
 
-/// A connection for one call after the other, until it is dropped.
+/// A borrowed connection for sequential calls, returned to the pool on drop.
 #[derive(Debug)]
 pub struct Taken {
     link: Arc<Link>,
@@ -212,20 +211,20 @@ impl Taken {
         Taken { link: Arc::clone(link) }
     }
 
-    /// Asks, and waits for the answer. `now` is the time.
+    /// Sends a request and waits for its reply. `now` is the current time.
     ///
-    /// The request must be one that can be encoded: no key longer than a `u16` can say.
+    /// The request must be encodable: each key's length must fit in a `u16`.
     ///
     /// # Errors
-    /// Why there is no answer, and what is known of the request.
+    /// There is no reply. The error states whether the request may have arrived.
     pub fn call(&self, call: &Call<'_>, now: Instant) -> Result<Answer, Miss> {
         self.link.call(call, now)
     }
 
-    /// Sees to it that nobody takes this connection again. Those who share it may go on.
+    /// Stops the pool from handing out this connection. Current users may continue.
     ///
-    /// For one on which a write has no outcome yet: the server answers a read on the same
-    /// connection only behind that write, which may be never.
+    /// Use this when a write is unresolved: the server answers reads on the same connection only
+    /// after that write, which may never complete.
     pub fn retire(&self) {
         self.link.retire();
     }

@@ -1,4 +1,4 @@
-//! The requests of one connection whose answers have not come, or were not fetched.
+//! The requests of one connection whose replies are outstanding or not yet collected.
 
 use std::thread::{self, Thread};
 
@@ -7,50 +7,50 @@ use kvorum_protocol::binary::CONNECTION_ID;
 use crate::client::failure::REQUEST_BYTES_SURE;
 use crate::client::reply::Reply;
 
-/// How many requests may be without an answer although nobody waits for it any more.
+/// The maximum number of abandoned requests without a reply.
 const ABANDONED_MAX: usize = 256;
 
-/// Who wants an answer.
+/// The recipient of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// A caller, who comes for it.
+    /// The caller that sent the request.
     ByCaller,
-    /// Whoever comes first: it concerns all.
+    /// The next caller to return, because the reply concerns the whole client.
     AsNews,
-    /// Nobody, or nobody any more.
+    /// None: the reply is discarded.
     ByNobody,
 }
 
 #[derive(Debug)]
 struct Waiter {
     id: u32,
-    /// Where the request begins and ends in the stream of all bytes to the server.
+    /// The request's start and end offsets in the outgoing byte stream.
     bytes: (u64, u64),
     wanted: Wanted,
     reply: Option<Reply>,
-    /// Of a caller who sleeps and was not woken.
+    /// The caller's thread, while it is parked.
     sleeper: Option<Thread>,
 }
 
-/// What was asked and is not over. There are few on one connection, at most one for each thread
-/// and some that nobody waits for: looking through them all is cheaper than any index.
+/// The pending requests of a connection: at most one per thread, plus a few abandoned ones. With so
+/// few, a linear search is cheaper than an index.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     waiters: Vec<Waiter>,
     next_id: u32,
 }
 
-/// How the wait for an answer ends when its connection breaks.
+/// The outcome of a request whose connection broke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
-    /// All of the request had been handed to the system.
+    /// The whole request was written to the socket.
     pub may_have_arrived: bool,
-    /// It is certainly the one that a server has called too long.
+    /// This is the only request that the server can have rejected as too large.
     pub is_too_long: bool,
 }
 
 impl Waiting {
-    /// Takes a request in, and gives the number that it is sent with.
+    /// Registers a request and returns its id.
     pub(super) fn add(&mut self, wanted: Wanted) -> u32 {
         let id = self.next_id;
         // The reserved number is the last one.
@@ -59,13 +59,13 @@ impl Waiting {
         id
     }
 
-    /// The request that was added last takes this place in the stream.
+    /// Records the stream offsets of the most recently added request.
     pub(super) fn placed(&mut self, from: u64, to: u64) {
         self.waiters.last_mut().expect("a request was added").bytes = (from, to);
     }
 
-    /// An answer has come: who wanted it, and the thread to wake, if it sleeps. `None` for an
-    /// answer that nobody has asked for.
+    /// Delivers a reply. Returns its recipient and the thread to wake, if any, or `None` for an
+    /// unsolicited reply.
     pub(super) fn deliver(&mut self, id: u32, reply: Reply) -> Option<(Delivered, Option<Thread>)> {
         let is_open = |waiter: &Waiter| waiter.id == id && waiter.reply.is_none();
         let at = self.waiters.iter().position(is_open)?;
@@ -86,7 +86,7 @@ impl Waiting {
         }
     }
 
-    /// The answer to a caller's request, which is over with that.
+    /// Takes a caller's reply, if it has arrived, and removes the request.
     pub(super) fn take(&mut self, id: u32) -> Option<Reply> {
         let at = self.position(id);
         let reply = self.waiters[at].reply.take()?;
@@ -94,7 +94,7 @@ impl Waiting {
         Some(reply)
     }
 
-    /// Its caller waits no longer. False: there are too many like this.
+    /// Abandons a request. Returns false if too many are abandoned.
     pub(super) fn abandon(&mut self, id: u32) -> bool {
         let at = self.position(id);
         self.waiters[at].wanted = Wanted::ByNobody;
@@ -103,32 +103,32 @@ impl Waiting {
         abandoned.count() <= ABANDONED_MAX
     }
 
-    /// The connection has broken when the server had been sent this much.
+    /// Returns a request's outcome after the connection broke with `sent` bytes written.
     pub(super) fn end(&self, id: u32, sent: u64) -> Ended {
         let at = self.position(id);
         let is_long = |waiter: &Waiter| waiter.bytes.1 - waiter.bytes.0 > REQUEST_BYTES_SURE;
         let is_only_long = self.waiters.iter().filter(|waiter| is_long(waiter)).count() == 1;
         let waiter = &self.waiters[at];
-        // It stays: the others have to know that there was another long one.
+        // Keep the entry, so that other callers see that there was another long request.
         Ended {
             may_have_arrived: waiter.bytes.1 <= sent,
             is_too_long: is_long(waiter) && is_only_long,
         }
     }
 
-    /// Its caller is about to sleep.
+    /// Registers the calling thread before it parks.
     pub(super) fn sleeps(&mut self, id: u32) {
         let at = self.position(id);
         self.waiters[at].sleeper = Some(thread::current());
     }
 
-    /// One of those who sleep without an answer, to be woken.
+    /// Returns a parked caller without a reply, to be woken.
     pub(super) fn successor(&mut self) -> Option<Thread> {
         let mut waiters = self.waiters.iter_mut().filter(|waiter| waiter.reply.is_none());
         waiters.find_map(|waiter| waiter.sleeper.take())
     }
 
-    /// All who sleep, to be woken.
+    /// Returns all parked callers, to be woken.
     pub(super) fn everybody(&mut self) -> impl Iterator<Item = Thread> + use<'_> {
         self.waiters.iter_mut().filter_map(|waiter| waiter.sleeper.take())
     }
@@ -144,14 +144,14 @@ impl Waiting {
     }
 }
 
-/// Where an answer has gone.
+/// The destination of a delivered reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Delivered {
-    /// It waits for its caller.
+    /// Stored for its caller.
     ToCaller,
-    /// It concerns all.
+    /// The reply to a piggybacked request.
     News(Reply),
-    /// Nobody wants it.
+    /// Discarded.
     ToNobody,
 }
 

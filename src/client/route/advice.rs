@@ -1,22 +1,22 @@
-//! What a refusal means for a request: the rules that every way of asking shares.
+//! The retry rules for error codes, shared by single calls and pipelines.
 
 use kvorum_protocol::ErrorCode;
 
-/// What the error code of a server says about sending the request again.
+/// The retry policy for a server's error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Advice {
-    /// Not applied; another server may know who leads.
+    /// Not applied. Another server may have the leader's address.
     NoLeader,
-    /// Not applied; the same server will take it soon.
+    /// Not applied. Retry on the same server after a backoff.
     Busy,
     /// A write may have been applied, or may yet be.
     Open {
-        /// The server leads no longer.
+        /// The server is no longer the leader.
         leads_not: bool,
     },
-    /// Not applied; nor will any other write of its session be.
+    /// Not applied, because the session expired. No other write in it will be applied.
     SessionOver,
-    /// Not applied; asking again would not help.
+    /// Not applied. Retrying would not help.
     Final,
 }
 

@@ -1,4 +1,4 @@
-//! One call's way through the cluster.
+//! The retry state machine of one call.
 
 use std::time::{Duration, Instant};
 
@@ -9,15 +9,14 @@ use super::router::{NodeIndex, ReadFrom, Router};
 use super::search::{Found, Search, Target};
 use super::tried::Tried;
 
-/// What a call may do to the cluster.
+/// The type of a call, which determines its routing and retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// It may be sent any number of times, to any member.
     Read(ReadFrom),
-    /// Only the leader takes it.
+    /// Only the leader accepts it.
     Write {
-        /// A second sending does no harm: the write is numbered in a session, or changes nothing
-        /// that anybody sees.
+        /// A retry is harmless: the write is numbered in a session, or has no visible effect.
         may_repeat: bool,
     },
 }
@@ -25,34 +24,34 @@ pub enum Kind {
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send it there, then tell what came of it.
+    /// Send the request to this server, then report the result.
     Send(NodeIndex),
-    /// Ask again then.
+    /// Call `next` again at this time.
     Wait(Instant),
     /// Give up.
     Fail(End),
 }
 
-/// What a server has said.
+/// A server's reply, as far as it affects retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard<'a> {
-    /// The answer.
+    /// A successful reply.
     Answer,
-    /// It does not lead; the leader's client address.
+    /// The server is not the leader. Holds the leader's client address.
     NotLeader(&'a str),
-    /// It has refused.
+    /// An error reply.
     Refused(ErrorCode),
 }
 
-/// What the call comes to, after a server has spoken or failed.
+/// The decision after a reply or a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// That was the answer.
+    /// The call succeeded.
     Done,
     /// Go on with [`Course::next`].
     Again,
-    /// The session is forgotten, and so is nothing else: go on with a number in a new one. Only for
-    /// a write that may be repeated.
+    /// The session expired and nothing was applied: retry with a number from a new session. Only
+    /// for writes that may be repeated.
     NewSession,
     /// Give up.
     Fail(End),
@@ -63,18 +62,18 @@ pub enum Verdict {
 pub struct End {
     /// Why it could not go on.
     pub reason: EndReason,
-    /// A write that was sent may be applied, or may yet be. False: certainly not.
+    /// True if a write may have been applied, or may still be. False if it certainly was not.
     pub is_open: bool,
 }
 
 /// Why a call could not go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndReason {
-    /// In all the time no server could be reached.
+    /// No server was reachable before the deadline.
     Unreachable,
-    /// The servers name a leader that does not say so itself, or does not answer.
+    /// The servers redirect to a leader that denies leadership or does not answer.
     NoLeaderFound,
-    /// A server has refused, and asking again would not help or there was no time.
+    /// A server rejected the request, and the error was permanent or time ran out.
     Refused(ErrorCode),
     /// The connection broke before the answer came.
     Lost,
@@ -82,20 +81,20 @@ pub enum EndReason {
     Late,
 }
 
-/// One call's way through the cluster.
+/// The retry state of one call.
 ///
-/// Invariant: at most one sending is under way. `next` is called while none is; after
-/// [`Step::Send`] exactly one of `heard`, `lost`, `met_stranger` and `late` follows.
+/// Invariant: at most one attempt is in flight, and `next` is called only while none is. Each
+/// [`Step::Send`] is followed by exactly one of `heard`, `lost`, `met_stranger` and `late`.
 #[derive(Debug)]
 pub struct Course {
     kind: Kind,
     deadline: Instant,
     search: Search,
-    /// Servers that belong to another cluster, or do not let this client in.
+    /// Servers that belong to another cluster or reject this client.
     strangers: Tried,
-    /// A sending of a write has left and may be applied: why it has no answer.
+    /// Set if an attempt of a write may have been applied: the reason that it has no reply.
     open: Option<EndReason>,
-    /// What kept it from an answer the last time.
+    /// The reason that the last attempt failed.
     reason: EndReason,
 }
 
@@ -113,7 +112,7 @@ impl Course {
         }
     }
 
-    /// When it has to end.
+    /// Returns the call's deadline.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.deadline
@@ -122,7 +121,7 @@ impl Course {
     /// What to do now. After [`Step::Send`] the router counts a request in flight.
     pub fn next(&mut self, router: &mut Router, now: Instant) -> Step {
         if now >= self.deadline {
-            // What has left it open says more than the refusals since then.
+            // The cause of an unknown outcome is more informative than later rejections.
             return Step::Fail(self.end(self.open.unwrap_or(self.reason)));
         }
         let target = match self.kind {
@@ -187,8 +186,8 @@ impl Course {
                 }
                 self.sent_in_vain()
             }
-            // The same server takes it under a number in another session, unless an earlier
-            // sending under this one may have been applied.
+            // Retry on the same server in a new session, unless an earlier attempt in the expired
+            // session may have been applied.
             Advice::SessionOver if self.may_be_numbered() && self.open.is_none() => {
                 self.search.succeeded();
                 Verdict::NewSession
@@ -197,7 +196,7 @@ impl Course {
         }
     }
 
-    /// There will be no answer: `was_sent` tells whether the request may have arrived.
+    /// Handles a connection failure. `was_sent` is true if the request may have arrived.
     pub fn lost(
         &mut self,
         router: &mut Router,
@@ -213,8 +212,8 @@ impl Course {
         self.sent_in_vain()
     }
 
-    /// The server belongs to another cluster, or does not let this client in, and was sent nothing.
-    /// When that holds for all that are known, there is nobody to wait for.
+    /// Handles a server that belongs to another cluster or rejects this client, and was sent no
+    /// request. If that is true of all known servers, the call fails immediately.
     pub fn met_stranger(&mut self, router: &mut Router, node: NodeIndex, now: Instant) -> Verdict {
         self.strangers.insert(node);
         let verdict = self.lost(router, node, false, now);
@@ -224,10 +223,10 @@ impl Course {
         Verdict::Fail(self.end(self.open.unwrap_or(EndReason::Unreachable)))
     }
 
-    /// The deadline has come before the answer.
+    /// Handles a deadline that passed before the reply.
     pub fn late(&mut self, router: &mut Router, node: NodeIndex) -> End {
         router.abandoned(node);
-        // That there is no quorum says more than that the last of several waits was too short.
+        // An earlier quorum timeout is more informative than this timeout.
         let no_quorum = EndReason::Refused(ErrorCode::QuorumTimeout);
         let has_waited = self.reason == no_quorum || self.open == Some(no_quorum);
         let reason = if has_waited { no_quorum } else { EndReason::Late };
@@ -237,7 +236,7 @@ impl Course {
         self.end(reason)
     }
 
-    /// What was sent may have been applied.
+    /// Handles an attempt that may have been applied: retries if that is safe.
     fn sent_in_vain(&mut self) -> Verdict {
         if self.is_write() {
             self.open = Some(self.reason);
@@ -252,7 +251,7 @@ impl Course {
         matches!(self.kind, Kind::Write { .. })
     }
 
-    /// A server may speak of a session also where there is none.
+    /// Whether the call can have a session. A server may send SESSION_EXPIRED even if it has none.
     fn may_be_numbered(&self) -> bool {
         self.kind == Kind::Write { may_repeat: true }
     }

@@ -1,14 +1,14 @@
-//! Which server a request goes to, when it is sent again, and what may be said of its outcome.
+//! Server selection, retries and outcome tracking.
 //!
-//! Pure: no sockets, no threads, no clock. `now` is an argument and chance is seeded, so that the
-//! simulator drives the same code that programs link.
+//! There are no sockets, threads or clocks. `now` is an argument and randomness is seeded, so the
+//! simulator runs the same code as applications.
 //!
-//! - [`Router`] knows the servers: who leads, who answers, how fast, who is better left alone.
-//! - [`Course`] is one call's way among them. The shell asks it [`next`](Course::next), does what
-//!   it says, and tells it what came of it, until it has an end.
-//! - [`Search`] is what it finds them with, and [`Advice`] what it makes of an error code; a
-//!   pipeline keeps the same rules with these for thousands of requests at once.
-//! - [`Sequences`] numbers the writes of one session, so that the cluster knows a second sending.
+//! - [`Router`] tracks the servers: the leader, health, latency and backoff.
+//! - [`Course`] is the retry state of one call. The I/O layer calls [`next`](Course::next),
+//!   performs the step and reports the result, until the call finishes.
+//! - [`Search`] picks the next server, and [`Advice`] classifies error codes. A pipeline uses both
+//!   to apply the same rules to thousands of requests.
+//! - [`Sequences`] numbers the writes of a session, so that the cluster can deduplicate retries.
 
 mod advice;
 mod course;

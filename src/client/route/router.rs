@@ -1,4 +1,4 @@
-//! What a client knows of the servers.
+//! The client's routing table.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,11 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::tried::Tried;
 
-/// The most servers that are kept in mind: all members of the largest cluster, the servers given,
-/// and some that were members once. Servers can not make a client's memory grow by naming others.
+/// The maximum number of tracked servers: enough for the largest cluster, the seed servers and some
+/// former members. It bounds the memory that servers can consume by naming other servers.
 pub const NODES_MAX: usize = 512;
 
-/// A server that has just failed is left alone for this long, doubling with each failure in a row.
+/// The backoff after a server fails, doubled for each consecutive failure.
 const REST: Duration = Duration::from_millis(20);
 const REST_MAX: Duration = Duration::from_secs(1);
 
@@ -23,16 +23,16 @@ const ROUND_TRIP_WEIGHT: u32 = 8;
 /// How often the nearest server is passed over, so that the others are measured too.
 const EXPLORE_ONE_IN: u32 = 64;
 
-/// When nobody has told who the members are: how long after the last question to ask again.
+/// The minimum interval between MEMBERS requests while none has been answered.
 const MEMBERS_ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where reads go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadFrom {
-    /// To the leader, which answers linearizable reads with one round of its own.
+    /// To the leader, which answers linearizable reads with one quorum round trip.
     #[default]
     Leader,
-    /// To any member, by chance.
+    /// To a random member.
     Random,
     /// To each member in turn.
     RoundRobin,
@@ -42,23 +42,23 @@ pub enum ReadFrom {
     Nearest,
 }
 
-/// Names a server in its [`Router`]; never reused for another address.
+/// Identifies a server in its [`Router`]. Never reused for another address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeIndex(pub usize);
 
 #[derive(Debug)]
 struct Node {
     address: String,
-    /// Listed by the cluster. A server that was only given may be a name for one of these.
+    /// In the cluster's member list. A seed address may be an alias of a member.
     is_member: bool,
     is_voter: bool,
     /// The member that the cluster's list names at this address.
     listed: Option<NodeId>,
     /// The member that has answered here.
     met: Option<NodeId>,
-    /// Several have: it is the address of a load balancer, and says nothing of any of them.
+    /// Several members have answered here, so this is a load balancer and identifies none of them.
     is_shared: bool,
-    /// It has not understood the question for the members.
+    /// The server does not support MEMBERS.
     is_ignorant: bool,
     in_flight: u32,
     /// Smoothed; `None` before the first answer.
@@ -74,16 +74,16 @@ pub struct Router {
     leader: Option<NodeIndex>,
     turn: usize,
     rng: SmallRng,
-    /// When the members were learned. `None`: they should be, as soon as somebody answers.
+    /// When the member list was last received. `None` requests a refresh at the next opportunity.
     members_at: Option<Instant>,
     /// When they were last asked for.
     members_asked_at: Option<Instant>,
-    /// The cluster whose list was learned, and where the list stands in its log.
+    /// The cluster id and log index of the current member list.
     members_of: (Option<ClusterId>, Option<LogIndex>),
 }
 
 impl Router {
-    /// A router that knows no more than addresses where to begin.
+    /// Creates a router from seed addresses.
     #[must_use]
     pub fn new<'a>(servers: impl IntoIterator<Item = &'a str>, seed: u64) -> Router {
         let mut router = Router {
@@ -107,8 +107,8 @@ impl Router {
         self.nodes.iter().position(|node| node.address == address).map(NodeIndex)
     }
 
-    /// The server at an address; a new one if it is not known. `None` for an address that is none,
-    /// and when there are [`NODES_MAX`] already.
+    /// Returns the server at an address, adding it if necessary. Returns `None` for an invalid
+    /// address, or if [`NODES_MAX`] servers are already tracked.
     fn index_of(&mut self, address: &str) -> Option<NodeIndex> {
         if let Some(found) = self.find(address) {
             return Some(found);
@@ -139,8 +139,8 @@ impl Router {
         &self.nodes[node.0].address
     }
 
-    /// A router for somebody else, who begins with these servers, the members among them and this
-    /// leader, and finds out alone how each of them does.
+    /// Returns an independent router with the same servers, members and leader, but fresh health
+    /// and latency statistics.
     #[must_use]
     pub fn fork(&mut self) -> Router {
         let seed = self.rng.random();
@@ -171,8 +171,8 @@ impl Router {
         self.members_at.is_none_or(|at| now.saturating_duration_since(at) >= MEMBERS_AGE_MAX)
     }
 
-    /// Whether the members should be asked for along with a request that goes to this server now.
-    /// Then nobody else is asked for a while.
+    /// Whether to piggyback a MEMBERS request on a request to this server. A true result suppresses
+    /// further ones for a while.
     pub fn asks_members(&mut self, node: NodeIndex, now: Instant) -> bool {
         let is_pending = |at| now.saturating_duration_since(at) < MEMBERS_ASK_INTERVAL;
         let asks = self.wants_members(now)
@@ -184,14 +184,14 @@ impl Router {
         asks
     }
 
-    // What happens
+    // Events
 
-    /// A request leaves for a server.
+    /// Records that a request was sent to a server.
     pub fn sent(&mut self, node: NodeIndex) {
         self.nodes[node.0].in_flight += 1;
     }
 
-    /// The server has answered, after this time if that says something about the way to it.
+    /// Records a reply. `round_trip` is given only if it reflects the network latency.
     pub fn answered(&mut self, node: NodeIndex, round_trip: Option<Duration>) {
         let node = &mut self.nodes[node.0];
         node.in_flight = node.in_flight.checked_sub(1).expect("an answer follows a request");
@@ -204,21 +204,21 @@ impl Router {
         }
     }
 
-    /// There will be no answer: the connection broke, or there was none.
+    /// Records that a connection broke or could not be opened.
     pub fn failed(&mut self, node: NodeIndex, now: Instant) {
         self.abandoned(node);
         if self.leader == Some(node) {
             self.leader = None;
         }
-        // From now on the address that the list names is as good.
+        // Stop preferring this address to the one in the member list.
         self.nodes[node.0].met = None;
         self.members_at = None;
         self.rest(node, now);
     }
 
-    /// The server is of no use for a while: better ask others.
+    /// Backs off from a server, so that others are preferred for a while.
     pub fn rest(&mut self, node: NodeIndex, now: Instant) {
-        // It is one failure, however many requests meet it.
+        // Count one failure, however many requests it affects.
         if !self.is_rested(node, now) {
             return;
         }
@@ -228,19 +228,19 @@ impl Router {
         rest.rests_until = Some(now + longest.mul_f64(self.rng.random_range(0.5..1.0)));
     }
 
-    /// When the next server that rests may be asked again; `None` when none rests.
+    /// Returns the time at which the next backoff ends; `None` if there is none.
     #[must_use]
     pub fn rested_at(&self, now: Instant) -> Option<Instant> {
         self.nodes.iter().filter_map(|node| node.rests_until).filter(|until| *until > now).min()
     }
 
-    /// Nobody waits for the answer any more.
+    /// Records that a request was abandoned.
     pub fn abandoned(&mut self, node: NodeIndex) {
         let node = &mut self.nodes[node.0];
         node.in_flight = node.in_flight.checked_sub(1).expect("an end follows a request");
     }
 
-    /// A server has named the leader. It may be mistaken: one that has just failed still rests.
+    /// Records a leader hint. The hint may be stale, so it does not end that server's backoff.
     pub fn learn_leader(&mut self, address: &str) {
         self.leader = self.index_of(address).map(|index| match self.nodes[index.0].listed {
             Some(id) => self.place_of(id).unwrap_or(index),
@@ -248,41 +248,41 @@ impl Router {
         });
     }
 
-    /// This member has answered here. A way that works is kept, whatever address the member tells
-    /// of itself: that may be one inside a container.
+    /// Records that member `id` answered at this address. A working address is preferred to the
+    /// advertised one, which may be internal to a container.
     pub fn met(&mut self, node: NodeIndex, id: NodeId) {
         let node = &mut self.nodes[node.0];
         node.is_shared |= node.met.is_some_and(|before| before != id);
         node.met = Some(id);
     }
 
-    /// Where a member has answered.
+    /// Returns the address at which a member has answered.
     fn place_of(&self, id: NodeId) -> Option<NodeIndex> {
         let is_there = |node: &Node| node.met == Some(id) && !node.is_shared;
         self.nodes.iter().position(is_there).map(NodeIndex)
     }
 
-    /// The server has shown that it leads.
+    /// Records that the server is the leader.
     pub fn leads(&mut self, node: NodeIndex) {
         self.leader = Some(node);
     }
 
-    /// The server has shown that it does not lead.
+    /// Records that the server is not the leader.
     pub fn leads_not(&mut self, node: NodeIndex) {
         if self.leader == Some(node) {
             self.leader = None;
         }
     }
 
-    /// The members have changed: they are to be asked for again.
+    /// Forces a refresh of the member list after a membership change.
     pub fn forget_members(&mut self) {
         (self.members_at, self.members_asked_at) = (None, None);
     }
 
-    /// The cluster's members: their ids, whether they vote, where they listen; and who leads.
-    /// Servers that are none of them are asked only when no member can be.
+    /// Updates the members, their roles and addresses, and the leader. Non-members are used only
+    /// when no member is available.
     pub fn learn_members(&mut self, line: &MembersLine, now: Instant) {
-        // Who is behind, or was removed, tells what was true once.
+        // A lagging or removed server reports a stale list.
         let (cluster, index) = self.members_of;
         if line.cluster == cluster && line.index < index {
             return;
@@ -306,15 +306,15 @@ impl Router {
         self.members_at = Some(now);
     }
 
-    /// The server does not understand the question for the members: it is not asked again.
+    /// Records that the server does not support MEMBERS, so that it is not asked again.
     pub fn knows_no_members(&mut self, node: NodeIndex) {
         self.nodes[node.0].is_ignorant = true;
         self.members_asked_at = None;
     }
 
-    // What is best
+    // Server selection
 
-    /// A server that may take a write, or say who does; not one of `tried` while there is another.
+    /// Picks the leader, or a server that may redirect to it, excluding `tried`.
     pub fn for_write(&mut self, tried: &Tried, now: Instant) -> Option<NodeIndex> {
         let may = |leader: &NodeIndex| !tried.contains(*leader) && self.is_rested(*leader, now);
         if let Some(leader) = self.leader.filter(may) {
@@ -323,7 +323,7 @@ impl Router {
         self.any(tried, now, |node| node.is_voter).or_else(|| self.any(tried, now, |_| true))
     }
 
-    /// A server for a read; not one of `tried` while there is another.
+    /// Picks a server for a read, excluding `tried`.
     pub fn for_read(&mut self, from: ReadFrom, tried: &Tried, now: Instant) -> Option<NodeIndex> {
         let explores = self.rng.random_ratio(1, EXPLORE_ONE_IN);
         match from {
@@ -356,7 +356,7 @@ impl Router {
         self.candidates(tried, now).filter(|index| suiting(self, index)).nth(at)
     }
 
-    /// Among equals the choice goes round, so that none of them is always the first.
+    /// Picks the candidate with the smallest key, breaking ties round-robin.
     fn least<K: Ord>(
         &mut self,
         tried: &Tried,
@@ -369,7 +369,8 @@ impl Router {
             .min_by_key(|index| (key(&self.nodes[index.0]), (index.0 + turn) % count))
     }
 
-    /// Members that were not tried and do not rest; if none is left, other servers too.
+    /// Returns the members that are neither tried nor in backoff. If there are none, returns such
+    /// non-members.
     fn candidates<'a>(
         &'a self,
         tried: &'a Tried,
@@ -389,7 +390,7 @@ impl Router {
         self.nodes[index.0].is_member
     }
 
-    /// A random part of `longest`, from its half on.
+    /// Returns a random duration between half of `longest` and `longest`.
     pub(super) fn jitter(&mut self, longest: Duration) -> Duration {
         longest.mul_f64(self.rng.random_range(0.5..1.0))
     }

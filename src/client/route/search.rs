@@ -1,42 +1,42 @@
-//! The search for a server that takes a request, while others do not.
+//! The search for a server that accepts a request.
 
 use std::time::{Duration, Instant};
 
 use super::router::{NodeIndex, ReadFrom, Router};
 use super::tried::Tried;
 
-/// When all servers were asked in vain: how long to wait before the next round, doubling with each
-/// round. An election takes a few milliseconds after a crash, and 300 to 600 after a silence.
+/// The backoff after all servers were tried, doubled with each round. An election takes a few
+/// milliseconds after a crash, and 300 to 600 ms after a leader goes silent.
 const ROUND_WAIT: Duration = Duration::from_millis(2);
 const ROUND_WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// Whom a search is for.
+/// The server that a search looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The leader, or whoever may know it.
+    /// The leader, or a server that may redirect to it.
     Leader,
     /// A server for a read.
     Read(ReadFrom),
 }
 
-/// What a search says.
+/// The result of a search step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Try this one. It is not found again in the same round.
+    /// Try this server. It is not returned again in the same round.
     Node(NodeIndex),
-    /// Nobody until then: ask again.
+    /// No server is available. Search again at this time.
     Wait(Instant),
 }
 
-/// Rounds through the servers: each is tried at most once a round, and between two rounds there is
-/// a wait, so that hints that point in a circle are not run after.
+/// Tries each server at most once per round and backs off between rounds, so that circular
+/// redirects do not cause a busy loop.
 #[derive(Debug, Default)]
 pub struct Search {
     /// Servers that were found in this round.
     tried: Tried,
-    /// Rounds that found nobody.
+    /// The number of unsuccessful rounds.
     rounds: u32,
-    /// Not before then.
+    /// The end of the current backoff.
     waits_until: Option<Instant>,
 }
 
@@ -60,7 +60,8 @@ impl Search {
         }
     }
 
-    /// All were tried, or it is of no use to try others: wait, and begin again with all.
+    /// Ends the round and returns the end of the backoff, after which all servers are candidates
+    /// again.
     pub fn end_round(&mut self, router: &mut Router, now: Instant) -> Instant {
         let longest = (ROUND_WAIT * (1 << self.rounds.min(16))).min(ROUND_WAIT_MAX);
         let until = now + router.jitter(longest);
@@ -70,7 +71,7 @@ impl Search {
         until
     }
 
-    /// A server has taken the request: the next search begins anew.
+    /// Resets the search after a server accepted the request.
     #[inline]
     pub fn succeeded(&mut self) {
         self.tried.clear();

@@ -1,14 +1,14 @@
-//! The numbers of a session's writes.
+//! Sequence numbers for the writes of a session.
 
 use std::collections::VecDeque;
 
 use kvorum_protocol::SessionSequence;
 
-/// Numbers the writes of one session after the other, within the window of each.
+/// Assigns sequence numbers within a sliding window, for one session at a time.
 ///
-/// The cluster remembers the answers of the last `window` numbers of a session. So a number may be
-/// given out only when all that are `window` and more before it are resolved: answered for good, or
-/// never to be sent again.
+/// The cluster caches the replies for the last `window` numbers of a session. A number may
+/// therefore be assigned only when all numbers at least `window` below it are resolved: finally
+/// answered, or never to be retried.
 #[derive(Debug)]
 pub struct Sequences {
     window: u32,
@@ -21,19 +21,19 @@ pub struct Sequences {
     resolved: VecDeque<bool>,
 }
 
-/// What a write is to do.
+/// The result of requesting a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numbered {
-    /// It has this number.
+    /// The assigned number.
     As(SessionSequence),
-    /// Somebody must open a session first.
+    /// A session must be opened first.
     NoSession,
-    /// Too many before it are not resolved: wait until one is.
+    /// The window is full. Wait until an earlier number is resolved.
     Full,
 }
 
 impl Sequences {
-    /// No session yet; each will have this window.
+    /// Creates the state without a session. Every session will use this window.
     #[must_use]
     pub fn new(window: u32) -> Sequences {
         Sequences { window, session: None, first: 1, resolved: VecDeque::new() }
@@ -52,7 +52,7 @@ impl Sequences {
         self.resolved.clear();
     }
 
-    /// The cluster has forgotten this session. Nothing happens when another is in use already.
+    /// Records that a session expired. Does nothing if another is already in use.
     pub fn expired(&mut self, session: u64) {
         if self.session == Some(session) {
             self.session = None;
@@ -77,7 +77,7 @@ impl Sequences {
     /// When the number was never given out, or is resolved already.
     #[inline]
     pub fn resolve(&mut self, number: SessionSequence) {
-        // What belongs to a session before is over with it.
+        // Numbers from an earlier session need no resolving.
         if self.session != Some(number.session) {
             return;
         }

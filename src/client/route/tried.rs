@@ -2,28 +2,28 @@
 
 use super::router::{NODES_MAX, NodeIndex};
 
-/// Servers that were asked in vain. A bit for each, so that a call allocates nothing for it.
+/// The servers that were tried without success. A bit set, so that a call allocates nothing.
 #[derive(Clone, Debug)]
 pub struct Tried {
     words: [u64; NODES_MAX / 64],
 }
 
 impl Tried {
-    /// No server.
+    /// The empty set.
     pub const NONE: Tried = Tried { words: [0; NODES_MAX / 64] };
 
-    /// Adds one.
+    /// Adds a server.
     pub fn insert(&mut self, node: NodeIndex) {
         self.words[node.0 / 64] |= 1 << (node.0 % 64);
     }
 
-    /// Whether it is among them.
+    /// Whether the set contains a server.
     #[must_use]
     pub fn contains(&self, node: NodeIndex) -> bool {
         self.words[node.0 / 64] & (1 << (node.0 % 64)) != 0
     }
 
-    /// Forgets all.
+    /// Empties the set.
     pub fn clear(&mut self) {
         *self = Tried::NONE;
     }

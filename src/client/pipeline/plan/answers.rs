@@ -1,4 +1,4 @@
-//! What a plan makes of what the servers say, and of what they leave unsaid.
+//! A plan's handling of replies, connection failures and timeouts.
 
 use std::time::Instant;
 
@@ -11,12 +11,12 @@ use crate::client::failure::REQUEST_BYTES_SURE;
 use crate::client::route::{Advice, End, EndReason, NodeIndex};
 
 impl Plan {
-    /// A server has said something.
+    /// Records that a server is alive.
     pub fn is_there(&mut self, node: NodeIndex, now: Instant) {
         self.lane(node).heard(now);
     }
 
-    /// A server of the cluster has introduced itself with this line of members.
+    /// Processes the MEMBERS line from a successful handshake.
     pub fn introduced(&mut self, node: NodeIndex, line: &str, now: Instant) {
         self.strangers.clear();
         if let Ok(line) = MembersLine::parse(line) {
@@ -25,15 +25,16 @@ impl Plan {
         }
     }
 
-    /// The system has taken bytes for a server.
+    /// Records bytes written to a server's socket.
     pub fn taken(&mut self, node: NodeIndex, taken: Taken, now: Instant) {
         self.lane(node).taken(taken, now);
     }
 
-    /// A server has answered the request with this id. An answer that nobody waits for is nothing.
+    /// Processes the reply to request `id`. Replies to abandoned requests are ignored.
     ///
     /// # Errors
-    /// [`Confused`]: nothing has changed; the connection must be given up as [`lost`](Plan::lost).
+    /// [`Confused`]: nothing changed, and the caller must close the connection and call
+    /// [`lost`](Plan::lost).
     #[inline]
     pub fn heard(
         &mut self,
@@ -73,8 +74,9 @@ impl Plan {
         Ok(())
     }
 
-    /// A server has called a request too long, which it does before it reads it, and closes the
-    /// connection: it is [`lost`](Plan::lost) next. If any is too long, the longest one is.
+    /// Handles TOO_LARGE, which a server sends before reading the request and then closes the
+    /// connection; [`lost`](Plan::lost) follows. Fails the longest request, which must be over the
+    /// limit if any is.
     pub fn called_too_long(&mut self, node: NodeIndex) {
         let Some(lane) = self.lanes.get(node.0) else { return };
         let bytes = |slot: SlotIndex| self.slots.get(slot).bytes() as u64;
@@ -88,19 +90,19 @@ impl Plan {
         self.fail(slot, EndReason::Refused(ErrorCode::TooLarge));
     }
 
-    /// The connection to a server is gone, or could not be made. `was_sent` tells whether what was
-    /// in flight may have arrived.
+    /// Handles a broken connection or a failed connect. `was_sent` is true if the in-flight
+    /// requests may have arrived.
     pub fn lost(&mut self, node: NodeIndex, was_sent: bool, now: Instant) {
         let entries = self.lane(node).lost();
         let in_flight = entries.iter().filter(|entry| **entry != Entry::Gone).count();
-        // A connection that nobody used may be closed by either side.
+        // Either side may close an idle connection.
         if in_flight == 0 {
             return;
         }
         (1..in_flight).for_each(|_| self.router.abandoned(node));
         self.router.failed(node, now);
         self.stop_stream(node);
-        // The oldest comes last, and so to the front of all.
+        // Requeue in reverse, so that the oldest request ends up first.
         for entry in entries.into_iter().rev() {
             match entry {
                 Entry::Gone | Entry::Ping | Entry::Members => {}
@@ -117,9 +119,8 @@ impl Plan {
         }
     }
 
-    /// The server that was just [`lost`](Plan::lost) belongs to another cluster, or does not let
-    /// this client in. When that holds for all that are known, there is nobody to wait for, and the
-    /// requests fail.
+    /// Records that the server just [`lost`](Plan::lost) belongs to another cluster or rejects this
+    /// client. If that is true of all known servers, the waiting requests fail.
     pub fn met_stranger(&mut self, node: NodeIndex) {
         self.strangers.insert(node);
         if !self.router.knows_only(&self.strangers) {
@@ -134,8 +135,8 @@ impl Plan {
         }
     }
 
-    /// Ends the requests whose time is over. To be called when all that the servers have said so
-    /// far was [`heard`](Plan::heard).
+    /// Fails the requests that have timed out. Call this after passing all received replies to
+    /// [`heard`](Plan::heard).
     pub fn expire(&mut self, now: Instant) {
         while let Some(slot) = self.slots.oldest_under_way() {
             let it = self.slots.get_mut(slot);
@@ -144,7 +145,7 @@ impl Plan {
             }
             let end = match it.state {
                 State::Sent(node, id) => {
-                    // That there is no quorum says more than that the last wait was too short.
+                    // An earlier quorum timeout is more informative than this timeout.
                     let no_quorum = EndReason::Refused(ErrorCode::QuorumTimeout);
                     let has_waited = it.reason == no_quorum || it.open == Some(no_quorum);
                     let reason = if has_waited { no_quorum } else { EndReason::Late };
@@ -158,7 +159,7 @@ impl Plan {
                     end
                 }
                 State::Waiting => {
-                    // What has left it open says more than the refusals since then.
+                    // The cause of an unknown outcome is more informative than later rejections.
                     let end = it.end(it.open.unwrap_or(it.reason));
                     let streamed = self.is_streamed(slot);
                     let waiting = if streamed { &mut self.stream.waiting } else { &mut self.reads };
@@ -177,7 +178,7 @@ impl Plan {
         self.router.answered(node, round_trip);
     }
 
-    /// A server has answered something that was asked beside the requests.
+    /// Processes the reply to an internal request: OPEN_SESSION, PING or MEMBERS.
     #[cold]
     fn heard_beside(
         &mut self,
@@ -205,7 +206,7 @@ impl Plan {
         if let Some(line) = members {
             self.router.met(node, line.id);
             self.router.learn_members(&line, now);
-            // What a server has shown is truer than what another says.
+            // A server that has proven its leadership outweighs another server's hint.
             let goes_on = self.stream.trust == Trust::Leads || self.router.leader().is_none();
             if !goes_on && self.stream.node != self.router.leader() {
                 self.stream.node = None;
@@ -228,7 +229,7 @@ impl Plan {
                         self.sequences.expired(number.session);
                         self.send_again(slot, reason);
                     }
-                    // It was in no session: another one would not help.
+                    // The request had no session, so a new one would not help.
                     None => self.fail(slot, reason),
                 }
             }
@@ -236,7 +237,7 @@ impl Plan {
         }
     }
 
-    /// What a refusal says of the server.
+    /// Updates the routing state from a rejection.
     fn learn(
         &mut self,
         node: NodeIndex,
@@ -261,7 +262,7 @@ impl Plan {
             Advice::Final | Advice::SessionOver => {}
             _ if !is_streamed => self.router.rest(node, now),
             Advice::Busy => {
-                // All that come back with this word wait once.
+                // Back off once for a whole batch of BUSY replies.
                 if self.stream.node == Some(node) {
                     self.stream.search.end_round(&mut self.router, now);
                 }
@@ -273,7 +274,7 @@ impl Plan {
         (refusal, reason)
     }
 
-    /// What came of an OPEN_SESSION.
+    /// Processes the reply to OPEN_SESSION.
     #[cold]
     fn heard_of_session(&mut self, node: NodeIndex, response: &Response<'_>, now: Instant) {
         self.session_not_opened();
@@ -302,7 +303,7 @@ impl Plan {
         self.stream.in_flight -= 1;
     }
 
-    /// A sending of this request may have been applied.
+    /// Handles an attempt that may have been applied: retries the request if that is safe.
     fn sent_in_vain(&mut self, slot: SlotIndex, reason: EndReason) {
         let it = self.slots.get_mut(slot);
         if it.is_write() {

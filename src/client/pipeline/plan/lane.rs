@@ -1,4 +1,4 @@
-//! What is in flight to one server.
+//! The requests in flight to one server.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -8,33 +8,33 @@ use kvorum_protocol::binary::CONNECTION_ID;
 use super::Taken;
 use super::slots::SlotIndex;
 
-/// A server that says nothing for so long, while an answer is due, is sent a PING.
+/// A server that owes a reply and is silent for this long is sent a PING.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// And if it does not answer that for so long, the connection is taken for broken.
+/// The connection counts as broken if the PING is unanswered for this long.
 const PONG_MAX: Duration = Duration::from_millis(500);
 
-/// And so much longer each for every byte that left since the server was last heard: it hears the
-/// PING only behind them.
+/// Extends both timeouts for each byte sent since the server last responded, because the PING
+/// queues behind those bytes.
 const PATIENCE_PER_BYTE: Duration = Duration::from_micros(1);
 
-/// What was sent.
+/// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// Nobody waits for an answer (any more).
+    /// Answered or abandoned.
     Gone,
     /// A request.
     Request(SlotIndex),
-    /// What opens the session.
+    /// An OPEN_SESSION request.
     OpenSession,
-    /// A question whether anybody is there.
+    /// A liveness check.
     Ping,
-    /// A question who is in the cluster.
+    /// A MEMBERS request.
     Members,
 }
 
-/// The entries in flight to one server, in the order of sending. Each has an id; ids go up by one,
-/// round and round, through all that the protocol allows.
+/// The entries in flight to one server, in send order. Their ids are consecutive and wrap around,
+/// skipping the reserved one.
 #[derive(Debug)]
 pub(super) struct Lane {
     entries: VecDeque<Entry>,
@@ -42,24 +42,24 @@ pub(super) struct Lane {
     first_id: u32,
     /// One request whose round trip is being measured.
     measured: Option<(u32, Instant)>,
-    /// When the server was last heard, or began to owe an answer.
+    /// When the server last responded, or began to owe a reply.
     heard_at: Option<Instant>,
-    /// When it was asked whether it is there.
+    /// When the pending PING was sent.
     pinged_at: Option<Instant>,
-    /// How many bytes have left since `heard_at`.
+    /// Bytes sent since `heard_at`.
     on_the_way: usize,
-    /// Somebody has given up waiting, for a request that the server may yet read.
+    /// A request was abandoned that the server may still read.
     has_forgotten: bool,
 }
 
-/// What to do about a server that says nothing.
+/// The action to take for a silent server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Silence {
     /// Wait until then.
     Short(Instant),
-    /// Ask whether it is there.
+    /// Send a PING.
     Long,
-    /// Give the connection up.
+    /// Close the connection.
     TooLong,
 }
 
@@ -81,7 +81,7 @@ impl Lane {
         !self.entries.is_empty()
     }
 
-    /// Adds what is sent now; its id.
+    /// Adds an entry that is being sent, and returns its id.
     #[inline]
     pub(super) fn push(&mut self, entry: Entry, now: Instant) -> u32 {
         if self.entries.is_empty() {
@@ -103,15 +103,15 @@ impl Lane {
         id
     }
 
-    /// What has this id; `None` if nobody waits for it.
+    /// Returns the entry with this id; `None` if it was answered or abandoned.
     #[inline]
     pub(super) fn get(&self, id: u32) -> Option<Entry> {
         let entry = *self.entries.get(self.position(id))?;
         (entry != Entry::Gone).then_some(entry)
     }
 
-    /// All requests that the server may have to read yet, each with its id; none when they are not
-    /// all known any more.
+    /// Returns the unanswered requests with their ids, or nothing if an abandoned request makes the
+    /// list incomplete.
     pub(super) fn requests(&self) -> impl Iterator<Item = (u32, SlotIndex)> + '_ {
         let known = if self.has_forgotten { 0 } else { self.entries.len() };
         self.entries.iter().take(known).enumerate().filter_map(|(position, entry)| match entry {
@@ -120,7 +120,7 @@ impl Lane {
         })
     }
 
-    /// Takes out what has this id, and says how long it was under way if that was measured.
+    /// Removes an answered entry and returns its round-trip time, if that was measured.
     #[inline]
     pub(super) fn answered(&mut self, id: u32, now: Instant) -> Option<Duration> {
         self.remove(id);
@@ -128,7 +128,7 @@ impl Lane {
         Some(now.saturating_duration_since(since))
     }
 
-    /// Nobody waits any more for what has this id.
+    /// Abandons an entry.
     pub(super) fn forget(&mut self, id: u32) {
         self.remove(id);
         self.has_forgotten = true;
@@ -144,7 +144,7 @@ impl Lane {
         }
     }
 
-    /// The connection is gone: all that was in flight, in the order of sending.
+    /// Resets the lane after a connection failure and returns its entries in send order.
     pub(super) fn lost(&mut self) -> VecDeque<Entry> {
         self.first_id = match self.id_at(self.entries.len()) {
             CONNECTION_ID => 0,
@@ -155,7 +155,7 @@ impl Lane {
         std::mem::take(&mut self.entries)
     }
 
-    /// The server has said something.
+    /// Records that the server is alive.
     #[inline]
     pub(super) fn heard(&mut self, now: Instant) {
         self.heard_at = Some(now);
@@ -163,8 +163,8 @@ impl Lane {
         self.on_the_way = 0;
     }
 
-    /// The system has taken bytes. Where it had no room for them before, the server has taken some:
-    /// one that says nothing for the length of an upload is there.
+    /// Records bytes written to the socket. If the send buffer was full before, the server has read
+    /// data, which proves that it is alive during a long upload.
     #[inline]
     pub(super) fn taken(&mut self, taken: Taken, now: Instant) {
         if taken.was_full && taken.bytes > 0 {
@@ -180,7 +180,7 @@ impl Lane {
     /// `None` while nothing is due.
     pub(super) fn silence(&self, now: Instant) -> Option<Silence> {
         let heard_at = self.heard_at.filter(|_| !self.entries.is_empty())?;
-        // What does not fit is more than an hour.
+        // Saturates at more than an hour.
         let more = PATIENCE_PER_BYTE * u32::try_from(self.on_the_way).unwrap_or(u32::MAX);
         let (until, beyond) = match self.pinged_at {
             None => (heard_at + SILENCE_MAX + more, Silence::Long),

@@ -1,26 +1,25 @@
-//! The pure part of a pipeline: who is asked what, what is sent again, what is open.
+//! The I/O-free part of a pipeline: routing, retries and outcome tracking.
 //!
-//! No sockets, no clock: `now` is an argument. The shell hands over what [`Plan::next_sending`]
-//! yields until there is nothing more, and tells what came of it: [`heard`](Plan::heard),
-//! [`lost`](Plan::lost), and that time has passed ([`expire`](Plan::expire)).
+//! There are no sockets and no clock; `now` is an argument. The I/O layer sends everything that
+//! [`Plan::next_sending`] yields, and reports replies ([`heard`](Plan::heard)), connection failures
+//! ([`lost`](Plan::lost)) and the passing of time ([`expire`](Plan::expire)).
 //!
-//! The rules are those of a [`Course`](crate::client::route::Course), kept once for each server
-//! instead of once for each request:
+//! The rules are those of a [`Course`](crate::client::route::Course), with state per server instead
+//! of per request:
 //!
-//! - **The stream** is all that goes to the leader: writes, and reads of [`ReadFrom::Leader`], in
-//!   the order of queueing. It goes to one server at a time. When that server is lost, or says that
-//!   it does not lead, the stream stops; what was in flight comes back, each to its place by the
-//!   order of queueing; and when nothing of it is in flight any more, it goes on from its oldest
-//!   request, to the server that a [`Search`] finds. That one gets a single request until it has
-//!   answered one. So writes that are sent again keep their order, and one search for the leader
-//!   serves all.
-//! - Reads of any other policy go one by one where the [`Router`] sends them, and a server that has
-//!   refused or lost one rests.
-//! - Each write keeps the number that it has in the session, and whether a sending of it may have
-//!   been applied. That is set by a lost connection, QUORUM_TIMEOUT, LEADER_CHANGED, and a
-//!   deadline that passes in flight, and never taken back. Such a write is over if it has no
-//!   number; with one it is sent again.
-//! - SESSION_EXPIRED ends a write that is open. Any other goes on with a number in a new session.
+//! - **The stream** is the requests for the leader, in queue order: writes, and reads with
+//!   [`ReadFrom::Leader`]. It goes to one server at a time. If that server fails or is not the
+//!   leader, the stream stops and its in-flight requests return to their queue positions. Once none
+//!   is in flight, it resumes from the oldest request, at the server that a [`Search`] finds. That
+//!   server gets one request at a time until it has answered one. Retried writes therefore keep
+//!   their order, and all share one search for the leader.
+//! - Other reads are routed individually by the [`Router`], which backs off from a server that
+//!   rejected or lost one.
+//! - Each write keeps its sequence number and a flag for an unknown outcome. A lost connection,
+//!   QUORUM_TIMEOUT, LEADER_CHANGED or a timeout in flight sets the flag, and nothing clears it.
+//!   Such a write is retried if it has a sequence number, and fails otherwise.
+//! - SESSION_EXPIRED fails a write whose outcome is unknown. Any other write is renumbered in a new
+//!   session.
 
 mod answers;
 mod lane;
@@ -41,14 +40,14 @@ use waiting::Waiting;
 
 pub use slots::Asked;
 
-/// Names a request of one pipeline. Never used again for another.
+/// Identifies a request in its pipeline. Tickets are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ticket {
     serial: u64,
     slot: SlotIndex,
 }
 
-/// What a request has come to. Borrows from the pipeline, until it is used again.
+/// The result of a request. It borrows from the pipeline until the next call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
     /// The value is stored.
@@ -56,7 +55,7 @@ pub enum Outcome<'a> {
         /// The index of the entry.
         version: LogIndex,
     },
-    /// The key is gone.
+    /// The key was deleted, or did not exist.
     Deleted {
         /// The index of the entry.
         version: LogIndex,
@@ -74,23 +73,23 @@ pub enum Outcome<'a> {
     Absent,
 }
 
-/// A server has said something that does not answer what it was asked: the connection is of no use.
+/// A reply did not match its request, so the connection is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confused;
 
-/// What the system has taken of the bytes for a server.
+/// The result of writing to a server's socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
-    /// How many.
+    /// The number of bytes written.
     pub bytes: usize,
-    /// Before these, it took no more: the server has made room since then.
+    /// The send buffer was full before this write, so the server has read data since.
     pub was_full: bool,
 }
 
-/// What a plan is made for.
+/// The options of a plan.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
-    /// How long a request may take, from the turn that may first send it.
+    /// The timeout of a request, counted from the first turn that may send it.
     pub timeout: Duration,
     /// Where reads go.
     pub read_from: ReadFrom,
@@ -102,10 +101,10 @@ pub struct Terms {
     pub window: Option<u32>,
 }
 
-/// What is sent next.
+/// A request to send, with its destination.
 pub type Sending<'a> = (NodeIndex, RequestHead, Request<'a>);
 
-/// All requests of a pipeline, and what it knows of the servers.
+/// The requests and routing state of a pipeline.
 #[derive(Debug)]
 pub struct Plan {
     terms: Terms,
@@ -118,34 +117,33 @@ pub struct Plan {
     stream: Stream,
     /// Reads that any server may answer.
     reads: Waiting,
-    /// Servers that have shown, since one has let this client in, that they belong to another
-    /// cluster or do not.
+    /// Servers that rejected this client or belong to another cluster, since the last successful
+    /// handshake.
     strangers: Tried,
 }
 
-/// What goes to the leader.
+/// The ordered requests for the leader.
 #[derive(Debug)]
 struct Stream {
     waiting: Waiting,
-    /// Where it goes; `None` until somebody is found.
+    /// The destination; `None` until a server is found.
     node: Option<NodeIndex>,
     trust: Trust,
     in_flight: usize,
     search: Search,
-    /// Not before then, when nobody was found.
+    /// The end of the backoff after an unsuccessful search.
     waits_until: Option<Instant>,
     is_opening_session: bool,
 }
 
-/// What the server of the stream has shown.
+/// How far the stream's server has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trust {
-    /// Nothing yet: it gets one request, so that one that does not lead, or is not there, does not
-    /// get thousands to refuse.
+    /// Unverified. It gets one request, so that a follower or a dead server is not sent thousands.
     None,
-    /// That it answers. A server that does not lead answers reads, too.
+    /// It has answered a read, which a follower can do too.
     Answers,
-    /// That it leads.
+    /// It is the leader.
     Leads,
 }
 
@@ -174,7 +172,7 @@ impl Plan {
         }
     }
 
-    /// What it knows of the servers.
+    /// Returns the routing state.
     #[must_use]
     pub fn router(&self) -> &Router {
         &self.router
@@ -186,7 +184,7 @@ impl Plan {
         self.slots.under_way()
     }
 
-    /// Keys and values of these, in bytes.
+    /// Returns the key and value bytes of the unanswered requests.
     #[must_use]
     pub fn bytes_under_way(&self) -> usize {
         self.slots.bytes_under_way()
@@ -210,7 +208,7 @@ impl Plan {
         self.lanes.get(node.0).is_some_and(Lane::is_asking)
     }
 
-    // What the program does
+    // Called by the application
 
     /// Queues a request.
     #[inline]
@@ -220,7 +218,7 @@ impl Plan {
         Ticket { serial: self.slots.get(slot).serial, slot }
     }
 
-    /// The ticket whose answer came first, of those that were not taken.
+    /// Returns the ticket of the earliest reply that has not been taken.
     #[inline]
     #[must_use]
     pub fn first_ready(&self) -> Option<Ticket> {
@@ -247,10 +245,10 @@ impl Plan {
         self.slots.take(ticket.slot);
     }
 
-    /// What was taken.
+    /// Returns the result of a request whose reply was taken.
     ///
     /// # Panics
-    /// When it is not ready.
+    /// If the reply is not ready.
     #[inline]
     pub fn outcome(&self, ticket: Ticket) -> Result<Outcome<'_>, End> {
         let slot = self.slots.get(ticket.slot);
@@ -263,15 +261,15 @@ impl Plan {
         })
     }
 
-    /// What was taken is not needed any more.
+    /// Frees the slot of a reply that was taken.
     #[inline]
     pub fn release(&mut self, ticket: Ticket) {
         self.slots.release(ticket.slot);
     }
 
-    // What the shell does
+    // Called by the I/O layer
 
-    /// A turn begins: what is queued may be sent, and its time runs.
+    /// Starts a turn: queued requests become sendable, and their timeouts start.
     pub fn begin_turn(&mut self, now: Instant) {
         let deadline = Some(now + self.terms.timeout);
         for slot in self.fresh.drain(..) {
@@ -283,7 +281,7 @@ impl Plan {
         }
     }
 
-    /// The next thing to send, and where to; `None` when all that may be sent now is sent.
+    /// Returns the next request and its destination; `None` if nothing more can be sent now.
     #[inline]
     pub fn next_sending(&mut self, now: Instant) -> Option<Sending<'_>> {
         if let Some(slot) = self.stream.waiting.first()
@@ -309,8 +307,8 @@ impl Plan {
         Some(self.send(node, slot, now))
     }
 
-    /// The next thing to ask a server beside the requests: whether it is there, when it owes an
-    /// answer and says nothing; and who the members are, when that is to be learned.
+    /// Returns the next internal request: a PING for a silent server that owes a reply, or MEMBERS
+    /// when the member list needs a refresh.
     pub fn next_inquiry(&mut self, now: Instant) -> Option<Sending<'static>> {
         for node in (0..self.lanes.len()).map(NodeIndex) {
             let lane = &mut self.lanes[node.0];
@@ -330,7 +328,7 @@ impl Plan {
         None
     }
 
-    /// A server that does not even answer a PING: its connection is to be closed, and is
+    /// Returns a server whose PING timed out. The caller must close its connection and call
     /// [`lost`](Plan::lost).
     #[must_use]
     pub fn silent(&self, now: Instant) -> Option<NodeIndex> {
@@ -338,7 +336,7 @@ impl Plan {
         self.lanes.iter().position(is_silent).map(NodeIndex)
     }
 
-    /// When something is to be done though nobody says anything.
+    /// Returns the time of the next timer.
     #[must_use]
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
         let oldest = self.slots.oldest_under_way().and_then(|slot| self.slots.get(slot).deadline);
@@ -353,7 +351,7 @@ impl Plan {
 
     // Sending
 
-    /// Where the stream goes on.
+    /// Returns the stream's server, if a request may be sent to it now.
     fn stream_node(&mut self, now: Instant) -> Option<NodeIndex> {
         let Stream { node, trust, in_flight, search, waits_until, .. } = &mut self.stream;
         if node.is_none() && *in_flight == 0 {
@@ -366,7 +364,7 @@ impl Plan {
         node.filter(|_| *trust > Trust::None || *in_flight == 0)
     }
 
-    /// The number of a write; anything for what needs none.
+    /// Assigns a sequence number to a write. Returns a dummy for requests that need none.
     #[inline]
     fn number(&mut self, slot: SlotIndex) -> Numbered {
         const NONE: Numbered =
@@ -424,7 +422,7 @@ impl Plan {
         }
     }
 
-    /// The server of the stream has shown so much.
+    /// Raises the trust in the stream's server to `shown`.
     #[inline]
     fn trust(&mut self, node: NodeIndex, shown: Trust) {
         if self.stream.node != Some(node) {
@@ -444,8 +442,8 @@ impl Plan {
     }
 }
 
-/// What the server is told of the time that is left: a little less, so that its word about the
-/// outcome comes in time.
+/// Returns the server-side timeout: slightly less than `left`, so that the server's error arrives
+/// in time.
 #[inline]
 fn server_timeout_ms(left: Duration) -> u16 {
     let ms = left.as_secs() * 1000 + u64::from(left.subsec_millis());

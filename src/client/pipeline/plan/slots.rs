@@ -1,4 +1,4 @@
-//! Where the requests of a pipeline are kept, from their queueing until their answer is taken.
+//! Storage for a pipeline's requests, from queueing until the reply is taken.
 
 use std::time::Instant;
 
@@ -6,18 +6,18 @@ use kvorum_protocol::{Command, LogIndex, Op, Read, Request, SessionSequence, bin
 
 use crate::client::route::{End, EndReason, NodeIndex};
 
-/// A buffer that has grown beyond this is given back when its request is over.
+/// A buffer that has grown beyond this size is freed when its slot is released.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// The index of a slot. A slot is used again and again; a [`Ticket`](super::Ticket) is not.
+/// The index of a slot. Slots are reused, unlike a [`Ticket`](super::Ticket).
 pub(super) type SlotIndex = u32;
 
 const NONE: SlotIndex = u32::MAX;
 
-/// What a request asks for.
+/// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// The value of a key.
+    /// Reads a key.
     Get,
     /// Stores a value.
     Set,
@@ -34,10 +34,10 @@ pub(super) enum Answer {
     Absent,
 }
 
-/// How far a request has come.
+/// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// In nobody's use.
+    /// Unused.
     Free,
     /// Queued since the last turn.
     Fresh,
@@ -45,7 +45,7 @@ pub(super) enum State {
     Waiting,
     /// Sent to this server with this id.
     Sent(NodeIndex, u32),
-    /// Over, and not taken yet.
+    /// Finished, and not taken yet.
     Ready(Result<Answer, End>),
 }
 
@@ -56,15 +56,15 @@ pub(super) struct Slot {
     pub(super) state: State,
     pub(super) asked: Asked,
     key_bytes: usize,
-    /// Key and value of the request; of a GET that is answered, the value.
+    /// The request's key and value, or the value returned by a completed GET.
     bytes: Vec<u8>,
     /// For a read.
     min_version: LogIndex,
     /// The number of a write in its session, once it has one.
     pub(super) number: Option<SessionSequence>,
-    /// A sending of a write has left and may be applied: why it has no answer.
+    /// Set if an attempt of this write may have been applied: the reason that it has no reply.
     pub(super) open: Option<EndReason>,
-    /// What kept it from an answer the last time.
+    /// The reason that the last attempt failed.
     pub(super) reason: EndReason,
     /// Set in the turn that first may send it.
     pub(super) deadline: Option<Instant>,
@@ -73,7 +73,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// What is sent for it. The id and the time that is left are the caller's.
+    /// Returns the request to send. The caller supplies the id and the timeout.
     #[inline]
     pub(super) fn request(&self) -> Request<'_> {
         let (key, value) = self.bytes.split_at(self.key_bytes);
@@ -118,7 +118,7 @@ impl Slot {
     }
 }
 
-/// The slots in one order.
+/// An intrusive doubly linked list of slots.
 #[derive(Debug)]
 struct List {
     first: SlotIndex,
@@ -130,9 +130,8 @@ impl List {
     const EMPTY: List = List { first: NONE, last: NONE, len: 0 };
 }
 
-/// All slots. Each is free, or in one of two lists: under way in the order of queueing, or ready in
-/// the order in which the answers came. Each list is linked through the slots, so that any request
-/// leaves it at once and nothing is allocated.
+/// All slots. Each is free or in one of two lists: pending, in queue order, or ready, in reply
+/// order. The lists are intrusive, so removal takes constant time and nothing is allocated.
 #[derive(Debug)]
 pub(super) struct Slots {
     slots: Vec<Slot>,
@@ -186,7 +185,7 @@ impl Slots {
         (self.ready.first != NONE).then_some(self.ready.first)
     }
 
-    /// Takes a request in.
+    /// Stores a new request.
     #[inline]
     pub(super) fn add(
         &mut self,
@@ -234,7 +233,7 @@ impl Slots {
         u32::try_from(self.slots.len() - 1).expect("memory ends before four billion requests")
     }
 
-    /// The request is over; its answer can be taken. A value must not be kept before this.
+    /// Moves a finished request to the ready list. Call `keep_value` only after this.
     #[inline]
     pub(super) fn finish(&mut self, index: SlotIndex, result: Result<Answer, End>) {
         self.bytes_under_way -= self.slots[index as usize].bytes();
@@ -243,14 +242,14 @@ impl Slots {
         push_back(&mut self.slots, &mut self.ready, index);
     }
 
-    /// Takes a request whose answer is ready out of its list. It stays as it is until it is
+    /// Removes a request from the ready list. Its slot stays valid until it is
     /// [released](Slots::release).
     #[inline]
     pub(super) fn take(&mut self, index: SlotIndex) {
         unlink(&mut self.slots, &mut self.ready, index);
     }
 
-    /// Makes room for another request.
+    /// Frees a slot for reuse.
     #[inline]
     pub(super) fn release(&mut self, index: SlotIndex) {
         let slot = &mut self.slots[index as usize];

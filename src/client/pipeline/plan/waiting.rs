@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use super::slots::SlotIndex;
 
-/// Requests that wait to be sent, in the order of queueing, whatever order they come back in.
+/// Unsent requests, kept in queue order even if they are requeued out of order.
 ///
-/// All functions that look for a place are told how to find the serial number of a slot.
+/// Functions that search take a closure that returns a slot's serial number.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     slots: VecDeque<SlotIndex>,
@@ -27,20 +27,20 @@ impl Waiting {
         self.slots.pop_front();
     }
 
-    /// Adds one that was queued after all others.
+    /// Appends the newest request.
     #[inline]
     pub(super) fn push_newest(&mut self, slot: SlotIndex) {
         self.slots.push_back(slot);
     }
 
-    /// Adds one that was sent in vain, at its place. Cheap near either end.
+    /// Requeues a request at its original position. Cheap near either end.
     pub(super) fn put_back(&mut self, slot: SlotIndex, serial: impl Fn(SlotIndex) -> u64) {
         let own = serial(slot);
         let at = self.slots.partition_point(|other| serial(*other) < own);
         self.slots.insert(at, slot);
     }
 
-    /// Takes one out that will not be sent any more.
+    /// Removes a request that will not be sent.
     pub(super) fn remove(&mut self, slot: SlotIndex, serial: impl Fn(SlotIndex) -> u64) {
         let own = serial(slot);
         let at = self.slots.partition_point(|other| serial(*other) < own);
@@ -48,7 +48,7 @@ impl Waiting {
         assert_eq!(removed, Some(slot), "it waits at its place");
     }
 
-    /// Takes all out that are such, oldest first.
+    /// Removes and returns all matching requests, oldest first.
     pub(super) fn extract(&mut self, is_such: impl Fn(SlotIndex) -> bool) -> Vec<SlotIndex> {
         let (such, others) = self.slots.drain(..).partition(|slot| is_such(*slot));
         self.slots = others;
