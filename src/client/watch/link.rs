@@ -1,8 +1,8 @@
-//! One connection over which a server tells of keys.
+//! A watch's connection to one server.
 //!
-//! A server with nothing to tell says nothing. So after a silence it is asked something that it can
-//! only answer while it is in touch with the cluster: one that hangs, or was cut off from the
-//! others, would keep silent for ever.
+//! A server sends nothing while no key changes, and neither does one that hangs or is partitioned.
+//! After a silence, the client therefore sends a probe that the server can answer only while it is
+//! in contact with the cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,15 +18,15 @@ use crate::client::input::Input;
 use crate::client::route::{End, EndReason, NodeIndex};
 use crate::client::socket::{OPEN_TIMEOUT, Ready, Socket};
 
-/// Without a word for so long, the server is asked, and has so much time to answer.
+/// The silence after which a probe is sent, and the timeout of the probe.
 const QUIET: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The ids of the watch and of the questions; 0 is that of the greeting.
+/// The request ids of the watch and of the probes. The handshake uses 0.
 const WATCH_ID: u32 = 1;
 const QUESTION_ID: u32 = 2;
 
-/// A connection, and when it has last said something.
+/// A watch connection and its liveness timers.
 #[derive(Debug)]
 pub struct Link {
     socket: Arc<Socket>,
@@ -34,22 +34,22 @@ pub struct Link {
     /// Its server.
     pub node: NodeIndex,
     heard_at: Instant,
-    /// When it was asked something that it has not answered.
+    /// When the pending probe or watch request was sent.
     asked_at: Option<Instant>,
 }
 
-/// What a server tells.
+/// A message on a watch connection.
 #[derive(Debug)]
 pub enum Told {
-    /// The watch has begun behind this entry.
+    /// The watch has started after this entry.
     Begun(LogIndex),
-    /// Something has happened to a key; `is_last`: it is all that the entry did.
+    /// A key changed. `is_last` marks the last change of its log entry.
     Changed { event: WatchEvent, version: LogIndex, is_last: bool },
-    /// Everything up to this entry is told.
+    /// All changes up to this entry have been sent.
     Progress(LogIndex),
-    /// What comes next is not kept any more.
+    /// The server's history no longer contains the next changes.
     Behind,
-    /// It does not watch, or is out of touch with the cluster.
+    /// The server rejected the watch, or has lost contact with the cluster.
     Refused(Error),
 }
 
@@ -76,12 +76,12 @@ impl Link {
             asked_at: None,
         };
         link.send(WATCH_ID, &Request::Watch(*watch), deadline)?;
-        // The first answer must not take long.
+        // Apply the probe timeout to the first reply.
         link.asked_at = Some(link.heard_at);
         Ok((link, line))
     }
 
-    /// The socket, for whoever wants to end the wait.
+    /// Returns the socket, so that another thread can interrupt the wait.
     pub fn socket(&self) -> &Arc<Socket> {
         &self.socket
     }
@@ -93,10 +93,10 @@ impl Link {
         self.socket.send_all(&bytes, deadline)
     }
 
-    /// What the server tells next; `None` when the time is over.
+    /// Waits for the next message. Returns `None` at the deadline.
     ///
     /// # Errors
-    /// The connection is of no more use.
+    /// The connection is unusable.
     pub fn hear(&mut self, deadline: Instant) -> Result<Option<Told>, Failure> {
         loop {
             while let Some(frame) = self.input.next_answer()? {
@@ -115,7 +115,7 @@ impl Link {
             if self.socket.wait(wanted, wait)?.input {
                 self.socket.receive_now(&mut self.input)?;
                 self.heard_at = Instant::now();
-                // A large answer takes the time that it takes.
+                // Restart the timeout while a large reply is arriving.
                 self.asked_at = self.asked_at.map(|_| self.heard_at);
                 continue;
             }
@@ -132,7 +132,7 @@ impl Link {
         }
     }
 
-    /// Asks how many of no keys exist, which takes a server that knows what a majority knows.
+    /// Sends the probe: an EXISTS without keys, which needs a read quorum like any other read.
     fn ask(&mut self, now: Instant) -> Result<(), Failure> {
         let mut scratch = Vec::new();
         let nothing = KeyList::encode(std::iter::empty(), &Limits::MAX, &mut scratch);
@@ -143,7 +143,7 @@ impl Link {
     }
 }
 
-/// What a frame says; `None`: only that the server is there.
+/// Converts a frame. Returns `None` for a successful probe.
 fn told(id: u32, response: &Response<'_>) -> Result<Option<Told>, Failure> {
     Ok(Some(match *response {
         Response::Error { code, message } => {

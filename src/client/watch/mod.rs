@@ -1,9 +1,9 @@
-//! Being told what happens to keys, whatever happens to the servers.
+//! Watches that survive server failures.
 //!
-//! A watch has a connection of its own ([`link`]), and knows up to which entry it was told
-//! everything. When the connection breaks, or its server is out of touch with the cluster, it goes
-//! on from there at another one. Only when no server keeps what comes next does the watch begin
-//! anew: it yields [`WatchEvent::Reset`], then all pairs ([`pages`]), then changes.
+//! A watch has its own connection ([`link`]) and tracks the last log entry that it received
+//! completely. If the connection breaks or the server loses contact with the cluster, the watch
+//! resumes from that entry on another server. Only if no server still has the next changes does it
+//! resynchronize: it yields [`WatchEvent::Reset`], then all pairs ([`pages`]), then changes.
 
 mod link;
 mod pages;
@@ -24,14 +24,14 @@ use super::error::{Cause, Error, ErrorKind};
 use super::route::{End, EndReason, Found, NodeIndex, Router, Search, Target, Tried};
 use super::socket::Socket;
 
-/// Before a question for the keys is asked once more that nobody could answer.
+/// The delay before a failed page request is retried.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// What a watch yields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchEvent {
-    /// A key has this value now.
+    /// A key was written.
     Set {
         /// The key.
         key: Vec<u8>,
@@ -47,25 +47,26 @@ pub enum WatchEvent {
         /// The entry that deleted it.
         version: LogIndex,
     },
-    /// A key has ended with its time to live.
+    /// A key expired.
     Expired {
         /// The key.
         key: Vec<u8>,
         /// The entry that removed it.
         version: LogIndex,
     },
-    /// A key had to make room for others (`--evict`).
+    /// A key was evicted to free memory (`--evict`).
     Evicted {
         /// The key.
         key: Vec<u8>,
         /// The entry that removed it.
         version: LogIndex,
     },
-    /// Forget all keys: what has happened to them can not be told one by one. All that there are
-    /// now follow as [`Set`](WatchEvent::Set), up to the next [`Progress`](WatchEvent::Progress).
+    /// Discard all cached keys, because the individual changes are unavailable. The current keys
+    /// follow as [`Set`](WatchEvent::Set) events, up to the next
+    /// [`Progress`](WatchEvent::Progress).
     Reset,
-    /// Everything up to this entry was told: a later watch can begin here. It comes about once a
-    /// second while anything is written.
+    /// All changes up to this entry were delivered, so a later watch can resume here. Sent about
+    /// once a second while there are writes.
     Progress {
         /// The entry.
         version: LogIndex,
@@ -75,40 +76,41 @@ pub enum WatchEvent {
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WatchFrom {
-    /// With what happens from now on.
+    /// With the next change.
     #[default]
     Now,
-    /// Behind this entry.
+    /// After this log entry.
     Version(LogIndex),
-    /// With a [`Reset`](WatchEvent::Reset) and all the keys that there are.
+    /// With a [`Reset`](WatchEvent::Reset) and all existing keys.
     AllKeys,
 }
 
-/// Keys that are watched: [`Client::watch`]. It yields events, and waits for them; it ends when it
-/// is [stopped](Watch::stopper), or behind an error, of which only those are told that last.
+/// A blocking iterator over key changes, from [`Client::watch`]. It ends when it is
+/// [stopped](Watch::stopper) or after an error. Only permanent errors are reported.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
     router: Router,
     search: Search,
-    /// Servers that belong to another cluster, or do not let this client in.
+    /// Servers that belong to another cluster or reject this client.
     strangers: Tried,
     prefix: Vec<u8>,
     is_whole_key: bool,
-    /// Everything up to here was put into `events`. `None`: it begins wherever the server is.
+    /// The last entry whose changes were queued in `events`. `None` starts at the server's
+    /// position.
     told: Option<LogIndex>,
     link: Option<Link>,
-    /// A server no longer keeps what comes next; one that was not restarted may.
+    /// A server lacks the required history. Another that was not restarted may still have it.
     is_behind: bool,
-    /// All pairs are being listed.
+    /// Set while all pairs are being listed.
     pages: Option<Pages>,
-    /// Pages that show something later than `told`.
+    /// Pages that are more recent than `told`.
     ahead: Vec<Page>,
-    /// Of the entry that is being told.
+    /// The changes of the log entry that is being received.
     entry: Vec<WatchEvent>,
     events: VecDeque<WatchEvent>,
     stopper: WatchStopper,
-    /// Why the last attempt has failed.
+    /// The error of the last failed attempt.
     trouble: Option<Error>,
 }
 
@@ -119,13 +121,13 @@ pub struct WatchStopper(Arc<Stop>);
 #[derive(Debug, Default)]
 struct Stop {
     is_stopped: AtomicBool,
-    /// The connection that somebody may be waiting for.
+    /// The socket on which the watch may be blocked.
     socket: Mutex<Option<Arc<Socket>>>,
 }
 
 impl WatchStopper {
-    /// The watch yields nothing more. Whoever waits for it goes on at once, or after the question
-    /// that it is asking a server just now.
+    /// Stops the watch. A blocked caller returns immediately, or after its current request to a
+    /// server.
     pub fn stop(&self) {
         self.0.is_stopped.store(true, Ordering::SeqCst);
         if let Some(socket) = &*self.socket() {
@@ -133,20 +135,20 @@ impl WatchStopper {
         }
     }
 
-    /// Whether somebody has stopped it.
+    /// Whether the watch was stopped.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.0.is_stopped.load(Ordering::SeqCst)
     }
 
     fn socket(&self) -> MutexGuard<'_, Option<Arc<Socket>>> {
-        // A panic of another thread is its own: there is nothing to be left half done.
+        // Ignore poisoning: no update can be left half done.
         self.0.socket.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Client {
-    /// Watches the keys that begin with `prefix`, from now on:
+    /// Watches the keys that start with `prefix`, from now on:
     ///
     /// ```no_run
     /// # use kvorum::client::{Client, WatchEvent};
@@ -162,12 +164,12 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// No server could be asked in time, or none accepts such a prefix.
+    /// No server answered in time, or the prefix was rejected.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
         self.watch_from(prefix, WatchFrom::Now)
     }
 
-    /// The same from another place on.
+    /// Like `watch`, from the given starting point.
     ///
     /// # Errors
     /// As [`watch`](Client::watch).
@@ -217,7 +219,7 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Lets a server say what now is.
+    /// Obtains the starting index from a server.
     fn find_now(&mut self) -> Result<(), Error> {
         let deadline = Instant::now() + self.client.calls().timeout();
         while self.told.is_none() {
@@ -235,15 +237,14 @@ impl Watch {
         kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from: self.told }
     }
 
-    /// The next event; `None` when none has come in this time, or the watch was stopped. While it
-    /// asks a server for something it may take a little longer.
+    /// Returns the next event, or `None` on timeout or if the watch was stopped. A request in
+    /// progress may slightly overrun the timeout.
     ///
     /// # Errors
-    /// What would go wrong again, such as a server that is too old. Servers that are down are
-    /// waited for.
+    /// A permanent error, such as a server that is too old. Unreachable servers are retried.
     pub fn wait(&mut self, timeout: Duration) -> Result<Option<WatchEvent>, Error> {
         let now = Instant::now();
-        // One of more than centuries is none.
+        // On overflow, wait practically forever.
         let deadline =
             now.checked_add(timeout).unwrap_or(now + Duration::from_secs(u32::MAX.into()));
         loop {
@@ -263,13 +264,13 @@ impl Watch {
         }
     }
 
-    /// For another thread, to end the watch.
+    /// Returns a handle with which another thread can stop the watch.
     #[must_use]
     pub fn stopper(&self) -> WatchStopper {
         self.stopper.clone()
     }
 
-    /// Does the next thing that brings events, if that takes no longer than to the deadline.
+    /// Makes one step of progress: receives, lists a page, or reconnects.
     fn step(&mut self, deadline: Instant) -> Result<(), Error> {
         if let Some(link) = &mut self.link {
             match link.hear(deadline) {
@@ -285,11 +286,11 @@ impl Watch {
         if self.pages.is_some() {
             return self.list();
         }
-        // Any member knows what there is to tell.
+        // Any member can serve a watch.
         let target = Target::Read(self.client.cluster.options.read_from);
         match self.search.next(&mut self.router, target, Instant::now()) {
             Found::Node(node) => return self.connect(node),
-            // Nobody keeps what comes next.
+            // No server still has the required history.
             Found::Wait(_) if self.is_behind => self.reset(),
             Found::Wait(until) => {
                 thread::sleep(until.min(deadline).saturating_duration_since(Instant::now()));
@@ -310,7 +311,7 @@ impl Watch {
                 self.link = Some(link);
                 self.strangers.clear();
                 if self.stopper.is_stopped() {
-                    // It was, before it knew of this connection.
+                    // The watch was stopped before this socket was registered.
                     self.stopper.stop();
                 }
             }
@@ -330,16 +331,16 @@ impl Watch {
         Ok(())
     }
 
-    /// Looks for another server.
+    /// Drops the connection, so that the next step tries another server.
     fn leave(&mut self, error: Error) {
         let Some(link) = self.link.take() else { return };
         self.trouble = Some(error.at(self.router.address(link.node)));
         self.router.failed(link.node, Instant::now());
-        // The next one tells the whole entry.
+        // The next server resends the whole entry.
         self.entry.clear();
     }
 
-    /// Takes in what the server has told.
+    /// Processes a message from the server.
     fn take(&mut self, told: Told) -> Result<(), Error> {
         match told {
             Told::Begun(from) => {
@@ -357,7 +358,7 @@ impl Watch {
             }
             Told::Progress(version) => {
                 self.has_heard(version);
-                // Until then some keys are known as they will be, and others as they were.
+                // While a page is ahead of the stream, the keys are not from one consistent point.
                 if self.ahead.is_empty() {
                     self.events.push_back(WatchEvent::Progress { version });
                 }
@@ -373,7 +374,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Everything up to this entry is told.
+    /// Records that all changes up to this entry were received.
     fn has_heard(&mut self, version: LogIndex) {
         self.search.succeeded();
         self.is_behind = false;
@@ -381,7 +382,7 @@ impl Watch {
         self.ahead.retain(|page| page.version > version);
     }
 
-    /// Begins anew with all the keys that there are.
+    /// Starts a full resynchronization.
     fn reset(&mut self) {
         self.is_behind = false;
         self.entry.clear();
@@ -405,7 +406,7 @@ impl Watch {
                 return Ok(());
             }
         };
-        // What happens while later pages are read is told once more from here on.
+        // Resume from the first page's index, to replay changes made while later pages are read.
         self.told.get_or_insert(page.version);
         if page.is_last() {
             self.pages = None;
@@ -423,7 +424,7 @@ impl Iterator for Watch {
     }
 }
 
-/// What a change looks like to a program.
+/// Converts a protocol change into a public event.
 fn event(change: &KeyChange<'_>) -> WatchEvent {
     let (key, version) = (change.key.to_vec(), change.version);
     match change.kind {

@@ -1,5 +1,5 @@
-//! All the keys of a watch that begins anew. Pages come one after the other, and each shows a later
-//! moment than the one before: changes that it shows already are not told once more.
+//! The key listing of a resynchronizing watch. Pages are read in sequence, each at least as recent
+//! as the previous one. Changes that a page already reflects are not delivered again.
 
 use std::collections::VecDeque;
 
@@ -10,34 +10,33 @@ use crate::client::calls::{Calls, Versioned};
 use crate::client::error::Error;
 use crate::client::list;
 
-/// How far the keys are listed.
+/// The position of the listing.
 #[derive(Debug, Default)]
 pub struct Pages {
-    /// The last key that came.
+    /// The last key received.
     after: Option<Vec<u8>>,
-    /// What the last page shows: the next one must not show an earlier moment, also where reads may
-    /// be stale.
+    /// The log index of the last page. The next page must not be older, even with stale reads.
     version: LogIndex,
 }
 
-/// A part of the keys as they were at one moment.
+/// The key range and log index of one page.
 #[derive(Debug)]
 pub struct Page {
-    /// Behind this one; `None`: from the first one on.
+    /// The exclusive lower bound; `None` for the first page.
     after: Option<Vec<u8>>,
-    /// Up to this one; `None`: all that follow.
+    /// The inclusive upper bound; `None` for the last page.
     last: Option<Vec<u8>>,
-    /// The entry up to which it shows everything.
+    /// The log index that the page reflects.
     pub version: LogIndex,
 }
 
 impl Page {
-    /// Whether it is the one behind which nothing comes.
+    /// Whether this is the last page.
     pub fn is_last(&self) -> bool {
         self.last.is_none()
     }
 
-    /// Whether it shows what this entry did to this key.
+    /// Whether the page already reflects the change of `key` at `version`.
     pub fn shows(&self, key: &[u8], version: LogIndex) -> bool {
         version <= self.version
             && self.after.as_deref().is_none_or(|after| key > after)
@@ -46,10 +45,10 @@ impl Page {
 }
 
 impl Pages {
-    /// Asks for the next page, and puts its keys into `events`.
+    /// Fetches the next page and appends its keys to `events`.
     ///
     /// # Errors
-    /// No server could answer in time; or what it answered makes no sense.
+    /// No server answered in time, or the reply was malformed.
     pub fn next(
         &mut self,
         mut calls: Calls<'_>,
@@ -57,7 +56,7 @@ impl Pages {
         is_whole_key: bool,
         events: &mut VecDeque<WatchEvent>,
     ) -> Result<Page, Error> {
-        // No other key that begins with it comes before a key itself.
+        // A key sorts before all other keys that have it as a prefix.
         let options: &[&[u8]] = if is_whole_key { &[b"LIMIT", b"1"] } else { &[] };
         calls.options.min_version = calls.options.min_version.max(self.version);
         let mut listed = list::Page::ask(&calls, prefix, self.after.as_deref(), true, options)?;
