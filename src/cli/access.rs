@@ -1,5 +1,5 @@
-//! How the commands get in: TLS, and who logs in. The password is never an argument, which others
-//! on the machine can read.
+//! TLS and authentication for the client commands. The password is never an argument, because other
+//! local users could read it.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -16,7 +16,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use crate::client::{Identity, Login, Options, Tls};
 use crate::config::Config;
 
-/// Who logs in.
+/// Holds the user name.
 const USER: &str = "KVORUM_USER";
 
 /// Holds the password itself.
@@ -25,7 +25,7 @@ const PASSWORD: &str = "KVORUM_PASSWORD";
 /// The same as `--password-file`.
 const PASSWORD_FILE: &str = "KVORUM_PASSWORD_FILE";
 
-/// Whom a password belongs to that comes without a name.
+/// The user for a password that is given without a name.
 const USER_DEFAULT: &str = "default";
 
 /// Line ends after a password are ignored, in files and variables alike.
@@ -76,7 +76,7 @@ pub(super) struct AccessFlags {
     login: OnceLock<Option<Login>>,
 }
 
-/// Whether TLS is spoken.
+/// The value of `--tls`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Switch {
     Unset,
@@ -86,7 +86,7 @@ enum Switch {
 
 fn switch(word: &str) -> Result<Switch, String> {
     match word {
-        // An empty variable says nothing.
+        // An empty variable counts as unset.
         "" => Ok(Switch::Unset),
         "false" | "off" => Ok(Switch::Off),
         "true" | "optional" | "required" => Ok(Switch::On),
@@ -94,18 +94,18 @@ fn switch(word: &str) -> Result<Switch, String> {
     }
 }
 
-/// Why there is no password.
+/// The reason that no password could be read.
 #[derive(Debug)]
 pub(super) enum PasswordError {
-    /// The file can not be read.
+    /// The file cannot be read.
     File(PathBuf, io::Error),
-    /// There is none in it.
+    /// The file contains no password.
     Empty(PathBuf),
     /// The first line of the file is too long for a password.
     Long(PathBuf),
-    /// This user has named none, and there is no terminal to ask at.
+    /// No password was given for this user, and there is no terminal to prompt on.
     NoTerminal(String),
-    /// The terminal was asked, and has refused.
+    /// The prompt failed or was cancelled.
     Given(io::Error),
 }
 
@@ -132,7 +132,7 @@ impl fmt::Display for PasswordError {
 }
 
 impl AccessFlags {
-    /// The same for the client library.
+    /// Converts the flags to client library options.
     pub(super) fn options(&self) -> Result<Options, PasswordError> {
         Ok(Options { tls: self.tls(), login: self.login()?, ..Options::default() })
     }
@@ -170,7 +170,7 @@ impl AccessFlags {
         Ok(self.login.get_or_init(|| login).clone())
     }
 
-    /// Lets a command get in the same way, if it is one of kvorum.
+    /// Passes the TLS settings and credentials to a child process in `KVORUM_*` variables.
     pub(super) fn hand_on(&self, command: &mut Command) {
         let Options { tls, login, .. } = self.options().unwrap_or_default();
         command.env("KVORUM_TLS", if tls.is_some() { "true" } else { "false" });
@@ -192,8 +192,8 @@ impl AccessFlags {
     }
 }
 
-/// How a node gets into the cluster that it joins: like clients of its own, with its certificate,
-/// and the password that its environment names or that its own clients need.
+/// Returns the client options with which a node joins a cluster: its own certificate, and the
+/// password from its environment or else the one that its own clients need.
 pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> {
     let user = variable(USER).filter(|_| variable(PASSWORD).is_some());
     let user = user.map(|user| user.to_string_lossy().into_owned());
@@ -213,12 +213,12 @@ fn variable(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }
 
-/// An empty variable says nothing.
+/// Treats an empty value as unset.
 fn given(word: Option<&OsStr>) -> Option<&OsStr> {
     word.filter(|word| !word.is_empty())
 }
 
-/// The first line of the file.
+/// Reads a password from the first line of a file.
 pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
     let mut text = String::new();
     let bytes_max = (PASSWORD_BYTES_MAX + LINE_ENDS.len()) as u64;
@@ -231,14 +231,13 @@ pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
     }
 }
 
-/// Asks whoever sits at the terminal, and does not show what is typed. Standard input may be a
-/// file.
+/// Prompts for a password without echo. Uses `/dev/tty`, because standard input may be a file.
 pub(super) fn ask_for_password(user: &str) -> Result<String, PasswordError> {
     let terminal = File::options().read(true).write(true).open("/dev/tty");
     let mut terminal = terminal.map_err(|_| PasswordError::NoTerminal(user.to_owned()))?;
     let before = tcgetattr(&terminal).map_err(|error| PasswordError::Given(error.into()))?;
     let mut quiet = before.clone();
-    // Keys come one by one, Ctrl-C among them: who gives up here gets the terminal back as it was.
+    // Read Ctrl-C as a key, so that the terminal is restored when the user cancels.
     quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
     let typed = tcsetattr(&terminal, OptionalActions::Flush, &quiet)
         .map_err(io::Error::from)
@@ -249,7 +248,7 @@ pub(super) fn ask_for_password(user: &str) -> Result<String, PasswordError> {
     typed.map_err(PasswordError::Given)
 }
 
-/// What is typed up to the end of the line.
+/// Reads one line, with minimal line editing.
 fn read_line(keys: &mut impl io::Read) -> io::Result<String> {
     let mut typed = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! `kvorum backup`, and how a snapshot is fetched from a running node.
+//! `kvorum backup`, and the download of a snapshot from a running node.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,13 +20,13 @@ use super::snapshot::{print_summary, verify_file};
 use crate::client::{Connection, Reply, RequestId};
 use crate::disk::advice;
 
-/// How long a node may take to write a snapshot: it goes easy on its clients.
+/// The timeout for taking a snapshot. It is long because a node gives priority to its clients.
 pub(super) const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30 * 60);
 
-/// Parts on their way: enough that the network is never idle.
+/// The number of parts in flight, enough to keep the network busy.
 const PARTS_UNDER_WAY: usize = 4;
 
-/// How often a snapshot is fetched from its start.
+/// The maximum number of download attempts.
 const BEGINNINGS_MAX: u32 = 5;
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub(super) struct BackupFlags {
     file: PathBuf,
 }
 
-/// Refuses `-`: whoever writes `kvorum backup - >FILE` would find no backup in there.
+/// Rejects `-`, because `kvorum backup - >FILE` would not write the backup to FILE.
 fn named(file: PathBuf) -> Result<PathBuf, &'static str> {
     match file.as_os_str() == "-" {
         true => Err("a backup is checked before it gets its name, so it needs one; not standard \
@@ -47,38 +47,38 @@ fn named(file: PathBuf) -> Result<PathBuf, &'static str> {
     }
 }
 
-/// Why there is no backup.
+/// The reason that a backup failed.
 #[derive(Debug)]
 pub(super) enum BackupError {
-    /// Something is there already.
+    /// The destination already exists.
     Exists(PathBuf),
     /// Another process writes this file.
     InUse(PathBuf),
-    /// The file can not be written.
+    /// The file cannot be written.
     File {
-        /// What was tried, as `"write"`.
+        /// The failed operation, such as `"write"`.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// The servers are of several clusters.
+    /// The servers belong to different clusters.
     Clusters(ClientError),
     /// The user lacks a permission: the server's message and the remedy.
     Denied(String),
-    /// No server has given its snapshot: what each has said.
+    /// No server provided a snapshot. Holds each server's error.
     Servers(Vec<String>),
-    /// Newer snapshots have taken the place of those that this server has begun to give.
+    /// Newer snapshots kept replacing the one being downloaded.
     Replaced {
         /// The server.
         server: String,
     },
-    /// A server has begun to, and failed.
+    /// The download failed after it had started.
     Lost {
         /// The server.
         server: String,
-        /// What happened.
+        /// The cause.
         what: String,
     },
 }
@@ -128,8 +128,8 @@ pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
     Ok(print_summary(&summary)?)
 }
 
-/// Fetches a snapshot of one of the servers, none of which was checked yet. When a newer one takes
-/// its place meanwhile, that is fetched.
+/// Downloads a snapshot from one of the servers, after checking that they belong to one cluster.
+/// Restarts if a newer snapshot replaces it.
 pub(super) fn fetch(
     flags: &ClientFlags,
     file: &mut PartialFile,
@@ -142,7 +142,7 @@ pub(super) fn fetch(
         let fetched = Source::open(flags)?.fetch(what, |bytes| file.write(bytes));
         match fetched {
             Err(BackupError::Replaced { server }) if beginnings < BEGINNINGS_MAX => {
-                // With standard error gone there is nobody left to tell.
+                // Ignore a closed standard error.
                 let _ = writeln!(
                     io::stderr(),
                     "{what}: {server}: a newer snapshot has taken the place of this one, beginning \
@@ -194,13 +194,13 @@ fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, St
 struct Source {
     connection: Connection,
     index: LogIndex,
-    /// For an answer that needs no work.
+    /// The timeout for reading a part.
     timeout: Duration,
 }
 
 impl Source {
-    /// Has the first of the servers that can take a snapshot: of a state that holds everything that
-    /// was acknowledged before this call.
+    /// Takes a snapshot on the first server that can. It contains every write that was acknowledged
+    /// before this call.
     fn open(flags: &ClientFlags) -> Result<Source, BackupError> {
         first_of_servers(flags, |mut connection| {
             let index = take_snapshot(&mut connection)?;
@@ -225,7 +225,7 @@ impl Source {
             while under_way.len() < PARTS_UNDER_WAY && is_more(asked) {
                 under_way.push_back(self.ask(asked).map_err(lost)?);
                 asked += SNAPSHOT_CHUNK_BYTES_MAX as u64;
-                // How much there is shows the first answer.
+                // Wait for the first reply, which gives the total size.
                 if total_bytes.is_none() {
                     break;
                 }
@@ -260,7 +260,7 @@ impl Source {
     }
 }
 
-/// Has a node take a snapshot; its index.
+/// Makes a node take a snapshot, and returns its index.
 pub(super) fn take_snapshot(connection: &mut Connection) -> Result<LogIndex, String> {
     let deadline = Instant::now() + SNAPSHOT_PATIENCE;
     let reply = connection.call(RequestHead::default(), &Request::Snapshot, deadline);
@@ -272,7 +272,7 @@ pub(super) fn take_snapshot(connection: &mut Connection) -> Result<LogIndex, Str
     refusal(reply, index)
 }
 
-/// Length of the whole file, and a part of it; `None` when the server has it no more.
+/// Returns the file's total length and one part; `None` if the server no longer has the snapshot.
 fn part(reply: Reply, expected: LogIndex) -> Result<Option<(u64, Vec<u8>)>, String> {
     match reply {
         Reply::SnapshotPart { index, total_bytes, bytes } if index == expected => {
@@ -283,7 +283,7 @@ fn part(reply: Reply, expected: LogIndex) -> Result<Option<(u64, Vec<u8>)>, Stri
     }
 }
 
-/// What was wanted of a reply, or why it is not there.
+/// Extracts the expected value from a reply, or describes the error.
 pub(super) fn refusal<T>(reply: Reply, wanted: impl Fn(&Reply) -> Option<T>) -> Result<T, String> {
     match wanted(&reply) {
         Some(found) => Ok(found),

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use super::Error;
 use crate::tls::{Authority, Certified, SigningError, Subject, days_from_now, is_host};
 
-/// How long an authority lasts: longer than what it signs.
+/// The validity of the CA, which outlasts the certificates that it signs.
 const AUTHORITY_DAYS: u32 = 20 * 365;
 
-/// Where a node can always be reached from its own machine.
+/// The loopback names included in every node certificate.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, clap::Subcommand)]
@@ -46,7 +46,7 @@ pub(super) struct NewFlags {
     days: u32,
 }
 
-/// Why there is no certificate.
+/// The reason that no certificate was created.
 #[derive(Debug)]
 pub(super) enum CertificatesError {
     File { path: PathBuf, source: io::Error },
@@ -92,7 +92,7 @@ pub(super) fn run(command: &CertificatesCommand) -> Result<(), Error> {
     Ok(io::stdout().write_all(made.as_bytes())?)
 }
 
-/// Makes what is asked for; answers what to say of it.
+/// Creates the certificates and returns the text to print.
 fn make(flags: &NewFlags) -> Result<String, CertificatesError> {
     let directory = &flags.dir;
     let hosts = flags.host.iter().map(String::as_str).chain(LOOPBACK);
@@ -143,13 +143,13 @@ fn make(flags: &NewFlags) -> Result<String, CertificatesError> {
     Ok(said + &next_steps(directory, node, flags.user.first().map(String::as_str)))
 }
 
-/// Whether there can be a user of this name, and files that are named after it.
+/// Whether `name` is valid as both a user name and a file name.
 fn is_user(name: &str) -> bool {
     let is_plain = |c: char| !c.is_whitespace() && !c.is_control() && c != '/';
     !name.is_empty() && !name.starts_with('.') && name.chars().all(is_plain)
 }
 
-/// What can be done now, in commands.
+/// Returns example commands that use the new certificates.
 fn next_steps(directory: &Path, node: Option<&str>, user: Option<&str>) -> String {
     let [ca, _] = words(directory, "ca");
     let mut steps = String::new();
@@ -173,7 +173,7 @@ fn next_steps(directory: &Path, node: Option<&str>, user: Option<&str>) -> Strin
         )
 }
 
-/// The one that is there, or a new one.
+/// Loads the existing CA, or creates one.
 fn authority(directory: &Path, said: &mut String) -> Result<Authority, CertificatesError> {
     let [certificate, key] = paths(directory, "ca");
     if !certificate.exists() && !key.exists() {
@@ -199,7 +199,7 @@ fn paths(directory: &Path, name: &str) -> [PathBuf; 2] {
     ["crt", "key"].map(|end| directory.join(format!("{name}.{end}")))
 }
 
-/// The same for a shell.
+/// Like `paths`, quoted for a shell.
 fn words(directory: &Path, name: &str) -> [String; 2] {
     paths(directory, name).map(|path| {
         let path = path.to_string_lossy();

@@ -79,7 +79,7 @@ pub(super) struct ExpireFlags {
     time: Lifetime,
 }
 
-/// How long a key is to last.
+/// The TTL argument of `expire`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lifetime {
     For(Duration),
@@ -94,7 +94,7 @@ pub(super) struct TtlFlags {
     key: OsString,
 }
 
-/// A number and its unit.
+/// Parses a duration with a unit, such as `500ms`.
 pub(super) fn time(word: &str) -> Result<Duration, String> {
     let digits = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());
     let (count, unit) = word.split_at(digits);
@@ -134,7 +134,7 @@ pub(super) fn get(flags: &GetFlags) -> Result<(), Error> {
 
 pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
     let value = if flags.value == "-" {
-        // One byte more than is accepted shows that there is too much.
+        // Read one byte beyond the limit to detect an oversized value.
         let mut value = Vec::new();
         let limit = u64::try_from(VALUE_BYTES_MAX).expect("fits") + 1;
         io::stdin().lock().take(limit).read_to_end(&mut value).map_err(ClientError::Input)?;
@@ -156,7 +156,7 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
         answers.map_err(ClientError::Call)?.ok_or(Error::Locked(None))?;
         return Ok(writeln!(io::stdout(), "OK")?);
     }
-    // A server of an earlier release knows nothing else.
+    // Use the plain SET request where possible, because older servers support nothing else.
     if options == SetOptions::default() {
         connected.calls().set(key, value).map_err(ClientError::Call)?;
     } else if let SetOutcome::Conflict(version) =
@@ -167,7 +167,7 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
     Ok(writeln!(io::stdout(), "OK")?)
 }
 
-/// What holds as long as the command of `kvorum lock` has its lock, of which this is a part.
+/// Returns a check that the enclosing `kvorum lock` still holds its lock.
 fn lock_of_command() -> Result<Check, ClientError> {
     let token = env::var(LOCK_TOKEN).ok().and_then(|token| token.parse().ok());
     match (env::var_os(LOCK_NAME), token) {
@@ -185,7 +185,7 @@ pub(super) fn expire(flags: &ExpireFlags) -> Result<(), Error> {
     let (connected, key) = (flags.client.connect()?, flags.key.as_bytes());
     let exists = match flags.time {
         Lifetime::For(ttl) => connected.calls().expire(key, ttl),
-        // By itself the command does not tell an absent key from one that has no deadline.
+        // `PERSIST` alone does not distinguish an absent key from one without a TTL.
         Lifetime::Unlimited => connected
             .calls()
             .transaction(&[Check::exists(key)], &[Command::new(&[b"PERSIST", key])])

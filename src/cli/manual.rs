@@ -1,5 +1,4 @@
-//! `kvorum completions` and `kvorum man`: what a shell and `man` want to know, made from the same
-//! definitions as the command line itself.
+//! `kvorum completions` and `kvorum man`, generated from the command line definitions.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -23,7 +22,7 @@ pub(super) struct ManFlags {
 }
 
 pub(super) fn completions(flags: &CompletionsFlags, command: &Command) -> Result<(), Error> {
-    // Commands that are not for people would be completed, too.
+    // Filter out hidden subcommands, which would otherwise be completed too.
     let shown = command.get_subcommands().filter(|command| !command.is_hide_set());
     let shown = shown.cloned();
     let mut command = Command::new("kvorum").args(command.get_arguments()).subcommands(shown);

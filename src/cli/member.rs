@@ -1,4 +1,4 @@
-//! `kvorum member`: who is in the cluster, and who comes and goes.
+//! `kvorum member`: lists and changes the cluster membership.
 
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
@@ -87,7 +87,7 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let add = Change::Add(flags.member.clone());
     let id = flags.member.id;
     let before = client.members().map_err(ClientError::Call)?;
-    // Whoever was interrupted, and comes again, goes on.
+    // Rerunning an interrupted command resumes it.
     let is_there = is_done(&add, &before);
     if is_there && is_done(&Change::Promote(id), &before) {
         if flags.learner {
@@ -118,7 +118,7 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     Ok(writeln!(out, "node {id} is a voter now")?)
 }
 
-/// Asks again and again: the leader knows how far the new node is.
+/// Retries the promotion until the leader accepts that the new node has caught up.
 fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
     let patience = flags.wait_ms.map(Duration::from_millis);
     let deadline = patience.map(|patience| Instant::now() + patience);
@@ -137,7 +137,7 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
                 let words = error.message().unwrap_or_default();
                 if *error.cause() == Cause::Busy && told != words {
                     words.clone_into(&mut told);
-                    // The line about what is missing begins it.
+                    // Print only the start of the message, which states the lag.
                     let missing = told.split(", nothing").next().unwrap_or_default();
                     writeln!(io::stdout(), "  {missing}")?;
                 }
@@ -147,8 +147,8 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
     }
 }
 
-/// Changes the members. When the answer is lost it is asked for again, which is harmless: a leader
-/// that refuses what was done already does so by a list that is committed.
+/// Executes a membership change, retrying after a lost reply. That is safe: a leader rejects a
+/// repeated change only on the basis of a committed member list.
 fn carry_out(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), client::Error> {
     let deadline = flags.deadline();
     let mut was_lost = false;
@@ -170,8 +170,8 @@ fn carry_out(flags: &ClientFlags, client: &Client, change: &Change) -> Result<()
     }
 }
 
-/// What was asked for before is refused now. If that is because it is done, all will know soon; one
-/// that has just started may not yet.
+/// Handles a rejected retry. If the first attempt succeeded, the member list will show it soon,
+/// though a node that has just started may lag.
 fn wait_until_done(
     client: &Client,
     change: &Change,
@@ -187,7 +187,7 @@ fn wait_until_done(
     Ok(())
 }
 
-/// A change that somebody else has made meanwhile is refused, and yet there.
+/// Treats a rejection as success if another client has already made the change.
 fn unless_done(
     client: &Client,
     change: &Change,
@@ -200,7 +200,7 @@ fn unless_done(
     }
 }
 
-/// Whether the members are as if the change was made.
+/// Whether the member list reflects the change.
 fn is_done(change: &Change, line: &MembersLine) -> bool {
     let role = |id| line.members.get(id).map(|member| member.role);
     match change {

@@ -1,7 +1,10 @@
-//! The command line: `kvorum serve` (also plain `kvorum`) and the tools beside it.
+//! The command line: `kvorum serve` (also plain `kvorum`) and the other subcommands.
 //!
-//! Exit codes: 0, it worked; 1, it did not, with one line on standard error that says why; 2, the
-//! command line or the configuration is wrong, or asks for what makes no sense to the cluster.
+//! Exit codes:
+//!
+//! - 0: success.
+//! - 1: failure, with the reason in one line on standard error.
+//! - 2: an invalid command line or configuration, or a request that is invalid for the cluster.
 
 mod access;
 mod backup;
@@ -220,7 +223,7 @@ struct BenchFlags {
     access: AccessFlags,
 }
 
-/// Why a command did not do what it was asked.
+/// The reason that a command failed.
 #[derive(Debug)]
 enum Error {
     Usage(clap::Error),
@@ -234,47 +237,47 @@ enum Error {
     Restore(restore::RestoreError),
     Import(pairs::ImportError),
     Certificates(certificates::CertificatesError),
-    /// What was asked for is not there.
+    /// The key or user does not exist.
     NotFound,
-    /// The key has another version than the condition names.
+    /// The key's version does not match the condition.
     Conflict(LogIndex),
-    /// Somebody else has the lock: who, if that is known.
+    /// The lock is held by another process. Holds its value, if known.
     Locked(Option<Vec<u8>>),
-    /// The command of a lock can not be run.
+    /// A child command cannot be run.
     Start {
         program: OsString,
         source: io::Error,
     },
-    /// It has ended with this code, and has said itself why.
+    /// The child command exited with this code, and has printed its own error.
     Ended(u8),
-    /// Some of the nodes did not answer; the table says which.
+    /// Some nodes did not answer. The output shows which.
     Silent,
-    /// A node of the demo has never worked.
+    /// A demo node failed to start.
     Demo {
         id: u16,
         last_words: String,
     },
-    /// A port that was asked for can not be had.
+    /// A requested port cannot be bound.
     Port {
         port: u16,
         source: io::Error,
     },
     /// There is no password for a new user.
     NoPassword(String),
-    /// Who is to be added is there.
+    /// The user to add already exists.
     UserExists(String),
-    /// No server could be asked at all; an error line of the prompt.
+    /// No server was reachable. Holds the prompt's error line.
     NotConnected(String),
-    /// Requests of a script have failed: their number.
+    /// The number of piped requests that failed.
     Failed(u64),
-    /// The pages of the manual can not be written.
+    /// The man pages cannot be written.
     Manual {
         directory: PathBuf,
         source: io::Error,
     },
-    /// The terminal can not be used.
+    /// The terminal cannot be used.
     Terminal(io::Error),
-    /// Leadership is still where it was: who leads, as far as anybody knows.
+    /// The leadership transfer timed out. Holds the last known leader.
     NotMoved(Option<String>),
     Output(io::Error),
 }
@@ -448,7 +451,7 @@ pub fn main() -> ExitCode {
     };
     let code = match result {
         Ok(()) => ExitCode::SUCCESS,
-        // Whoever closed the pipe has read as much as they wanted.
+        // The reader closed the pipe on purpose, as `head` does.
         Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
@@ -462,7 +465,7 @@ pub fn main() -> ExitCode {
 fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
     let command = words.get(1).cloned();
     Cli::try_parse_from(words).map_err(|mut error| {
-        // Other programs have that flag; here a port belongs to an address.
+        // Users of other programs expect `--port`, but here the port is part of an address.
         let name = error.get(ContextKind::InvalidArg);
         if matches!(name, Some(ContextValue::String(name)) if name == "--port" || name == "-p") {
             let serves = command
@@ -528,7 +531,7 @@ fn print_error(error: &Error) {
     }
 }
 
-/// The sentences of clap's message without its layout: what is wrong, the tips, where to read on.
+/// Condenses clap's message to one line: the error, the tips and a pointer to `--help`.
 fn one_line(message: &str) -> String {
     let before_usage = message.split("Usage:").next().unwrap_or(message);
     let lines = before_usage

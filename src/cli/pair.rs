@@ -14,18 +14,18 @@ use super::client::time;
 /// The longest text that can be a pair: each byte of it as `\u0000`.
 pub(super) const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;
 
-/// Of a name that is none of ours, so much is told.
+/// How many characters of an unknown field name an error shows.
 const NAME_CHARS_SHOWN: usize = 40;
 
 /// A later `expires_at` is past the year 5000, so it is a time in milliseconds by mistake.
 const UNIX_SECONDS_MAX: f64 = 1e11;
 
-/// Reads a line, with or without its end; what is wrong with it in words.
+/// Parses a line, with or without its line ending. Returns an error message on failure.
 pub(super) fn parse_pair(line: &[u8]) -> Result<Pair, String> {
     serde_json::from_slice(line.trim_ascii_end()).map_err(|error| no_pair(&error))
 }
 
-/// What is wrong, in words; the line is named elsewhere.
+/// Formats a JSON error without its line number, which the caller adds.
 pub(super) fn no_pair(error: &serde_json::Error) -> String {
     let line = format!(" at line {} column ", error.line());
     let mut what = error.to_string().replace(&line, " at column ");
@@ -90,7 +90,7 @@ impl<'de> Deserialize<'de> for Pair {
     }
 }
 
-/// Refuses what a map would take: a name that comes twice.
+/// Rejects duplicate fields, which a map would accept.
 struct PairVisitor;
 
 impl<'de> Visitor<'de> for PairVisitor {

@@ -1,4 +1,4 @@
-//! A file that gets its name when it is whole.
+//! Atomic file creation: a file is renamed into place when it is complete.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Seek as _, Write as _};
@@ -12,10 +12,10 @@ use super::backup::BackupError;
 use crate::disk::{knows_no_locks, sync_directory};
 use crate::snapshot;
 
-/// What the file is called until it is whole.
+/// The suffix of the temporary name.
 const PARTIAL_SUFFIX: &str = ".partial";
 
-/// Nothing is overwritten.
+/// Fails if `path` exists, because nothing is ever overwritten.
 pub(super) fn refuse_existing(path: &Path) -> Result<(), BackupError> {
     match fs::symlink_metadata(path) {
         Ok(_) => Err(BackupError::Exists(path.to_owned())),
@@ -24,11 +24,11 @@ pub(super) fn refuse_existing(path: &Path) -> Result<(), BackupError> {
     }
 }
 
-/// A file that is being written beside its place. Dropped before it is whole, it is gone.
+/// A temporary file next to its destination, removed if it is dropped before it is published.
 ///
-/// Invariant: the file of the name `partial` is this one, and locked, until it is published. So
-/// whoever can lock a file of that name knows that its writer has died. Where there are no locks,
-/// what a writer has left stays until somebody removes it.
+/// Invariant: until it is published, the name `partial` refers to this file, and the file is
+/// locked. A process that can lock such a file may therefore assume that its writer has died. On
+/// file systems without locks, a leftover file must be removed by hand.
 pub(super) struct PartialFile {
     path: PathBuf,
     partial: PathBuf,
@@ -37,7 +37,7 @@ pub(super) struct PartialFile {
 }
 
 impl PartialFile {
-    /// Begins an empty file. What a writer that has died has left there is gone.
+    /// Creates an empty file, replacing the leftover of a dead writer.
     pub(super) fn create(path: &Path) -> Result<PartialFile, BackupError> {
         let mut partial = path.as_os_str().to_owned();
         partial.push(PARTIAL_SUFFIX);
@@ -54,7 +54,7 @@ impl PartialFile {
         }
     }
 
-    /// Where it is, for now.
+    /// Returns the temporary path.
     pub(super) fn partial_path(&self) -> &Path {
         &self.partial
     }
@@ -64,14 +64,13 @@ impl PartialFile {
         self.file.write_all(bytes).map_err(|source| self.fail("write", source))
     }
 
-    /// Forgets what was written.
+    /// Truncates the file to zero length.
     pub(super) fn clear(&mut self) -> Result<(), BackupError> {
         let cleared = self.file.set_len(0).and_then(|()| self.file.rewind());
         cleared.map_err(|source| self.fail("write", source))
     }
 
-    /// It is whole: makes it durable, and gives it its name, unless something has got that name
-    /// meanwhile.
+    /// Syncs the file and renames it into place, unless the destination has appeared meanwhile.
     pub(super) fn publish(mut self) -> Result<(), BackupError> {
         self.file.sync_all().map_err(|source| self.fail("sync", source))?;
         match rename_to_free(&self.partial, &self.path) {
@@ -86,7 +85,7 @@ impl PartialFile {
         sync_directory(parent).map_err(|source| fail("sync", parent, source))
     }
 
-    /// What has gone wrong with it.
+    /// Creates an error for an operation on this file.
     pub(super) fn fail(&self, action: &'static str, source: io::Error) -> BackupError {
         fail(action, &self.partial, source)
     }
@@ -95,7 +94,7 @@ impl PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.is_published {
-            // What is left of it is told apart by its name, and by being unlocked.
+            // A leftover is recognizable by its suffix and by being unlocked.
             let _ = fs::remove_file(&self.partial);
         }
     }
@@ -105,7 +104,8 @@ fn fail(action: &'static str, path: &Path, source: io::Error) -> BackupError {
     BackupError::File { action, path: path.to_owned(), source }
 }
 
-/// The file of this name, empty and locked; `None` when it was another one by then.
+/// Opens, locks and truncates the file. Returns `None` if the name changed hands and the caller
+/// must retry.
 fn take(partial: &Path) -> Result<Option<File>, BackupError> {
     let io = |source| fail("create", partial, source);
     let mut options = OpenOptions::new();
@@ -121,8 +121,8 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
         Err(source) => return Err(io(source)),
     };
     let found = file.metadata().map_err(io)?;
-    // Somebody else's file would show them the data. Who made this one is known, whatever owner the
-    // file system says that it has.
+    // Reusing another user's file would expose the data. A file created here is safe, whatever
+    // owner the file system reports.
     let is_own = found.is_file() && found.uid() == rustix::process::geteuid().as_raw();
     if !is_new && !is_own {
         return Err(BackupError::Exists(partial.to_owned()));
@@ -130,7 +130,7 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Err(BackupError::InUse(partial.to_owned())),
-        // Then nobody takes over what another has begun: this one may still be writing.
+        // Without locks, never take over an existing file: its writer may still be running.
         Err(TryLockError::Error(error)) if knows_no_locks(&error) => {
             return match is_new {
                 true => Ok(Some(file)),
@@ -139,7 +139,7 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
         }
         Err(TryLockError::Error(source)) => return Err(fail("lock", partial, source)),
     }
-    // Its writer may have finished between the opening and the lock: then it is the whole file.
+    // The writer may have published the file between the open and the lock.
     let is_same = |named: fs::Metadata| (named.dev(), named.ino()) == (found.dev(), found.ino());
     if !fs::symlink_metadata(partial).is_ok_and(is_same) {
         return Ok(None);
@@ -147,7 +147,7 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
     if !begins_like_ours(&file).map_err(io)? {
         return Err(BackupError::Exists(partial.to_owned()));
     }
-    // One that has another name, too, is not to be emptied.
+    // Do not truncate a file that has another hard link.
     if file.metadata().map_err(io)?.nlink() > 1 {
         fs::remove_file(partial).map_err(io)?;
         return Ok(None);
@@ -156,23 +156,22 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
     Ok(Some(file))
 }
 
-/// Whether a file may be what a writer of snapshots or of JSON lines has left: other programs have
-/// files of such names, too.
+/// Whether a file could be a partial snapshot or export. Other programs use this suffix too.
 fn begins_like_ours(file: &File) -> io::Result<bool> {
     let mut first = [0; snapshot::MAGIC.len()];
     let read = file.read_at(&mut first, 0)?;
     Ok(snapshot::MAGIC.starts_with(&first[..read]) || first[0] == b'{')
 }
 
-/// Renames a file, unless the new name is taken: that is told as [`io::ErrorKind::AlreadyExists`].
+/// Renames a file, failing with [`io::ErrorKind::AlreadyExists`] if the new name exists.
 fn rename_to_free(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // Not every file system knows that.
+        // Not every file system supports `RENAME_NOREPLACE`.
         Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {}
         renamed => return Ok(renamed?),
     }
     match fs::hard_link(from, to) {
-        // Nor that.
+        // Not every file system supports hard links either.
         Err(error) if knows_no_links(&error) => look_and_rename(from, to),
         Err(error) => Err(error),
         Ok(()) => fs::remove_file(from),
@@ -184,8 +183,8 @@ fn knows_no_links(error: &io::Error) -> bool {
     matches!(errno, Some(Errno::PERM | Errno::NOSYS | Errno::OPNOTSUPP | Errno::MLINK))
 }
 
-/// The same as [`rename_to_free`], but what gets the name between the look and the renaming loses
-/// it. The whole file is worth more.
+/// A non-atomic [`rename_to_free`]: a file created between the check and the rename is overwritten.
+/// That risk is preferable to losing the completed file.
 fn look_and_rename(from: &Path, to: &Path) -> io::Result<()> {
     match fs::symlink_metadata(to) {
         Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),

@@ -1,11 +1,11 @@
-//! How far a long command is, on standard error, about once a second.
+//! Progress reports on standard error, about once a second.
 
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Nothing is said about what is done within a second.
+/// A progress reporter. It prints nothing for work that finishes within a second.
 pub(super) struct Progress {
     what: &'static str,
     unit: &'static str,
@@ -16,13 +16,13 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// `backup: 12 of 340 MiB` is of `what` "backup" and of `unit` "MiB".
+    /// Creates a reporter. In `backup: 12 of 340 MiB`, `what` is "backup" and `unit` is "MiB".
     pub(super) fn new(what: &'static str, unit: &'static str) -> Progress {
         let now = Instant::now();
         Progress { what, unit, start: now, told: now, last: (0, None), was_told: false }
     }
 
-    /// So much is done, of so much as far as that is known.
+    /// Records the amount done, and the total if it is known.
     pub(super) fn at(&mut self, done: u64, of: Option<u64>) {
         self.last = (done, of);
         if self.told.elapsed() >= INTERVAL {
@@ -31,7 +31,7 @@ impl Progress {
         }
     }
 
-    /// It is done.
+    /// Prints the final line, if any progress was printed.
     pub(super) fn end(&self) {
         if self.was_told {
             self.tell(&format!(" in {:.1} s", self.start.elapsed().as_secs_f64()));
@@ -41,7 +41,7 @@ impl Progress {
     fn tell(&self, behind: &str) {
         let (what, unit, (done, of)) = (self.what, self.unit, self.last);
         let of = of.map_or_else(String::new, |of| format!(" of {of}"));
-        // With standard error gone there is nobody left to tell.
+        // Ignore a closed standard error.
         let _ = writeln!(io::stderr(), "{what}: {done}{of} {unit}{behind}");
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct RepairFlags {
 
 pub(super) fn run(flags: &RepairFlags) -> Result<(), Error> {
     let directory = &flags.data;
-    // Opening makes what is missing, and locks it: nothing of that where no node ever was.
+    // Opening would create and lock the directory, so first check that it belongs to a node.
     let looked_at = FileDisk::open_read_only(directory);
     let names = looked_at.list().unwrap_or_default();
     if !names.iter().any(|name| name == IDENTITY_NAME || name.starts_with("segment-")) {

@@ -33,8 +33,8 @@ fn log_style(format: LogFormat) -> LogStyle {
     }
 }
 
-/// Whether standard error is a terminal that shows them, and nobody has asked for none
-/// (<https://no-color.org>); `RUST_LOG_STYLE` has the last word.
+/// Whether to colour the log: standard error is a colour terminal and `NO_COLOR`
+/// (<https://no-color.org>) is unset. `RUST_LOG_STYLE` overrides both.
 fn has_colors() -> bool {
     match std::env::var("RUST_LOG_STYLE").as_deref() {
         Ok("always") => return true,

@@ -1,4 +1,4 @@
-//! How the commands reach a cluster: which servers, for how long, and how a failure is told.
+//! The connection flags, timeouts and error messages shared by the client commands.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -13,10 +13,10 @@ use crate::client::{
 };
 use crate::config::LISTEN_DEFAULT;
 
-/// Between two looks at what changes without anybody telling.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long it may take to see whether servers belong together, before each is asked alone.
+/// The timeout for checking that the servers belong to one cluster.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]
@@ -48,16 +48,16 @@ pub(super) struct ClientFlags {
 pub(super) enum ClientError {
     /// The call failed.
     Call(Error),
-    /// Standard input can not be read.
+    /// Standard input cannot be read.
     Input(io::Error),
-    /// It does not run under `kvorum lock`.
+    /// The command does not run under `kvorum lock`.
     NoLock,
     /// There is no password.
     Password(PasswordError),
 }
 
 impl ClientError {
-    /// Whether what was asked makes no sense, here or to a server.
+    /// Whether the request is invalid, according to the client or a server.
     pub(super) fn is_wrong_usage(&self) -> bool {
         matches!(self, ClientError::NoLock | ClientError::Password(_))
             || matches!(self, ClientError::Call(error) if error.kind() == ErrorKind::WrongUsage
@@ -78,7 +78,7 @@ impl From<Error> for ClientError {
     }
 }
 
-/// What a server has said begins with its code, as in the text protocol.
+/// A server's error starts with its code, as in the text protocol.
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let error = match self {
@@ -104,14 +104,14 @@ impl fmt::Display for ClientError {
     }
 }
 
-/// A cluster of which a server has answered, for one command.
+/// A connected client and the deadline of one command.
 pub(super) struct Connected {
     pub(super) client: Client,
     pub(super) deadline: Instant,
 }
 
 impl Connected {
-    /// The calls that end in time.
+    /// Returns calls that time out at the command's deadline.
     pub(super) fn calls(&self) -> Calls<'_> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.client.with(CallOptions { timeout: Some(left), ..CallOptions::default() })
@@ -123,8 +123,8 @@ impl ClientFlags {
         servers_named(&self.servers)
     }
 
-    /// A client of the cluster that these servers belong to: all that answer were asked. While none
-    /// does, as in a cluster that is just starting, it waits.
+    /// Connects to the cluster and checks all servers that answer. Retries while none does, as in a
+    /// cluster that is starting.
     pub(super) fn client(&self) -> Result<Client, ClientError> {
         let options = self.options()?;
         let deadline = self.deadline();
@@ -141,18 +141,18 @@ impl ClientFlags {
         }
     }
 
-    /// A client of servers that may belong to several clusters; none was asked yet.
+    /// Returns a client without contacting the servers, which may belong to different clusters.
     pub(super) fn client_of_any(&self) -> Result<Client, ClientError> {
         Ok(Client::new(self.servers(), self.options()?)?)
     }
 
-    /// The same for a single call after the other, which end in time.
+    /// Like `client`, for sequential calls that share one deadline.
     pub(super) fn connect(&self) -> Result<Connected, ClientError> {
         let deadline = self.deadline();
         Ok(Connected { client: self.client()?.one_at_a_time(), deadline })
     }
 
-    /// Refuses servers of several clusters, as far as they answer at once.
+    /// Fails if the servers that answer promptly belong to different clusters.
     pub(super) fn check(&self) -> Result<(), ClientError> {
         let servers = self.servers();
         if servers.len() == 1 {
@@ -165,12 +165,12 @@ impl ClientFlags {
         }
     }
 
-    /// When to give up what begins now.
+    /// Returns the deadline for an operation that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.timeout_ms)
     }
 
-    /// How a client of the library does what the flags say.
+    /// Converts the flags to client library options.
     pub(super) fn options(&self) -> Result<Options, ClientError> {
         let timeout = Duration::from_millis(self.timeout_ms);
         Ok(Options { timeout, ..self.access.options()? })
@@ -183,7 +183,7 @@ impl ClientFlags {
         open.map_err(|error: ConnectionError| error.to_string())
     }
 
-    /// Lets a command talk to the same servers in the same way, if it is one of kvorum.
+    /// Passes the servers, TLS settings and credentials to a child process in `KVORUM_*` variables.
     pub(super) fn hand_on(&self, command: &mut Command) {
         command.env("KVORUM_SERVERS", self.servers().join(","));
         self.access.hand_on(command);
@@ -195,7 +195,7 @@ impl ClientFlags {
     }
 }
 
-/// Puts a question to all servers at once.
+/// Calls `ask` for all servers in parallel.
 pub(super) fn ask_all<T: Send>(
     servers: Vec<String>,
     ask: impl Fn(&str) -> T + Sync,
@@ -214,7 +214,7 @@ pub(super) fn ask_all<T: Send>(
     })
 }
 
-/// One of `--servers`. An empty one passes: it may be an empty variable, which says nothing.
+/// Validates one of `--servers`. An empty one is accepted, because it may be an empty variable.
 fn server(word: &str) -> Result<String, String> {
     let address = with_port(word);
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
@@ -226,14 +226,14 @@ fn server(word: &str) -> Result<String, String> {
     }
 }
 
-/// The servers that `--servers` or its variable names. An empty variable says nothing, like the
-/// others of `kvorum serve`.
+/// Returns the servers from `--servers` or its variable. An empty variable counts as unset, as for
+/// `kvorum serve`.
 pub(super) fn servers_named(given: &[String]) -> Vec<String> {
     let servers = servers_of(given, std::env::var_os("KVORUM_SERVERS").as_deref());
     servers.iter().map(|server| with_port(server)).collect()
 }
 
-/// What was given, by a flag or by the variable with this value.
+/// Returns the given servers, or the default if they come from an empty `variable`.
 fn servers_of(given: &[String], variable: Option<&OsStr>) -> Vec<String> {
     match given {
         [server] if server.is_empty() && variable.is_some_and(OsStr::is_empty) => {
@@ -243,7 +243,7 @@ fn servers_of(given: &[String], variable: Option<&OsStr>) -> Vec<String> {
     }
 }
 
-/// The address with the port where servers listen by default, unless it has one.
+/// Appends the default port unless the address has one.
 pub(super) fn with_port(server: &str) -> String {
     let (_, port) = LISTEN_DEFAULT.rsplit_once(':').expect("host:port");
     match server.rsplit_once(':') {
@@ -257,12 +257,12 @@ pub(super) fn with_port(server: &str) -> String {
     }
 }
 
-/// Waits for what only time can bring: there is nobody who would tell.
+/// Sleeps for one polling interval.
 pub(super) fn pause() {
     pause_until(Instant::now() + PAUSE);
 }
 
-/// The same for as long as somebody else has thought best.
+/// Sleeps until the given time.
 pub(super) fn pause_until(until: Instant) {
     thread::sleep(until.saturating_duration_since(Instant::now()));
 }

@@ -36,7 +36,7 @@ pub(super) fn run(flags: &SnapshotFlags) -> Result<(), Error> {
     }
 }
 
-/// Has each of the servers take one.
+/// Takes a snapshot on each server.
 fn take(flags: &ClientFlags) -> Result<(), Error> {
     flags.check()?;
     let mut is_silent = false;
@@ -68,7 +68,7 @@ pub(super) fn verify_file(file: &Path) -> Result<Summary, SnapshotError> {
     verify(&disk, &name, None)
 }
 
-/// A file of any name, and the directory that it is in, to be looked at.
+/// A file's name and its directory, opened read-only.
 pub(super) struct FileOfDisk {
     pub disk: FileDisk,
     pub name: String,

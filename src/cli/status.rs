@@ -1,6 +1,6 @@
 //! `kvorum status`: the STATUS lines of all members as one table.
 //!
-//! The servers that were named are asked first, then the members that they name.
+//! The given servers are queried first, then the members that they report.
 
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::client::{Client, Connection, Options, Reply};
 /// How long a server that has answered may take to name the members.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a terminal shows without a line break.
+/// The table's maximum width, so that lines do not wrap.
 const COLUMNS_MAX: usize = 100;
 
-/// What the table shows as far as there is room, the most important first.
+/// The columns shown as far as they fit, most important first.
 const SHOWN: [&str; 10] = [
     "id",
     "role",
@@ -50,7 +50,7 @@ pub(super) struct StatusFlags {
 struct Row {
     server: String,
     said: Said,
-    /// Whom it takes for the members.
+    /// The member list that this server reports.
     members: Option<MembersLine>,
 }
 
@@ -58,9 +58,9 @@ struct Row {
 enum Said {
     /// Its STATUS line.
     Status(String),
-    /// Nothing: why, and which member it is, if it is known as one.
+    /// No answer: the reason, and the member's id if it is known.
     Silent { reason: String, id: Option<NodeId> },
-    /// Nothing, and there is no member any more where it was.
+    /// No answer, and no member has this address any more.
     Removed,
 }
 
@@ -91,7 +91,7 @@ impl Row {
     }
 }
 
-/// `None` from a server that does not tell, or has gone meanwhile.
+/// Returns a server's member list; `None` if the request fails.
 fn ask_members(server: &str, options: &Options) -> Option<MembersLine> {
     let deadline = Instant::now() + MEMBERS_TIMEOUT;
     let mut connection = Connection::open_with(server, options, deadline).ok()?;
@@ -146,14 +146,14 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     if rows[..named].iter().any(is_silent) { Err(Error::Silent) } else { Ok(()) }
 }
 
-/// The ids of those who have answered for the same cluster as `line`.
+/// Returns the ids of the servers that answered and belong to the same cluster as `line`.
 fn answered<'r>(rows: &'r [Row], line: &'r MembersLine) -> impl Iterator<Item = NodeId> + 'r {
     let lines = rows.iter().filter_map(|row| row.members.as_ref());
     lines.filter(move |other| other.cluster == line.cluster).map(|other| other.id)
 }
 
-/// The addresses of members that nobody was asked for: those of a member that has answered
-/// elsewhere, as behind mapped ports, are no news.
+/// Returns the addresses of members not yet queried. Skips members that answered at another
+/// address, as with mapped ports.
 fn unasked(rows: &[Row]) -> Vec<String> {
     let mut addresses: Vec<String> = Vec::new();
     for line in rows.iter().filter_map(|row| row.members.as_ref()) {
@@ -169,8 +169,8 @@ fn unasked(rows: &[Row]) -> Vec<String> {
     addresses
 }
 
-/// Says of silent servers which member each is, or that it is none any more: members have changed,
-/// all that there are have answered, and it is not among them.
+/// Identifies the silent servers. One counts as removed if the membership has changed, all current
+/// members have answered, and it is not among them.
 fn explain_silence(rows: &mut [Row]) {
     let lines: Vec<MembersLine> = rows.iter().filter_map(|row| row.members.clone()).collect();
     let is_complete = |line: &MembersLine| {
@@ -189,7 +189,7 @@ fn explain_silence(rows: &mut [Row]) {
     }
 }
 
-/// Whether servers answer, and none of them knows a leader.
+/// Whether some servers answered and none of them reports a leader.
 fn nobody_leads(rows: &[Row]) -> bool {
     let lines = rows.iter().filter_map(|row| match &row.said {
         Said::Status(line) => Some(line),
@@ -203,7 +203,7 @@ fn nobody_leads(rows: &[Row]) -> bool {
 /// fit into `columns_max` is left out, the least important first.
 fn table(rows: &[Row], columns_max: Option<usize>) -> String {
     let parsed: Vec<_> = rows.iter().map(|row| (row.server.as_str(), row.pairs())).collect();
-    // Those of a server that answers come first, in its order.
+    // Take the column order from the most complete row.
     let longest = parsed.iter().max_by_key(|(_, pairs)| pairs.len());
     let longest = longest.map_or(&[][..], |(_, pairs)| pairs);
     let mut names: Vec<&str> = Vec::new();
@@ -252,7 +252,7 @@ fn table(rows: &[Row], columns_max: Option<usize>) -> String {
 /// Between two columns.
 const GAP: &str = "  ";
 
-/// The same for programs; what is a number stays one.
+/// Formats the rows as JSON, with numeric values as numbers.
 fn json(rows: &[Row]) -> String {
     let objects = rows.iter().map(|row| {
         let mut object = Map::new();

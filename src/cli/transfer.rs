@@ -1,4 +1,4 @@
-//! `kvorum transfer`: asks the leader to hand its office over, and watches until it has.
+//! `kvorum transfer`: starts a leadership transfer and waits for it to complete.
 
 use std::fmt;
 use std::io::{self, Write as _};
@@ -21,7 +21,7 @@ pub(super) struct TransferFlags {
     to: Option<u16>,
 }
 
-/// Who leads, and since which term: what a node says that knows the newest.
+/// A leader and its term, ordered by term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct View {
     term: u64,
@@ -42,7 +42,7 @@ pub(super) fn run(flags: &TransferFlags) -> Result<(), Error> {
         return report(before);
     }
     client.transfer(flags.to.map(NodeId)).map_err(ClientError::Call)?;
-    // When the time is over there may be no time left to be told, too.
+    // Keep the newest view for the error, because the last poll may get no answer.
     let mut newest = before;
     loop {
         let now = view(&flags.client, &client);
@@ -69,13 +69,14 @@ fn report(view: Option<View>) -> Result<(), Error> {
     Ok(view.map_or(Ok(()), |view| writeln!(io::stdout(), "{view}"))?)
 }
 
-/// Asks every server: a single one may be the old leader, which is the last to know.
+/// Returns the newest view among all servers. A single one could be the old leader, with a stale
+/// view.
 fn view(flags: &ClientFlags, client: &Client) -> Option<View> {
     let answers = flags.statuses(client).into_iter();
     answers.filter_map(|(_, answer)| view_of(&answer.ok()?)).max()
 }
 
-/// `None` when the node knows no leader.
+/// Parses a STATUS line; `None` if the node reports no leader.
 fn view_of(status: &str) -> Option<View> {
     let pairs = pairs(status);
     let value = |name| pairs.iter().find(|(this, _)| *this == name).map(|(_, value)| *value);

@@ -1,4 +1,4 @@
-//! `kvorum user`: who may log in, and what for. The same as `ACL` in RESP.
+//! `kvorum user`: manages users and permissions, like `ACL` in RESP.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -65,7 +65,7 @@ pub(super) struct SetFlags {
     rules: Vec<OsString>,
 }
 
-/// All that stands behind the name of a user is a rule, and no rule begins like a flag.
+/// Rejects a flag after the user name, where every argument is a rule. No rule starts with `--`.
 fn rule(word: OsString) -> Result<OsString, String> {
     match word.to_str().filter(|word| word.starts_with("--")) {
         Some(flag) => Err(format!("{flag}: flags stand before the name of the user")),
@@ -108,7 +108,7 @@ fn call(flags: &ClientFlags, words: &[&[u8]]) -> Result<Value, Error> {
     Ok(connected.calls().command(words).map_err(ClientError::Call)?)
 }
 
-/// A line of `ACL LIST` without hashes, which nobody needs to see.
+/// Hides the password hashes in a line of `ACL LIST`.
 fn shown(line: &str) -> String {
     let line = line.strip_prefix("user ").unwrap_or(line);
     let words = line.split(' ').map(|word| if word.starts_with('#') { "#..." } else { word });
@@ -138,7 +138,7 @@ fn rights(flags: &AddFlags) -> Vec<String> {
     let keys = keys.chain(flags.write.iter().map(|pattern| format!("~{pattern}")));
     let mut rules: Vec<String> = keys.collect();
     if !has_patterns {
-        // Messages tell which keys change: only who may read all of them may hear all.
+        // Keyspace notifications reveal key names, so all channels require access to all keys.
         rules.extend(["~*", "&*"].map(Into::into));
     }
     rules.push("+@all".into());

@@ -35,7 +35,7 @@ pub(super) fn run(command: &WalCommand) -> Result<(), Error> {
         WalCommand::Dump { brief: true, directory } => outline(directory, &mut out),
         WalCommand::Verify { directory } => verify(directory, &mut out),
     };
-    // What stands before the damage is printed before the error is.
+    // Print the records before the damage ahead of the error.
     out.flush()?;
     result?;
     Ok(())

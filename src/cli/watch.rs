@@ -1,4 +1,4 @@
-//! `watch`: what happens to keys, as it happens.
+//! `kvorum watch`: streams key changes.
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
@@ -17,8 +17,7 @@ use super::servers::{ClientError, ClientFlags};
 use super::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
 use crate::client::{WatchEvent, WatchFrom};
 
-/// A longer value does not fit into the environment of a command, which has it on its standard
-/// input only.
+/// A longer value does not fit into a command's environment, and is passed only on standard input.
 const VARIABLE_BYTES_MAX: usize = 100_000;
 
 #[derive(Debug, clap::Args)]
@@ -48,7 +47,7 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
     let handler = (!flags.command.is_empty()).then(|| Handler::start(flags)).transpose()?;
     let mut out = BufWriter::new(io::stdout().lock());
     loop {
-        // Lines that come together leave together.
+        // Flush only when no event is ready, to batch the output.
         let next = match watch.wait(Duration::ZERO).map_err(ClientError::Call)? {
             Some(event) => Some(event),
             None => {
@@ -68,7 +67,7 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
 /// An event that is printed or passed to the command.
 enum Change<'a> {
     Key(KeyChange<'a>),
-    /// All keys that there are come next.
+    /// All existing keys follow.
     Reset,
 }
 

@@ -1,7 +1,7 @@
-//! `kvorum demo`: three nodes on this machine, and what happens to them, as it happens.
+//! `kvorum demo`: runs three local nodes and reports cluster events live.
 //!
-//! The nodes are processes of their own, so that killing one is the real thing. They end with the
-//! demo, however it ends: see [`node`].
+//! The nodes are separate processes, so killing one is a real crash. They exit with the demo,
+//! however it ends; see [`node`].
 
 mod node;
 mod story;
@@ -22,13 +22,13 @@ use story::{Seen, Story};
 
 const NODES: u16 = 3;
 
-/// A node that has died starts again after this time: long enough to see what the others do.
+/// The delay before a dead node restarts, long enough to watch the failover.
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 /// How long the nodes may take to stop before they are killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long the first words wait for a leader to name.
+/// How long the introduction waits for a leader.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
@@ -41,7 +41,7 @@ pub(super) struct DemoFlags {
 
 /// Something for the main thread.
 enum Event {
-    /// A node says something else than before; `None`: nothing.
+    /// A node's status changed; `None` if it stopped answering.
     Heard(u16, Option<Seen>),
     /// [`SIGCHLD`], or one that ends the demo: [`SIGHUP`] when its terminal closes.
     Signal(i32),
@@ -52,9 +52,9 @@ struct Demo {
     members: Vec<String>,
     story: Story,
     start: Instant,
-    /// What has happened before the first words, which come when there is a leader to name.
+    /// Event lines held back until the introduction is printed.
     untold: Option<String>,
-    /// Who starts again, and when.
+    /// The time and node id of each pending restart.
     restarts: Vec<(Instant, u16)>,
     events: Receiver<Event>,
 }
@@ -111,8 +111,8 @@ impl Demo {
         }
     }
 
-    /// Waits for an event, or until something is to be done without one (`None`): the first words,
-    /// and then the restart of a node.
+    /// Waits for an event. Returns `None` when a timer fires: first for the introduction, later for
+    /// a restart.
     fn next_event(&self) -> Option<Event> {
         let at = match &self.untold {
             Some(_) => Some(self.start + LEADER_PATIENCE),
@@ -139,7 +139,7 @@ impl Demo {
         Ok(pid)
     }
 
-    /// Tells who has died, and when they will be back.
+    /// Reports the nodes that have exited and schedules their restart.
     fn bury(&mut self) -> Result<(), Error> {
         for id in 1..=NODES {
             let Some(status) = self.node(id).take_exit()? else { continue };
@@ -176,7 +176,8 @@ impl Demo {
         out.flush()
     }
 
-    /// Says, once, who is there and how to talk to them; first to the leader, who takes writes.
+    /// Prints the nodes and example commands, once. The examples use the leader, which accepts
+    /// writes.
     fn introduce(&mut self) -> io::Result<()> {
         let Some(untold) = self.untold.take() else { return Ok(()) };
         let mut out = io::stdout().lock();
@@ -223,7 +224,7 @@ there. Ctrl-C stops everything.\n\n{untold}"
     fn stop(&mut self) {
         let deadline = Instant::now() + STOP_PATIENCE;
         self.nodes.iter().for_each(Node::terminate);
-        // A node that ends is a signal.
+        // Each exit arrives as a SIGCHLD event.
         while self.any_is_left() {
             let left = deadline.saturating_duration_since(Instant::now());
             if self.events.recv_timeout(left).is_err() {
@@ -233,7 +234,8 @@ there. Ctrl-C stops everything.\n\n{untold}"
         self.nodes.iter_mut().for_each(Node::kill);
     }
 
-    /// Whether there is still a process. An error counts as none: all are killed in the end.
+    /// Whether a node is still running. An error counts as false, because all are killed
+    /// afterwards.
     fn any_is_left(&mut self) -> bool {
         let mut exits = self.nodes.iter_mut().map(Node::take_exit);
         exits.all(|exit| exit.is_ok()) && self.nodes.iter().any(|node| node.pid().is_some())

@@ -1,4 +1,4 @@
-//! The nodes of the demo: ports, processes, and how they end with the demo.
+//! The demo's nodes: their ports, processes and cleanup.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -17,13 +17,13 @@ use crate::config::ServeFlags;
 /// Where the first node serves clients, when that port and the next ones are free: easy to type.
 const CLIENT_PORT: u16 = 6381;
 
-/// From the port for clients to that for peers.
+/// The offset from a node's client port to its peer port.
 const PEER_PORTS_ABOVE: u16 = 1000;
 
-/// The same to that for the page.
+/// The offset from a node's client port to its HTTP port.
 const PAGE_PORTS_ABOVE: u16 = 2000;
 
-/// The highest port from which there is room for all.
+/// The highest first port for which all derived ports are valid.
 pub(super) const PORT_MAX: u16 = u16::MAX - PAGE_PORTS_ABOVE - super::NODES + 1;
 
 /// A node of the demo, as its processes come to see it.
@@ -39,7 +39,7 @@ pub(in crate::cli) struct NodeFlags {
 /// Runs a node that ends when the demo does, however that ends.
 pub(in crate::cli) fn run(flags: &NodeFlags) -> Result<(), Error> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
-    // It may have ended before it was asked for.
+    // The parent may have exited before the death signal was set.
     if getppid().map(Pid::as_raw_pid) != Some(flags.parent) {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub(super) struct Node {
     pub client: String,
     /// Its address for peers.
     pub peer: String,
-    /// Its address for browsers.
+    /// Its HTTP address.
     pub page: String,
     /// Where its log lines go.
     pub log: PathBuf,
@@ -85,7 +85,7 @@ pub(super) fn nodes(count: u16, port: Option<u16>, directory: &Path) -> Result<V
     Ok(nodes.collect())
 }
 
-/// For each node the ports for clients, peers and browsers; or one that can not be had, and why.
+/// Returns each node's client, peer and HTTP ports, or the first port that cannot be bound.
 fn ports_from(count: u16, first: u16) -> Result<Vec<[u16; 3]>, (u16, io::Error)> {
     let ports = (first..first + count)
         .map(|client| [client, client + PEER_PORTS_ABOVE, client + PAGE_PORTS_ABOVE]);
@@ -96,7 +96,7 @@ fn ports_from(count: u16, first: u16) -> Result<Vec<[u16; 3]>, (u16, io::Error)>
     Ok(ports)
 }
 
-/// All are bound at once, so that none comes twice.
+/// Returns free ports. All are bound at once, so that they are distinct.
 fn free_ports(count: usize) -> io::Result<Vec<[u16; 3]>> {
     let bind = || TcpListener::bind("127.0.0.1:0");
     let listeners: Vec<TcpListener> = (0..3 * count).map(|_| bind()).collect::<Result<_, _>>()?;
@@ -123,19 +123,19 @@ impl Node {
             }
         }
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // Ctrl-C is for the demo, which then stops its nodes.
+        // A separate process group: Ctrl-C reaches only the demo, which then stops its nodes.
         let child = command.process_group(0).spawn()?;
         let pid = child.id();
         self.process = Some(child);
         Ok(pid)
     }
 
-    /// As it stands in the member list of every node.
+    /// Returns the node's `--member` argument.
     pub(super) fn member(&self) -> String {
         format!("{}={}/{}", self.id, self.client, self.peer)
     }
 
-    /// How its process ended, once.
+    /// Returns the exit status once, after the process has exited.
     pub(super) fn take_exit(&mut self) -> io::Result<Option<ExitStatus>> {
         let Some(process) = &mut self.process else { return Ok(None) };
         let status = process.try_wait()?;
@@ -153,12 +153,12 @@ impl Node {
     /// Asks its process to stop.
     pub(super) fn terminate(&self) {
         if let Some(process) = &self.process {
-            // One that has ended meanwhile needs no signal.
+            // Ignore a process that has already exited.
             let _ = kill_process(Pid::from_child(process), Signal::TERM);
         }
     }
 
-    /// Makes sure that there is no process.
+    /// Kills and reaps the process, if any.
     pub(super) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -166,14 +166,14 @@ impl Node {
         }
     }
 
-    /// The last line of its log: why it ended, if it had the time to say so.
+    /// Returns the last line of the node's log, which usually explains its exit.
     pub(super) fn last_words(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         log.lines().last().unwrap_or("it said nothing").to_owned()
     }
 }
 
-/// In words for a person.
+/// Describes an exit status.
 pub(super) fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (_, Some(9)) => "was killed (signal 9)".to_owned(),
@@ -201,7 +201,7 @@ impl TemporaryDirectory {
 
 impl Drop for TemporaryDirectory {
     fn drop(&mut self) {
-        // What can not be removed is the system's to clean up.
+        // Best effort: leftovers stay in the system's temporary directory.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

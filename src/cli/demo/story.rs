@@ -1,17 +1,17 @@
-//! What happens in the cluster, told in lines for a person. Pure: time is an argument.
+//! Turns status changes into human-readable event lines. There is no I/O, and time is an argument.
 
 use std::time::Duration;
 
-/// What a node says of itself.
+/// A node's reported status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Seen {
     pub role: String,
     pub term: u64,
-    /// The id of the leader that it knows.
+    /// The leader's id, according to this node.
     pub leader: Option<u16>,
 }
 
-/// One node of the story.
+/// The tracked state of one node.
 #[derive(Debug, Default)]
 struct Character {
     pid: u32,
@@ -21,12 +21,12 @@ struct Character {
     was_heard: bool,
 }
 
-/// Remembers what was told, so that each thing is told once.
+/// The last reported cluster state, so that each event is printed once.
 #[derive(Debug)]
 pub(super) struct Story {
     /// Node 1 comes first.
     nodes: Vec<Character>,
-    /// Who leads the newest term, and that term; `None` while nobody does.
+    /// The leader of the newest term, and that term; `None` without a leader.
     leader: Option<(u16, u64)>,
     /// Since when there is no leader, and why.
     leaderless: Option<(Duration, String)>,
@@ -53,7 +53,7 @@ impl Story {
         self.nodes[usize::from(id) - 1].was_heard
     }
 
-    /// Who leads, as far as it was told.
+    /// Returns the last reported leader.
     pub(super) fn leader(&self) -> Option<u16> {
         self.leader.map(|(leader, _)| leader)
     }
@@ -63,7 +63,7 @@ impl Story {
         *self.node(id) = Character { pid, is_running: true, ..Character::default() };
     }
 
-    /// A node's process has ended, in these words.
+    /// Records that a node's process exited as `how` describes, and returns the line to print.
     pub(super) fn ended(
         &mut self,
         now: Duration,
@@ -84,7 +84,7 @@ impl Story {
         }
     }
 
-    /// A node says something else than before, or has stopped answering.
+    /// Records a node's new status, or `None` for no answer, and returns the lines to print.
     pub(super) fn heard(&mut self, now: Duration, id: u16, seen: Option<Seen>) -> Vec<String> {
         let node = self.node(id);
         if !node.is_running || node.seen == seen {
@@ -130,7 +130,7 @@ impl Story {
         Some(format!("node {id} leads in term {term}{since} (to kill it: kill -9 {pid})"))
     }
 
-    /// Tells once when there are too few nodes for a leader, and once when there are enough.
+    /// Returns a line once each time the running nodes drop below a majority.
     pub(super) fn majority(&mut self) -> Option<String> {
         let needed = self.nodes.len() / 2 + 1;
         let running = self.nodes.iter().filter(|node| node.is_running).count();

@@ -1,4 +1,4 @@
-//! Watching one node: what it says of itself, again and again.
+//! Polls the status of one node.
 
 use std::sync::mpsc::Sender;
 use std::thread;
@@ -16,7 +16,7 @@ use crate::client::{Connection, ConnectionError, Reason, Reply};
 /// A node that takes longer to answer is silent.
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// Watches the node at `address` until nobody listens any more, and tells what changes.
+/// Polls the node at `address` and sends its status changes, until the receiver is dropped.
 pub(super) fn watch(id: u16, address: String, events: Sender<Event>) {
     thread::spawn(move || {
         let mut connection = None;
@@ -36,11 +36,10 @@ pub(super) fn watch(id: u16, address: String, events: Sender<Event>) {
     });
 }
 
-/// Nobody is there: the process has ended, which whoever has started it hears first, or does not
-/// listen yet.
+/// The node is unreachable: it does not listen yet, or has exited, which SIGCHLD reports.
 struct Gone;
 
-/// Asks over the connection that there is, or a new one; `None` when there is no answer in time.
+/// Requests the status, reconnecting if necessary. Returns `None` on timeout.
 fn look(connection: &mut Option<Connection>, address: &str) -> Result<Option<Seen>, Gone> {
     let deadline = Instant::now() + PATIENCE;
     let open = connection.take().map_or_else(|| Connection::open(address, deadline), Ok);

@@ -1,5 +1,5 @@
-//! Pairs as other programs write them: in arrays, or as objects over several lines. They are
-//! taken one by one, so that a file may be larger than the memory.
+//! Parses pairs in JSON arrays or multi-line objects. Pairs are streamed, so a file may be larger
+//! than memory.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,20 +13,21 @@ use crate::cli::pair::{PAIR_BYTES_MAX, Pair, no_pair};
 
 /// Why reading has ended early.
 pub(super) enum Stop<E> {
-    /// The input can not be read.
+    /// The input cannot be read.
     Input(io::Error),
-    /// There is something else than a pair.
+    /// The input is not a valid pair.
     NoPair {
-        /// From 1.
+        /// The line number, from 1.
         line: u64,
         /// What is wrong.
         what: String,
     },
-    /// A pair was not taken.
+    /// The callback failed.
     Taker(E),
 }
 
-/// Gives every pair of `input` to `take`, with the line where it ends. `line` is the first one.
+/// Calls `take` with each pair and the line on which it ends. `line` numbers the input's first
+/// line.
 pub(super) fn read<E>(
     input: impl Read,
     line: u64,
@@ -36,7 +37,7 @@ pub(super) fn read<E>(
     let mut json = Deserializer::from_reader(Input { input: BufReader::new(input), place: &place });
     let mut taker = Taker { place: &place, take, refusal: None };
     let stopped = loop {
-        // Nothing but spaces is left, or else the next array or object.
+        // Either only whitespace remains, or another array or object follows.
         match json.end() {
             Ok(()) => return Ok(()),
             Err(error) if error.is_io() => break error,
@@ -56,14 +57,14 @@ pub(super) fn read<E>(
     Err(Stop::NoPair { line, what: no_pair(&stopped) })
 }
 
-/// Where the reader is.
+/// The reader's position.
 struct Place {
     line: Cell<u64>,
-    /// So much may come before the next pair is whole.
+    /// The bytes that may still be read before the current pair must be complete.
     bytes_left: Cell<usize>,
 }
 
-/// Keeps account of what is read.
+/// A reader that counts lines and enforces the size limit of a pair.
 struct Input<'a, R> {
     input: R,
     place: &'a Place,

@@ -1,25 +1,23 @@
-//! Text as editors and shells save it, read as UTF-8: a byte-order mark is taken away, and UTF-16
-//! is decoded, with such a mark or without one.
+//! Converts input to UTF-8: strips a byte-order mark, and decodes UTF-16 with or without one.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
 /// How much is decoded at once.
 const TEXT_BYTES: usize = 8192;
 
-/// Bytes that tell every encoding.
+/// The number of leading bytes needed to detect the encoding.
 const START_BYTES: usize = 4;
 
-/// The text of `input` in UTF-8, as far as its start tells the encoding; other bytes come as they
-/// are.
+/// Returns `input` as UTF-8. Input in an undetected encoding passes through unchanged.
 ///
 /// # Errors
-/// Besides those of `input`, [`ErrorKind::InvalidData`] with the reason: here for UTF-32, and while
-/// reading for UTF-16 that is none.
+/// Errors of `input`, and [`ErrorKind::InvalidData`]: immediately for UTF-32, and during reading
+/// for invalid UTF-16.
 pub(super) fn utf8<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
     let mut start = Vec::with_capacity(START_BYTES);
     input.by_ref().take(START_BYTES as u64).read_to_end(&mut start)?;
     let little: fn([u8; 2]) -> u16 = u16::from_le_bytes;
-    // JSON begins with two characters of ASCII, which tells its encoding without a mark.
+    // JSON starts with two ASCII characters, which reveal the encoding without a byte-order mark.
     let (mark_bytes, unit) = match *start {
         [0xFF, 0xFE, 0, 0]
         | [0, 0, 0xFE, 0xFF]
@@ -53,9 +51,9 @@ struct Utf16<R> {
     input: R,
     unit: fn([u8; 2]) -> u16,
     text: String,
-    /// So much of `text` is read.
+    /// The bytes of `text` already consumed.
     consumed: usize,
-    /// Why there is no more, behind `text`.
+    /// An error to return once `text` is consumed.
     failure: Option<io::Error>,
 }
 
@@ -98,7 +96,7 @@ impl<R: BufRead> BufRead for Utf16<R> {
                 match self.next_char() {
                     Ok(Some(char)) => self.text.push(char),
                     Ok(None) => break,
-                    // What stands before it is good.
+                    // Return the valid text before the error first.
                     Err(error) if !self.text.is_empty() => {
                         self.failure = Some(error);
                         break;

@@ -1,4 +1,4 @@
-//! `kvorum export`: all keys of one moment as JSON lines.
+//! `kvorum export`: a point-in-time copy of all keys as JSON lines.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};

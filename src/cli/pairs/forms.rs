@@ -1,10 +1,10 @@
-//! Names the forms of data that are taken for pairs by mistake, and says how to go on.
+//! Recognizes file formats that are imported by mistake, and suggests a remedy.
 
 use crate::snapshot::MAGIC;
 
 const WANTED: &str = r#"pairs are JSON, {"key":"k","value":"v"}, one a line or in an array"#;
 
-/// What a file that begins with `line`, which is no pair, seems to be.
+/// Guesses a file's format from its first line, which is not a pair, and returns an error message.
 pub(super) fn name(line: &[u8]) -> Option<String> {
     let text = str::from_utf8(line).unwrap_or_default().trim_end();
     let has = |separator: char| text.contains(separator);

@@ -1,4 +1,4 @@
-//! `kvorum import`: pairs from JSON, a line or an array, in the encodings in which people have it.
+//! `kvorum import`: stores pairs from JSON lines or a JSON array, in UTF-8 or UTF-16.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,11 +17,11 @@ use crate::cli::progress::Progress;
 use crate::cli::servers::{ClientError, ClientFlags};
 use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
 
-/// Writes that are on their way at once.
+/// The maximum number of writes in flight.
 const WRITES_UNDER_WAY: usize = 4096;
 
-/// Larger values go one by one: a server that finds one too long closes the connection, and only of
-/// one that is alone on it everything is known then.
+/// Larger values are sent alone. A server closes the connection on an oversized request, which
+/// would leave the outcome of other requests on it unknown.
 const PIPELINED_BYTES_MAX: usize = 1 << 20;
 
 /// A batch is sent when its keys and values have this many bytes, or [`WRITES_UNDER_WAY`] pairs.
@@ -38,18 +38,18 @@ pub(in crate::cli) struct ImportFlags {
 /// Why not all pairs were imported.
 #[derive(Debug)]
 pub(in crate::cli) enum ImportError {
-    /// The file can not be read.
+    /// The file cannot be read.
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// A line is no pair, or the cluster does not take it.
+    /// A line is not a valid pair, or the cluster rejected it.
     Line {
         /// The file.
         path: PathBuf,
-        /// From 1; `None` when the text ends before it has lines.
+        /// The line number, from 1; `None` if it is unknown.
         line: Option<u64>,
         /// What is wrong.
         what: String,
@@ -102,7 +102,7 @@ pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
     Ok(())
 }
 
-/// Passes over what stands before the first pair: the line where it begins, and its first byte.
+/// Skips leading whitespace. Returns the line number and value of the first other byte.
 fn skip_space(input: &mut impl BufRead) -> io::Result<(u64, Option<u8>)> {
     let mut line = 1;
     loop {
@@ -137,7 +137,7 @@ struct Import<'a> {
     path: &'a Path,
     client: &'a Client,
     pipeline: Pipeline,
-    /// Where the pairs that are on their way stand.
+    /// The line number of each pair in flight.
     lines: HashMap<Ticket, u64>,
     /// Pairs with their lines, to be stored in one transaction after those in the pipeline. The
     /// pipeline supports neither expiry times nor databases other than 0.
@@ -153,7 +153,7 @@ impl Import<'_> {
         let (first_line, first) =
             skip_space(&mut input).map_err(|error| self.unreadable(None, error))?;
         if first == Some(b'[') {
-            // It may be one line of any length.
+            // An array may be a single line of any length.
             return self.run_documents(input, first_line);
         }
         let mut line = Vec::new();
@@ -185,7 +185,7 @@ impl Import<'_> {
         self.flush()
     }
 
-    /// The same for arrays, and for objects over several lines.
+    /// Like `run`, for arrays and multi-line objects.
     fn run_documents(&mut self, input: impl io::Read, line: u64) -> Result<(), ImportError> {
         let read = documents::read(input, line, |line, pair| self.store(line, pair));
         match read {
@@ -252,8 +252,8 @@ impl Import<'_> {
         self.progress.at(self.stored, None);
     }
 
-    /// Waits until at most `under_way` pairs are on their way; when one has failed, until none is,
-    /// so that what came before it is stored.
+    /// Waits until at most `under_way` pairs are in flight. After a failure, waits for all, so that
+    /// the earlier pairs are stored.
     fn take_answers(&mut self, under_way: usize) -> Result<(), ImportError> {
         let mut failed: Option<(u64, client::Error)> = None;
         while failed.is_some() || self.pipeline.in_flight() + self.pipeline.ready() > under_way {
@@ -274,7 +274,7 @@ impl Import<'_> {
         }
     }
 
-    /// The input has ended early: by the system, or because its text is none.
+    /// Converts an input error: an I/O failure or invalid text.
     fn unreadable(&mut self, line: Option<u64>, error: io::Error) -> ImportError {
         if error.kind() != ErrorKind::InvalidData {
             return ImportError::File { path: self.path.to_owned(), source: error };
@@ -285,7 +285,7 @@ impl Import<'_> {
         }
     }
 
-    /// Stops at a line when what came before it, and is on its way, is stored.
+    /// Stores all earlier pairs, then returns the error for this line.
     fn stop_at(&mut self, line: u64, what: String) -> ImportError {
         match self.flush() {
             Ok(()) => self.stop(Some(line), what),

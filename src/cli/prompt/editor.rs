@@ -21,17 +21,17 @@ use super::words;
 /// Lines to remember.
 const HISTORY_LINES_MAX: usize = 1000;
 
-/// A person at a terminal.
+/// The interactive line editor.
 pub(super) struct LineEditor {
     editor: Editor<Assistant, FileHistory>,
     /// `None` where no history can be kept: the prompt works without one.
     history: Option<PathBuf>,
 }
 
-/// What a person has entered.
+/// The result of reading a line.
 pub(super) enum Entered {
     Line(String),
-    /// Ctrl-C: what stood there is not meant.
+    /// Ctrl-C: the line is discarded.
     Nothing,
     /// Ctrl-D, or the terminal is gone.
     End,
@@ -48,7 +48,7 @@ impl LineEditor {
         editor.set_helper(Some(Assistant { style, voters: Vec::new() }));
         let history = history_file();
         if let Some(history) = &history {
-            // An unreadable history is none.
+            // Ignore an unreadable history file.
             let _ = editor.load_history(history);
         }
         Ok(LineEditor { editor, history })
@@ -74,14 +74,14 @@ impl LineEditor {
         }
     }
 
-    /// Adds the line to the history at once, so that no end of this process loses it. One with a
-    /// password is not for any file.
+    /// Appends the line to the history file immediately, so that a crash does not lose it. `AUTH`
+    /// lines are never saved, because they contain a password.
     fn remember(&mut self, line: &str) {
         let verb = line.split_whitespace().next();
         if verb.is_none_or(|verb| verb.eq_ignore_ascii_case("AUTH")) {
             return;
         }
-        // A line that is not remembered is no reason to disturb anybody.
+        // History errors are not worth reporting.
         let is_new = self.editor.add_history_entry(line).unwrap_or(false);
         if let (true, Some(history)) = (is_new, &self.history) {
             let _ = self.editor.append_history(history);
@@ -89,8 +89,8 @@ impl LineEditor {
     }
 }
 
-/// `$XDG_STATE_HOME/kvorum/history`, or the default place of state; made if it is missing. Values
-/// may be secrets: nobody else reads it. `None` when that cannot be had.
+/// Returns `$XDG_STATE_HOME/kvorum/history` or its default, creating it if necessary; `None` on
+/// failure. Only the owner can read it, because values may be secrets.
 fn history_file() -> Option<PathBuf> {
     // A relative path there is to be ignored: XDG Base Directory Specification, "Basics".
     let given = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
@@ -102,7 +102,7 @@ fn history_file() -> Option<PathBuf> {
     opened.ok().map(|_| path)
 }
 
-/// What the editor asks while somebody types.
+/// Provides completion, hints and highlighting to the editor.
 struct Assistant {
     style: Style,
     voters: Vec<NodeId>,

@@ -1,8 +1,8 @@
-//! The server that the prompt talks to, and how it comes to another one.
+//! The prompt's connection and failover.
 //!
-//! It stays with one server, so that what is asked of a certain node is asked of that node, until
-//! the node says that another leads, or answers no more. A write whose outcome is open is never
-//! sent again.
+//! The prompt stays with one server, so that node-specific commands reach that node, until the
+//! server redirects to the leader or stops answering. A write with an unknown outcome is never
+//! retried.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -16,11 +16,11 @@ use crate::client::route::{Course, End, EndReason, Heard, Kind, NodeIndex, ReadF
 use crate::client::route::{Router, Verdict};
 use crate::client::{self, Connection, ConnectionError, Login, Reason, Reply};
 
-/// How long a server may take to accept a connection, or to show that it is still there.
+/// The timeout for connecting and for a liveness check.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A person thinks for longer than some servers live: a connection that was not used for so long
-/// is tried before a request, whose outcome would be open, is trusted to it.
+/// A connection that was idle for this long is pinged before use. The server may have died
+/// meanwhile, which would leave a write's outcome unknown.
 const IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// A cluster, through one connection at a time.
@@ -35,11 +35,11 @@ pub(super) struct Link {
     write_quorum: Option<Quorum>,
     read_quorum: Option<Quorum>,
     voters: Vec<NodeId>,
-    /// What went wrong last, in words.
+    /// A description of the last failure.
     trouble: String,
-    /// How a server has refused the login, if that is what went wrong last.
+    /// The login error, if that was the last failure.
     refused: Option<(ErrorCode, String)>,
-    /// What the user should hear of a change of servers.
+    /// A pending notice about a change of server.
     news: Option<String>,
 }
 
@@ -51,9 +51,9 @@ struct Open {
 
 /// Why a server has not answered.
 enum Missed {
-    /// It could not be reached, or is of another cluster: it was sent nothing.
+    /// The server was unreachable or belongs to another cluster. No request was sent.
     Unreachable(client::Failure),
-    /// The connection broke, or there was no time left.
+    /// The connection broke or timed out.
     Lost(ConnectionError),
 }
 
@@ -73,10 +73,10 @@ impl fmt::Display for Failure {
 }
 
 impl Link {
-    /// A link that is not connected yet.
+    /// Creates an unconnected link.
     ///
     /// # Errors
-    /// There is no password, or a file of TLS can not be used.
+    /// The password is missing, or a TLS file is unusable.
     pub(super) fn new(flags: &ClientFlags) -> Result<Link, ClientError> {
         Ok(Link {
             router: Router::new(flags.servers().iter().map(String::as_str), rand::random()),
@@ -103,15 +103,15 @@ impl Link {
         &self.voters
     }
 
-    /// What has changed since the last time, for a person.
+    /// Takes the pending notice about a change of server.
     pub(super) fn take_news(&mut self) -> Option<String> {
         self.news.take()
     }
 
-    /// Asks the server, and others where it cannot answer, for as long as there is time.
+    /// Sends a request, failing over to other servers until the timeout.
     ///
     /// # Errors
-    /// Nobody has answered, or the answer is a refusal.
+    /// No server answered, or the request was rejected.
     pub(super) fn ask(&mut self, request: &Request<'_>) -> Result<Reply, Failure> {
         if let Request::Auth { user, password } = request {
             let [user, password] = [user, password.0].map(String::from_utf8_lossy);
@@ -121,13 +121,13 @@ impl Link {
         let (kind, level) = match request {
             Request::Write(_) => (Kind::Write { may_repeat: false }, self.write_quorum),
             Request::Read(_) => (Kind::Read(ReadFrom::Leader), self.read_quorum),
-            // The next leader would hand the office on.
+            // A retry would make the new leader transfer leadership again.
             Request::Transfer { to: None } | Request::ChangeMembers { .. } => {
                 (Kind::Write { may_repeat: false }, None)
             }
             _ => (Kind::Read(ReadFrom::Leader), None),
         };
-        // The router prefers whom it takes for the leader: here that is the server we stay with.
+        // The router prefers the leader, so mark the current server as the leader to stay with it.
         if let Some(node) = self.at {
             self.router.leads(node);
         }
@@ -153,7 +153,7 @@ impl Link {
         }
     }
 
-    /// Goes on as another user, at this server and all others.
+    /// Switches to another user on all servers. Keeps the current user if authentication fails.
     fn log_in(&mut self, login: Login) -> Result<Reply, Failure> {
         let other = self.home.as_user(login);
         let before = std::mem::replace(&mut self.home, other);
@@ -165,7 +165,7 @@ impl Link {
         answer
     }
 
-    /// What the answer of a server comes to; `None`: go on.
+    /// Evaluates an attempt. Returns the final result, or `None` to retry.
     fn judge(
         &mut self,
         course: &mut Course,
@@ -231,7 +231,7 @@ impl Link {
         self.learn_members(deadline);
     }
 
-    /// Learns of the servers that nobody has named. Whoever does not tell is not asked again.
+    /// Discovers the other members. A failure is ignored and not retried.
     fn learn_members(&mut self, deadline: Instant) {
         let Some(open) = &mut self.open else { return };
         let now = Instant::now();
@@ -296,7 +296,7 @@ impl Link {
 }
 
 impl Open {
-    /// Whether the server is still there, as far as it has to be tried.
+    /// Whether the connection is alive. Pings the server only if the connection was idle.
     fn is_alive(&mut self, deadline: Instant) -> bool {
         let head = RequestHead::default();
         self.used_at.elapsed() < IDLE_MAX

@@ -1,11 +1,10 @@
-//! `kvorum cli`: the verbs of the text protocol at a prompt, or line by line from a pipe.
+//! `kvorum cli`: text protocol commands at an interactive prompt, or line by line from a pipe.
 //!
-//! Lines are read and replies are written as `protocol/SPEC.md` section 7 has them; what travels
-//! is the binary protocol, so that it is known of every failure whether a write may have been
-//! applied.
+//! Input and output follow section 7 of `protocol/SPEC.md`. The wire protocol is the binary one, so
+//! that every failure shows whether a write may have been applied.
 //!
-//! Reading order: `link`, the server that is talked to; `quotes`, the keys with spaces; `table`,
-//! the commands that the text protocol does not have; `words` and `style`; `editor`, the person.
+//! Reading order: `link` (the connection), `quotes` (keys with spaces), `table` (Redis commands
+//! that the text protocol lacks), `words` and `style`, then `editor` (interactive input).
 
 mod editor;
 mod link;
@@ -28,7 +27,7 @@ use link::Link;
 use quotes::Quoted;
 use style::Style;
 
-/// The least that is asked of standard input at once.
+/// The minimum read size for standard input.
 const READ_BYTES: usize = 64 << 10;
 
 #[derive(Debug, clap::Args)]
@@ -51,16 +50,16 @@ pub(super) fn run(flags: &PromptFlags) -> Result<(), Error> {
     if prompt.failed == 0 { Ok(()) } else { Err(Error::Failed(prompt.failed)) }
 }
 
-/// What is done with lines.
+/// Executes input lines.
 struct Prompt {
     link: Link,
-    /// Of standard error, where the news are told.
+    /// The style of standard error, where notices are printed.
     style: Style,
     /// How many requests have failed.
     failed: u64,
 }
 
-/// What a line comes to.
+/// The result of one input line.
 enum Told {
     /// A reply in the text protocol, with its line end.
     Reply(Vec<u8>),
@@ -69,7 +68,7 @@ enum Told {
 }
 
 impl Prompt {
-    /// A person at a terminal, until they go.
+    /// Runs the interactive prompt until the user quits.
     fn talk(&mut self) -> Result<(), Error> {
         let style = Style::of(true);
         let mut editor = LineEditor::new(style).map_err(terminal)?;
@@ -100,7 +99,7 @@ impl Prompt {
         }
     }
 
-    /// A value that would do something to the terminal is escaped.
+    /// Executes an interactive line, and escapes control characters in the reply.
     fn line_of_a_person(&mut self, line: &str) -> Told {
         let line = format!("{}\n", line.trim_end_matches('\n'));
         let parsed = text::parse(line.as_bytes(), 0, &Limits::MAX);
@@ -117,7 +116,7 @@ impl Prompt {
 
     /// Lines from a pipe or a file: one reply line for each.
     fn read_lines(&mut self) -> Result<(), Error> {
-        // Without any server every single line would take its time to fail.
+        // Fail early, or every line would wait for its own timeout.
         if let Err(failure) = self.link.ask(&Request::Ping) {
             return Err(Error::NotConnected(failure.to_string()));
         }
@@ -159,14 +158,14 @@ impl Prompt {
             }
         }
         if length > 0 {
-            // Whoever wrote it may have died in the middle of the value.
+            // The producer may have died in the middle of the value.
             self.failed += 1;
             writeln!(out, "ERROR BAD_REQUEST the last line has no line end: it was not sent")?;
         }
         Ok(())
     }
 
-    /// Answers a line as it was typed, which the text protocol takes for `line`.
+    /// Executes the raw line `typed`. `line` is its parse in the text protocol.
     fn answer(&mut self, typed: &[u8], line: Result<Line<'_>, LineError<'_>>) -> Told {
         let (mut reply, mut scratch) = (Vec::new(), Vec::new());
         let quoted = Quoted::read(typed);
@@ -196,7 +195,7 @@ impl Prompt {
             Err(error) => text::encode_line_error(&mut reply, &error),
         }
         if let Some(news) = self.link.take_news() {
-            // With standard error gone there is nobody left to tell.
+            // Ignore a closed standard error.
             let _ = writeln!(io::stderr(), "{}", self.style.dim(&news));
         }
         if reply.starts_with(b"ERROR ") {
@@ -205,7 +204,7 @@ impl Prompt {
         Told::Reply(reply)
     }
 
-    /// Asks the cluster, and puts what comes of it into `reply`.
+    /// Sends a request and formats its reply or error into `reply`.
     fn ask(&mut self, request: &Request<'_>, printed: Printed, reply: &mut Vec<u8>) {
         match self.link.ask(request) {
             Ok(answer) => print(&answer, printed, reply),
@@ -219,7 +218,7 @@ impl Prompt {
 enum Printed {
     /// As the text protocol does.
     Line(Shape),
-    /// The same of a command on the state.
+    /// As the text protocol does for a data command.
     Call(Shape),
     /// As `table` does.
     Value,
@@ -243,7 +242,7 @@ fn print(answer: &Reply, printed: Printed, reply: &mut Vec<u8>) {
     }
 }
 
-/// What the text protocol can say; `None` for what none of its requests is answered with.
+/// Converts a reply for the text encoder; `None` for replies that the text protocol lacks.
 fn response(reply: &Reply) -> Option<Response<'_>> {
     Some(match reply {
         Reply::Ok => Response::Ok,
@@ -261,7 +260,7 @@ fn response(reply: &Reply) -> Option<Response<'_>> {
     })
 }
 
-/// A reply for a terminal, which obeys to what a value may hold: such a value is escaped.
+/// Escapes a value with control characters or invalid UTF-8, which a terminal might interpret.
 fn harmless(reply: Vec<u8>) -> Vec<u8> {
     let Some(value) = reply.strip_prefix(b"VALUE ").and_then(|rest| rest.strip_suffix(b"\n"))
     else {

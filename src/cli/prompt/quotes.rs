@@ -1,13 +1,14 @@
-//! Lines whose key begins with a quote, as people know them from `redis-cli`: a key with spaces.
+//! Quoted keys, as in `redis-cli`, so that a key can contain spaces.
 //!
-//! `"..."` knows `\n \r \t \a \b \xHH`, and `\` before any other character stands for that;
-//! `'...'` knows `\'` alone. A value in quotes is read in the same way, any other goes to the end
-//! of the line. Every line whose key begins otherwise is one of the text protocol, byte for byte.
+//! Double quotes support the escapes `\n \r \t \a \b \xHH`, and a backslash before any other
+//! character yields that character. Single quotes support only `\'`. A quoted value follows the
+//! same rules, and an unquoted one extends to the end of the line. A line with an unquoted key is
+//! parsed as the text protocol, byte for byte.
 
 use kvorum_protocol::text::{Call, Line, LineError};
 use kvorum_protocol::{Command, DecodeError, Limits, Op, Read, Request};
 
-/// What such a line asks for.
+/// A command with a quoted key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Quoted {
     Get {
@@ -49,7 +50,7 @@ impl Quoted {
         } else if is(b"SET") {
             (set(words), SET)
         } else {
-            // Without words the verb says how it is used.
+            // A known verb with required arguments returns a usage error when given none.
             Call::from_words(verb, &[], &Limits::MAX)?.err()?;
             let words = call(verb, words).unwrap_or_default();
             return Some(Ok(Quoted::Call { verb: verb.to_vec(), words }));
@@ -62,7 +63,7 @@ impl Quoted {
         let (key, value) = match self {
             Quoted::Get { key } | Quoted::Delete { key } => (key, &[][..]),
             Quoted::Set { key, value } => (key, &value[..]),
-            // Its words are checked when they are read.
+            // Its arguments are checked in `line`.
             Quoted::Call { .. } => return Ok(()),
         };
         match Command::new(Op::Set { key, value }).check(&Limits::MAX) {
@@ -72,7 +73,7 @@ impl Quoted {
         }
     }
 
-    /// What the text protocol would have made of it.
+    /// Returns the equivalent text protocol line.
     pub(super) fn line(&self) -> Result<Line<'_>, LineError<'_>> {
         Ok(Line::Request(match self {
             Quoted::Get { key } => Request::Read(Read::Get(key)),
@@ -87,7 +88,7 @@ impl Quoted {
     }
 }
 
-/// The words of a line, of which each may be in quotes; `None` when one of these has no end.
+/// Splits a line into optionally quoted words; `None` if a quote is not closed properly.
 pub(super) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
     while !rest.is_empty() {
@@ -108,7 +109,7 @@ fn starts_quoted(words: &[u8]) -> bool {
     matches!(words.first(), Some(b'"' | b'\''))
 }
 
-/// The word in quotes that is all there is.
+/// Parses a single non-empty quoted word with nothing after it.
 fn alone(words: &[u8]) -> Option<Vec<u8>> {
     let (word, rest) = take(words)?;
     (rest.trim_ascii().is_empty() && !word.is_empty()).then_some(word)
@@ -123,7 +124,7 @@ fn set(words: &[u8]) -> Option<Quoted> {
     Some(Quoted::Set { key, value: value(rest)? })
 }
 
-/// A value in quotes, or all that is there.
+/// Parses a quoted value, or else takes the rest of the line.
 fn value(rest: &[u8]) -> Option<Vec<u8>> {
     match rest.trim_ascii_start() {
         words if starts_quoted(words) => {
@@ -134,7 +135,7 @@ fn value(rest: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// What stands behind another verb. `SETEX` and `CAS` have a word between key and value.
+/// Parses the arguments of any other verb. `SETEX` and `CAS` have a word between key and value.
 fn call(verb: &[u8], behind: &[u8]) -> Option<Vec<Vec<u8>>> {
     if ![&b"SETEX"[..], b"CAS"].iter().any(|name| verb.eq_ignore_ascii_case(name)) {
         return words(behind);
@@ -145,7 +146,7 @@ fn call(verb: &[u8], behind: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(vec![key, word.to_vec(), value(&rest[1..])?])
 }
 
-/// The word in quotes that `words` begins with, and what is behind it; `None` when it has no end.
+/// Parses the leading quoted word and returns it with the rest; `None` if it is unterminated.
 fn take(words: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (quote, mut rest) = words.split_first()?;
     let mut word = Vec::new();

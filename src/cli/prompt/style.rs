@@ -1,4 +1,4 @@
-//! Colours, where there is a terminal to show them and nobody minds (<https://no-color.org>).
+//! Colours, used only on a terminal and without `NO_COLOR` (<https://no-color.org>).
 
 use std::borrow::Cow;
 use std::env;
@@ -10,20 +10,20 @@ const YELLOW: &str = "\x1b[33m";
 const CYAN: &str = "\x1b[36m";
 const PLAIN: &str = "\x1b[0m";
 
-/// Whether and how text is painted.
+/// Whether output is coloured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Style {
     has_colours: bool,
 }
 
 impl Style {
-    /// The style of an output that is a terminal, or is none.
+    /// Returns the style for an output stream.
     pub(super) fn of(is_terminal: bool) -> Style {
         let refused = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Style { has_colours: is_terminal && !refused }
     }
 
-    /// What stands behind the things that matter.
+    /// Dims secondary text.
     pub(super) fn dim<'t>(&self, text: &'t str) -> Cow<'t, str> {
         self.paint(DIM, text)
     }
@@ -32,7 +32,7 @@ impl Style {
         self.paint(CYAN, text)
     }
 
-    /// A reply line of the text protocol, of which the first word says how it went.
+    /// Colours the first word of a reply line according to its status.
     pub(super) fn reply<'t>(&self, line: &'t str) -> Cow<'t, str> {
         let (word, rest) = line.split_at(line.find(' ').unwrap_or(line.len()));
         let colour = match word {

@@ -1,5 +1,5 @@
-//! Commands of the table (`docs/redis.md`) at the prompt: the words of a line as redis-cli reads
-//! them, and what is answered on one line.
+//! Redis commands (`docs/redis.md`) at the prompt: parsed as by redis-cli, with each reply printed
+//! on one line.
 
 use std::fmt::{self, Write as _};
 
@@ -11,8 +11,8 @@ use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 use super::quotes;
 use crate::client::Value;
 
-/// The request of a line, which is put together in `scratch`. `None` when its first word is no
-/// command; an error in words when its quotes have no end.
+/// Encodes a line as a request in `scratch`. Returns `None` for an unknown command, and an error
+/// for an unterminated quote.
 pub(super) fn request<'s>(
     line: &[u8],
     scratch: &'s mut Vec<u8>,
@@ -32,7 +32,7 @@ pub(super) fn request<'s>(
     }))
 }
 
-/// Appends the line that shows what a command has answered.
+/// Appends a command's reply as one line.
 pub(super) fn show(value: &Value, out: &mut Vec<u8>) {
     let response = match value {
         Value::Bytes(value) => Response::Value { version: LogIndex(0), value },
@@ -50,7 +50,7 @@ pub(super) fn show(value: &Value, out: &mut Vec<u8>) {
     text::encode(out, Shape::Done, &response);
 }
 
-/// A space and then each element.
+/// Displays each element of a collection, preceded by a space.
 struct Elements<'a>(&'a Value);
 
 impl fmt::Display for Elements<'_> {
@@ -67,7 +67,7 @@ impl fmt::Display for Elements<'_> {
     }
 }
 
-/// Text in quotes, which the prompt reads back as it was.
+/// Displays one element. Strings are quoted so that the prompt can parse them back.
 struct Element<'a>(&'a Value);
 
 impl fmt::Display for Element<'_> {

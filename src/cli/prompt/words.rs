@@ -1,4 +1,4 @@
-//! The verbs as the prompt explains them: help, completion and hints.
+//! Help, completion and hints for the prompt's commands.
 
 use kvorum_protocol::NodeId;
 use kvorum_protocol::resp::data_commands;
@@ -6,7 +6,7 @@ use kvorum_protocol::resp::data_commands;
 /// One verb of the text protocol.
 struct Verb {
     name: &'static str,
-    /// What stands behind the name; empty for nothing.
+    /// The argument syntax; empty if there are no arguments.
     arguments: &'static str,
     meaning: &'static str,
 }
@@ -54,7 +54,7 @@ const VERBS: [Verb; 22] = [
 
 const QUORUMS: [&str; 4] = ["w=majority", "w=all", "r=majority", "r=1"];
 
-/// All verbs, one a line, for a person.
+/// Returns the help text, one verb per line.
 pub(super) fn help() -> String {
     let line = |verb: &Verb| {
         let usage = format!("{} {}", verb.name, verb.arguments);
@@ -66,7 +66,7 @@ pub(super) fn help() -> String {
              A key with spaces stands in quotes: SET \"my key\" \"my value\"\n"
 }
 
-/// What the word that ends `line` may become: where it begins, and the candidates.
+/// Completes the last word of `line`. Returns its start offset and the candidates.
 pub(super) fn complete(line: &str, voters: &[NodeId]) -> (usize, Vec<String>) {
     let start = line.rfind(' ').map_or(0, |space| space + 1);
     let word = &line[start..];
@@ -95,7 +95,7 @@ pub(super) fn complete(line: &str, voters: &[NodeId]) -> (usize, Vec<String>) {
     (start, candidates.into_iter().filter(|candidate| begins(candidate)).collect())
 }
 
-/// The arguments that are still to come behind a line that ends in a space.
+/// Returns the remaining arguments for a line that ends in a space.
 pub(super) fn hint(line: &str) -> Option<String> {
     let mut typed = line.strip_suffix(' ')?.split(' ');
     let name = typed.next()?;

@@ -1,5 +1,5 @@
-//! `kvorum restore`: a data directory for a new cluster, from a backup or from what a stopped node
-//! has left.
+//! `kvorum restore`: creates a data directory for a new cluster from a backup or from a stopped
+//! node's directory.
 
 mod stopped;
 mod target;
@@ -75,26 +75,26 @@ fn learner(text: &str) -> Result<Member, String> {
 /// Why nothing was restored.
 #[derive(Debug)]
 pub(super) enum RestoreError {
-    /// The list of members is none, or the node is not in it.
+    /// The member list is invalid, or does not include this node.
     Members(String),
-    /// The directory holds something.
+    /// The target directory is not empty.
     NotEmpty(PathBuf),
-    /// The directory holds what a restore has made before it was killed, and nothing else.
+    /// The target directory holds only the leftovers of an interrupted restore.
     Interrupted(PathBuf),
-    /// The directory can not be made or looked at.
+    /// The target directory cannot be created or read.
     Directory {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// The directory can not be used.
+    /// The directory cannot be used.
     Disk(DiskError),
-    /// The directory that is to be restored is in use.
+    /// The source directory is in use by a running node.
     Running(PathBuf),
-    /// There is no entry in the directory that is to be restored.
+    /// The source directory has no log entries.
     Nothing {
-        /// Which.
+        /// The directory.
         path: PathBuf,
         /// What was found.
         notes: Vec<String>,
@@ -167,7 +167,7 @@ impl fmt::Display for RestoreError {
     }
 }
 
-/// What is restored, and where it ends.
+/// The source's identity and log position.
 struct Origin {
     cluster: ClusterId,
     /// The last entry of the source.
@@ -225,7 +225,7 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
     })
 }
 
-/// Fills the directory with the snapshot that `write` makes, and a log that goes on behind it.
+/// Writes the snapshot with `write`, then a log that continues after it.
 fn restore(
     flags: &RestoreFlags,
     members: &MemberList,
@@ -234,7 +234,7 @@ fn restore(
     write: impl FnOnce(Arc<dyn Disk>, ClusterId) -> Result<SnapshotInfo, SnapshotError>,
 ) -> Result<(), Error> {
     let cluster = cluster(origin, members);
-    // The data first: a directory with a log and without its snapshot would begin empty.
+    // Snapshot first: a node with a log but no snapshot would start empty.
     write(target.disk(), cluster)?;
     begin_log(flags, target.disk(), cluster, origin.end)?;
     target.keep();
@@ -262,8 +262,8 @@ fn begin_log(
     let identity = Identity::random(NodeId(flags.id), Some(cluster));
     let config = WalConfig { snapshot_index: end.index, ..WalConfig::new(identity) };
     let (mut log, _) = wal::open(disk, config, &mut ())?;
-    // The log says that it goes on behind the snapshot: should that be damaged one day, nobody
-    // takes the rest for the whole. And no term comes again that the snapshot knows.
+    // The log records that it continues after the snapshot, so that it is not mistaken for the
+    // whole history if the snapshot is damaged. It also stores the term, so that no term is reused.
     log.stage(Lsn(1), &Record::TermVote { term: end.term, voted_for: None });
     log.stage(Lsn(2), &Record::Install { end });
     log.write()?;
@@ -272,7 +272,7 @@ fn begin_log(
     Ok(())
 }
 
-/// The list that the new cluster begins with.
+/// Returns the new cluster's initial member list.
 fn members(flags: &RestoreFlags) -> Result<MemberList, RestoreError> {
     let wrong = |what: String| RestoreError::Members(what);
     let id = NodeId(flags.id);
@@ -288,8 +288,8 @@ fn members(flags: &RestoreFlags) -> Result<MemberList, RestoreError> {
     }
 }
 
-/// One that no node has yet, and that all nodes get which are restored from the same source with
-/// the same list. A cluster of one shares it with nobody.
+/// Returns a new cluster id. It is the same on all nodes restored from the same source with the
+/// same member list, and random for a single node.
 fn cluster(origin: &Origin, members: &MemberList) -> ClusterId {
     if members.members().len() == 1 {
         return ClusterId(rand::random());

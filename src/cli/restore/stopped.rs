@@ -1,5 +1,5 @@
-//! The directory of a stopped node as the source of a new cluster: for when nobody else is left, or
-//! a lone node's log is damaged. It is read and never changed.
+//! Restores from a stopped node's directory, for when no other node is left or a single node's log
+//! is damaged. The directory is only read.
 
 use std::io::{self, Write as _};
 use std::num::NonZero;
@@ -20,20 +20,20 @@ use crate::disk::{Disk, DiskError, FileDisk};
 use crate::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 
-/// What a stopped node had.
+/// The state salvaged from a stopped node.
 pub(super) struct Stopped {
     directory: PathBuf,
     cluster: ClusterId,
     remains: Remains,
-    /// What is not sound, or not certain; a line each.
+    /// Warnings about damaged or uncertain data, one line each.
     notes: Vec<String>,
     /// Keeps the node from starting meanwhile.
     _disk: FileDisk,
 }
 
 impl Stopped {
-    /// Reads the newest sound snapshot and the log behind it, as far as they are sound. The
-    /// entries at the `skipped` indexes are not applied.
+    /// Reads the newest valid snapshot and the log after it, up to the first damage. The entries at
+    /// the `skipped` indexes are not applied.
     pub(super) fn read(
         directory: &Path,
         members: &MemberList,
@@ -94,7 +94,7 @@ impl Stopped {
         Ok(Stopped { directory: directory.to_owned(), cluster, remains, notes, _disk: disk })
     }
 
-    /// Says what is in it and what is missing.
+    /// Prints what was recovered and what is missing.
     pub(super) fn tell(&self) -> io::Result<()> {
         let (mut out, path) = (io::stdout().lock(), self.directory.display());
         let Remains { head, state, .. } = &self.remains;
@@ -124,7 +124,7 @@ impl Stopped {
     }
 }
 
-/// The newest snapshot that is sound.
+/// Loads the newest valid snapshot.
 fn load_newest(
     disk: &dyn Disk,
     cluster: Option<ClusterId>,
@@ -155,7 +155,7 @@ fn note_damage(salvaged: &Salvaged, notes: &mut Vec<String>) {
     }
 }
 
-/// Builds the state, and says how far it is when that takes long.
+/// Replays the log into the state and reports progress.
 struct Replay {
     recovery: Recovery,
     progress: Progress,

@@ -1,5 +1,5 @@
-//! The directory that a restore fills: locked before anything is made in it, and as it was before
-//! when the restore fails.
+//! The target directory of a restore. It is locked before anything is written, and rolled back if
+//! the restore fails.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -12,13 +12,13 @@ use super::RestoreError;
 use crate::disk::{Contents, Disk, DiskFile, FileDisk, ReadFile};
 use crate::snapshot;
 
-/// A data directory that this process has for itself. Dropped before [`keep`](Target::keep), it
-/// takes everything back that was made by way of its [`disk`](Target::disk), and nothing else.
+/// An exclusively locked data directory. If it is dropped before [`keep`](Target::keep), it removes
+/// the files created through its [`disk`](Target::disk), and no others.
 pub(super) struct Target {
     disk: Arc<Recorded>,
-    /// The directories that are made, outermost last.
+    /// The directories that this restore created, outermost last.
     made: Vec<PathBuf>,
-    /// Whether the file of the lock is this process's, too.
+    /// Whether this restore created the lock file.
     makes_lock: bool,
     is_kept: bool,
 }
@@ -26,7 +26,7 @@ pub(super) struct Target {
 impl Target {
     /// Locks a directory that is missing or empty, and makes it if it is missing.
     pub(super) fn lock(path: &Path) -> Result<Target, RestoreError> {
-        // Nothing is put into a directory that is somebody's.
+        // Check first, so that no lock file is created in a directory that holds data.
         refuse_used(path)?;
         Target::lock_unused(path)
     }
@@ -40,7 +40,7 @@ impl Target {
             remove_empty(&made);
             RestoreError::Disk(error)
         })?;
-        // A node may have come, and gone, between the look and the lock.
+        // A node may have used the directory between the check and the lock.
         let names = disk.list().map_err(|source| failed(path, source))?;
         if names.iter().any(|name| name != FileDisk::LOCK_NAME && !is_of_volume(name)) {
             return Err(RestoreError::NotEmpty(path.to_owned()));
@@ -49,7 +49,7 @@ impl Target {
         Ok(Target { disk, made, makes_lock, is_kept: false })
     }
 
-    /// To be written to.
+    /// Returns the disk to write to.
     pub(super) fn disk(&self) -> Arc<dyn Disk> {
         Arc::<Recorded>::clone(&self.disk)
     }
@@ -66,7 +66,7 @@ impl Drop for Target {
             return;
         }
         let mut names = std::mem::take(&mut *self.disk.names());
-        // The last one: until then nobody else comes.
+        // Remove the lock file last, to keep other processes out until then.
         let lock = self.makes_lock.then(|| FileDisk::LOCK_NAME.to_owned());
         names.remove(FileDisk::LOCK_NAME);
         for name in names.into_iter().chain(lock) {
@@ -84,7 +84,7 @@ impl Drop for Target {
 
 fn remove_empty(directories: &[PathBuf]) {
     for directory in directories {
-        // One that holds something by now is not this process's alone.
+        // This fails, as intended, if another process has put files there.
         let _ = fs::remove_dir(directory);
     }
 }
@@ -93,16 +93,15 @@ fn failed(path: &Path, source: io::Error) -> RestoreError {
     RestoreError::Directory { path: path.to_owned(), source }
 }
 
-/// Whether a file system, or the system around it, makes files of this name by itself, so that a
-/// volume on which nobody has stored anything has them: `lost+found`, the files of quotas, and
-/// hidden ones such as `.nfs0001`, `.snapshot` and `.Trash-0`. No file of a node is called so.
+/// Whether a fresh volume may contain this name: `lost+found`, quota files, and hidden files such
+/// as `.nfs0001`, `.snapshot` and `.Trash-0`. A node uses none of these names.
 fn is_of_volume(name: &str) -> bool {
     name.starts_with('.')
         || ["lost+found", "aquota.user", "aquota.group", "quota.user", "quota.group"]
             .contains(&name)
 }
 
-/// A directory that is there must be empty, but for what its volume came with.
+/// Fails unless the directory is missing or empty, ignoring the volume's own files.
 fn refuse_used(path: &Path) -> Result<(), RestoreError> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -112,11 +111,11 @@ fn refuse_used(path: &Path) -> Result<(), RestoreError> {
     let names: io::Result<Vec<_>> = entries.map(|entry| Ok(entry?.file_name())).collect();
     let mut names = names.map_err(|source| failed(path, source))?;
     names.retain(|name| !name.to_str().is_some_and(is_of_volume));
-    // A node that could not start there has left its lock.
+    // A node that failed to start may have left its lock file.
     if names.iter().all(|name| name == FileDisk::LOCK_NAME) {
         return Ok(());
     }
-    // The snapshot comes first: until there is an identity, and a log, it is no node's directory.
+    // A restore writes the snapshot first, so a snapshot without identity or log is its leftover.
     let is_lock = |name: &OsString| name == FileDisk::LOCK_NAME;
     let is_snapshot = |name: &OsString| name.to_str().is_some_and(snapshot::is_named);
     let is_remains = names.iter().any(is_lock)
@@ -125,12 +124,12 @@ fn refuse_used(path: &Path) -> Result<(), RestoreError> {
     if !is_remains {
         return Err(RestoreError::NotEmpty(path.to_owned()));
     }
-    // Unless it goes on.
+    // This fails if that restore is still running.
     FileDisk::open(path, true).map_err(RestoreError::Disk)?;
     Err(RestoreError::Interrupted(path.to_owned()))
 }
 
-/// A disk that remembers what was made on it.
+/// A disk that records the names of the files created on it.
 struct Recorded {
     disk: FileDisk,
     names: Mutex<BTreeSet<String>>,
@@ -141,7 +140,7 @@ impl Recorded {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Also when making it fails: it may be there in part.
+    /// Records a name before the file is created, because a failure may leave a partial file.
     fn record(&self, name: &str) {
         self.names().insert(name.to_owned());
     }

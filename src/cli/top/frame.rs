@@ -1,4 +1,4 @@
-//! One frame: two samples as lines of text.
+//! Renders two samples as one frame of text.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,18 +7,18 @@ use kvorum_protocol::text::Escaped;
 
 use super::sample::{Said, Sample};
 
-/// What there is room for.
+/// The size of the screen.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     pub columns: usize,
     pub rows: usize,
 }
 
-/// How wide the left one of two lists is.
+/// The width of the command list, which is left of the key list.
 const COMMANDS_COLUMNS: usize = 40;
 
-/// The lines of a frame, each without its end: members first, then the commands and the keys that
-/// are asked for most, beside each other.
+/// Returns a frame's lines, without line endings: the members, then the hottest commands and keys
+/// side by side.
 pub fn draw(before: &Sample, now: &Sample, size: Size) -> Vec<String> {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let mut lines = members(before, now, seconds);
@@ -42,10 +42,10 @@ pub fn draw(before: &Sample, now: &Sample, size: Size) -> Vec<String> {
     shown.map(|line| line.trim_end().chars().take(size.columns).collect()).collect()
 }
 
-/// How much a counter has grown in a second.
+/// Returns a counter's growth per second.
 #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 fn rate(before: u64, now: u64, seconds: f64) -> u64 {
-    // It begins again when a node does.
+    // A counter resets when its node restarts.
     (now.saturating_sub(before) as f64 / seconds).round() as u64
 }
 
@@ -86,7 +86,7 @@ fn members(before: &Sample, now: &Sample, seconds: f64) -> Vec<String> {
     lines
 }
 
-/// The commands of all members, those that come most often first.
+/// Returns the command rates summed over all members, highest first.
 fn commands(before: &Sample, now: &Sample, seconds: f64) -> Vec<(String, u64)> {
     let mut rates: BTreeMap<&str, u64> = BTreeMap::new();
     for member in &now.members {
@@ -101,7 +101,7 @@ fn commands(before: &Sample, now: &Sample, seconds: f64) -> Vec<(String, u64)> {
     hottest(rates.into_iter().map(|(name, rate)| (name.to_owned(), rate)))
 }
 
-/// The keys of all members.
+/// Returns the key rates summed over all members, highest first.
 fn hot_keys(now: &Sample) -> Vec<(String, u64)> {
     let mut rates: BTreeMap<(u8, &[u8]), u64> = BTreeMap::new();
     for (database, key, rate) in now.said().flat_map(|said| said.hot_keys.iter().flatten()) {

@@ -1,5 +1,5 @@
-//! `kvorum top`: what the members do now. `sample` asks them, `frame` puts the answers on a screen,
-//! and `screen` is the terminal.
+//! `kvorum top`: live load of the members. `sample` queries them, `frame` renders the results, and
+//! `screen` controls the terminal.
 
 mod frame;
 mod sample;
@@ -23,7 +23,7 @@ use screen::Screen;
 /// How often members are asked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What one frame is that nobody looks at on a terminal.
+/// The frame size for plain text output.
 const PLAIN_SIZE: Size = Size { columns: usize::MAX, rows: 40 };
 
 #[derive(Debug, clap::Args)]
@@ -37,18 +37,18 @@ pub(super) struct TopFlags {
 
 /// What happens while the screen is shown.
 enum Event {
-    /// There are new answers.
+    /// The previous sample and a new one.
     Sampled(Box<[Sample; 2]>),
     /// A key was pressed.
     Key(u8),
-    /// Somebody asks the program to end, or its terminal is gone.
+    /// A terminating signal arrived, or the terminal closed.
     End,
 }
 
 pub(super) fn run(flags: &TopFlags) -> Result<(), Error> {
     let client = flags.client.client_of_any()?;
     let servers = members(&client).unwrap_or_else(|| flags.client.servers());
-    // Rates are differences.
+    // Rates need two samples.
     let first = Sample::take(&client, &servers);
     if let Some(error) = first.failure() {
         return Err(ClientError::Call(error.clone()).into());
@@ -63,7 +63,7 @@ pub(super) fn run(flags: &TopFlags) -> Result<(), Error> {
         return Ok(out.flush()?);
     }
     let (sender, events) = channel();
-    // Before the terminal is changed: whatever ends the program puts it back.
+    // Catch signals before changing the terminal, so that it is always restored.
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(Error::Terminal)?;
     let screen = Screen::open().map_err(Error::Terminal)?;
     let told = sender.clone();
@@ -91,12 +91,12 @@ pub(super) fn run(flags: &TopFlags) -> Result<(), Error> {
     Ok(())
 }
 
-/// Asks the members each second, until nobody listens.
+/// Samples the members each second, until the receiver is dropped.
 fn ask(client: &Client, mut servers: Vec<String>, mut before: Sample, events: &Sender<Event>) {
     loop {
         pause_until(before.at + INTERVAL);
         let now = Sample::take(client, &servers);
-        // While nobody answers, those that were there are asked again.
+        // While no server answers, keep the previous list.
         if now.failure().is_none() {
             servers = members(client).unwrap_or(servers);
         }

@@ -1,4 +1,4 @@
-//! What the members tell of themselves at one moment.
+//! One sample of the members' statistics.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -30,8 +30,8 @@ pub struct Said {
     pub status: BTreeMap<String, String>,
     /// INFO, with the counters of its commands.
     pub info: BTreeMap<String, String>,
-    /// The keys that it serves most: the number of the database, the key, and how often a second.
-    /// `None`: the user may see how busy it is, and not with which keys.
+    /// The hottest keys, as database, key and requests per second. `None` if the user may see the
+    /// load but not the keys.
     pub hot_keys: Option<Vec<(u8, Vec<u8>, u64)>>,
 }
 
@@ -44,12 +44,12 @@ impl Sample {
         Sample { at, members: members.collect() }
     }
 
-    /// The answers that have come.
+    /// Returns the successful answers.
     pub fn said(&self) -> impl Iterator<Item = &Said> {
         self.members.iter().filter_map(|member| member.said.as_ref().ok())
     }
 
-    /// Why nobody has answered, if that is so.
+    /// Returns an error if no member answered.
     pub fn failure(&self) -> Option<&Error> {
         match self.said().next() {
             Some(_) => None,
@@ -58,7 +58,7 @@ impl Sample {
     }
 }
 
-/// Where the members are; `None` when no server can tell.
+/// Returns the members' client addresses; `None` if no server answers.
 pub fn members(client: &Client) -> Option<Vec<String>> {
     let line = client.members().ok()?;
     Some(line.members.members().iter().map(|member| member.client.clone()).collect())

@@ -1,4 +1,4 @@
-//! The terminal: keys come one by one, and everything is as it was when the program ends.
+//! The terminal in unbuffered full-screen mode, restored on exit.
 
 use std::io::{self, Read as _, Write as _};
 
@@ -6,27 +6,27 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwins
 
 use super::frame::Size;
 
-/// The other screen of the terminal, without a cursor; and back (xterm, "Alternate Screen Buffer").
+/// Enter and leave xterm's alternate screen buffer, with the cursor hidden.
 const OPEN: &str = "\x1b[?1049h\x1b[?25l";
 const CLOSE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// What is assumed of a terminal that does not tell its size.
+/// The size assumed for a terminal that reports none.
 const SIZE_DEFAULT: Size = Size { columns: 80, rows: 24 };
 
-/// Puts the terminal back when it is dropped.
+/// Restores the terminal when dropped.
 pub struct Screen {
     before: Termios,
 }
 
 impl Screen {
-    /// Takes the terminal.
+    /// Switches the terminal to full-screen mode.
     ///
     /// # Errors
-    /// It is none, or gone.
+    /// Standard input is not a terminal, or the terminal has closed.
     pub fn open() -> io::Result<Screen> {
         let before = tcgetattr(io::stdin())?;
         let mut modes = before.clone();
-        // Keys at once, unseen; also Ctrl-C, which would end the program under the screen.
+        // No line buffering or echo. Ctrl-C becomes a key, so that it cannot skip the cleanup.
         modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
         tcsetattr(io::stdin(), OptionalActions::Flush, &modes)?;
         let screen = Screen { before };
@@ -34,7 +34,7 @@ impl Screen {
         Ok(screen)
     }
 
-    /// How much it shows now.
+    /// Returns the terminal's current size.
     pub fn size(&self) -> Size {
         match tcgetwinsize(io::stdout()) {
             Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
@@ -49,14 +49,14 @@ impl Screen {
     /// # Errors
     /// The terminal is gone.
     pub fn show(&self, lines: &[String]) -> io::Result<()> {
-        // Over what is there, and not on an empty screen, which would flicker.
+        // Overwrite instead of clearing first, which would flicker.
         write(&format!("\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\r\n")))
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // A terminal that is gone needs nothing.
+        // Ignore errors: a closed terminal needs no restoring.
         let _ = write(CLOSE);
         let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.before);
     }
@@ -68,7 +68,7 @@ fn write(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Hands on each key, and at the end `None`, as long as `take` wants more.
+/// Calls `take` with each key until it returns false, and with `None` at the end of input.
 pub fn read_keys(take: impl Fn(Option<u8>) -> bool) {
     let mut key = [0];
     while let Ok(1) = io::stdin().read(&mut key) {
