@@ -1,6 +1,6 @@
-//! The batch: the unit of the replicated log. The leader of a term encodes the entries that it
-//! admits in one turn once; the same bytes go to its own log, to every peer, and into their logs,
-//! and each place checks the same checksum.
+//! The batch, the unit of the replicated log. The leader encodes the entries of one event loop
+//! iteration once. The same bytes go to its own log, to every peer and into their logs, and each
+//! step verifies the same checksum.
 //!
 //! ```text
 //!  0     4        8       12      16            24     32            40         44       48
@@ -10,11 +10,11 @@
 //! entry: u32 length, then that many bytes of one `crate::command`
 //! ```
 //!
-//! Little-endian. `crc` is the CRC-32 (IEEE 802.3) of everything behind it; `length` counts the
-//! whole batch. `prev_crc` is the `crc` of the batch before, so that two logs that agree on one
-//! batch agree on all before it (Raft paper, log matching), and a stale batch in a recycled
-//! segment can not pass for the next one. `memory` is a [`MemoryLimit`], and 0 before cluster
-//! version 4.
+//! Little-endian. `crc` is the CRC-32 (IEEE 802.3) of everything after it; `length` counts the
+//! whole batch. `prev_crc` is the `crc` of the previous batch, so two logs that agree on one batch
+//! agree on all earlier ones (Raft paper, log matching), and a stale batch in a recycled segment
+//! cannot be mistaken for the next one. `memory` is a [`MemoryLimit`], and 0 before cluster version
+//! 4.
 
 mod memory_limit;
 
@@ -32,7 +32,7 @@ pub const BATCH_HEADER_BYTES: usize = 48;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"KVB1");
 
-/// A sealed batch: whole, with a good checksum, and with nothing in it that `apply` could not
+/// A sealed batch: complete, with a valid checksum, and with only commands that `apply` can
 /// execute. Cloning shares the bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
@@ -64,11 +64,10 @@ impl BatchHeader {
         LogIndex(self.first_index.0 + u64::from(self.count) - 1)
     }
 
-    /// Reads the fixed fields alone, to see whether the batch is of interest. Nothing vouches for
-    /// them before [`check`] has seen the whole.
+    /// Decodes only the header. Its fields are unverified until [`check`] accepts the whole batch.
     ///
     /// # Errors
-    /// These are no fields of any batch.
+    /// The header is truncated or invalid.
     pub fn peek(bytes: &[u8]) -> Result<BatchHeader, DecodeError> {
         let head = bytes.first_chunk::<BATCH_HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
         if u32_at(head, 8) != MAGIC {
@@ -101,10 +100,10 @@ fn u64_at(head: &[u8; BATCH_HEADER_BYTES], at: usize) -> u64 {
 }
 
 impl Batch {
-    /// Checks and takes over an encoded batch.
+    /// Validates an encoded batch and takes ownership of it.
     ///
     /// # Errors
-    /// Wrong lengths, checksum, magic, or an entry that is no command.
+    /// An invalid length, checksum, magic number or entry.
     pub fn decode(bytes: Bytes) -> Result<Batch, DecodeError> {
         let header = check(&bytes)?;
         Ok(Batch { bytes, header })
@@ -137,10 +136,10 @@ impl Batch {
     }
 }
 
-/// Checks one encoded batch in place, as recovery does with a mapped file.
+/// Validates one encoded batch in place, as recovery does with a mapped file.
 ///
 /// # Errors
-/// Wrong lengths, checksum, magic, or an entry that is no command.
+/// An invalid length, checksum, magic number or entry.
 pub fn check(bytes: &[u8]) -> Result<BatchHeader, DecodeError> {
     let (head, body) =
         bytes.split_first_chunk::<BATCH_HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
@@ -214,14 +213,14 @@ fn take_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
     rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or(DecodeError::Truncated)
 }
 
-/// Chunks double up to room for three full batches, so a node that writes little takes little.
+/// Chunks double until they fit three full batches, so a node with few writes uses little memory.
 const CHUNK_BYTES_MAX: usize = 7 * BATCH_BYTES_SOFT / 2;
 
-/// The open batch of a leader: takes entries until it is sealed. Batches stand one behind the other
-/// in large chunks: they are kept for a while, and room to grow would be kept with each.
+/// The leader's open batch, which accepts entries until it is sealed. Batches are packed into large
+/// chunks: they stay in memory for a while, and separate buffers would each retain spare capacity.
 #[derive(Debug)]
 pub struct BatchBuilder {
-    /// Empty, or a header's room followed by whole entries.
+    /// Empty, or space for a header followed by whole entries.
     bytes: BytesMut,
     /// Size of the chunk that `bytes` is the rest of.
     chunk_bytes: usize,
@@ -308,7 +307,7 @@ impl BatchBuilder {
         }
         let mut bytes = self.bytes.split();
         if self.bytes.capacity() < bytes.len() {
-            // The next one is likely to be as large, and would have to move.
+            // The next batch is probably as large, and would have to move to a new chunk.
             self.bytes = BytesMut::new();
         }
         let length = u32::try_from(bytes.len()).expect("bounded by BATCH_BYTES_MAX");

@@ -1,5 +1,5 @@
-//! The binary protocol: length-prefixed, checksummed frames with a request id. The normative text
-//! for writers of clients is `protocol/SPEC.md`; this module is its reference implementation.
+//! The binary protocol: length-prefixed, checksummed frames with a request id. `protocol/SPEC.md`
+//! is the specification, and this module is its reference implementation.
 //!
 //! ```text
 //! preface   89 'K' 'V' 'O' 'R' 'M' version 0A            both sides send it once, first
@@ -19,15 +19,13 @@
 //!           +---------+------------+--------+------+----------+---------+---------+-----+
 //! ```
 //!
-//! Little-endian. `length` counts what follows it, the checksum included. `crc` is the CRC-32
-//! (IEEE 802.3) of every byte of the frame before it, `length` included, so that no single
-//! flipped bit passes for another frame. The operation of a write is byte for byte a
-//! [`crate::command`].
+//! Little-endian. `length` counts the bytes after it, including the checksum. `crc` is the CRC-32
+//! (IEEE 802.3) of all preceding bytes of the frame, including `length`, so every single-bit error
+//! is detected. The operation of a write is byte for byte a [`crate::command`].
 //!
-//! What is wrong with a frame comes in two kinds. A [`FrameError`] means that it is not known
-//! where the next frame begins, or that nothing in this one can be believed: the connection ends.
-//! A sound frame that asks for something impossible is decoded with its id and a [`DecodeError`]
-//! in place of the request: it is answered, and the connection goes on.
+//! There are two kinds of error. After a [`FrameError`], the frame boundary or the whole frame is
+//! unreliable, and the connection is closed. An intact frame with an invalid request is decoded to
+//! its id and a [`DecodeError`]: the server replies with an error and keeps the connection open.
 
 mod request;
 mod response;
@@ -45,26 +43,26 @@ pub use response::{
 /// The version of the frames that this crate reads and writes.
 pub const VERSION: u8 = 1;
 
-/// What both sides send before anything else. The first byte is neither an ASCII letter nor `*`,
-/// which tells this protocol from text and RESP; the last one shows a transport that rewrites line
-/// ends.
+/// The first bytes that each side sends. The first byte is neither an ASCII letter nor `*`, which
+/// distinguishes this protocol from text and RESP. The last byte detects a transport that rewrites
+/// line endings.
 pub const PREFACE: [u8; 8] = [0x89, b'K', b'V', b'O', b'R', b'M', VERSION, 0x0A];
 
-/// The request id that no request may use: a response that carries it concerns the connection as
-/// a whole, and is the last one before the server closes it.
+/// A reserved request id. A response with this id applies to the whole connection, and is the last
+/// one before the server closes it.
 pub const CONNECTION_ID: u32 = u32::MAX;
 
 const LENGTH_BYTES: usize = 4;
 const CRC_BYTES: usize = 4;
 const VERSION_AT: usize = 6;
 
-/// Why the first bytes of a connection are not a preface that this crate can go on from.
+/// Why the first bytes of a connection are not a supported preface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrefaceError {
-    /// Something else is speaking: close the connection.
+    /// The peer uses another protocol; close the connection.
     NotKvorum,
-    /// A kvorum of another version. A server answers with its own [`PREFACE`], so that the client
-    /// learns what is spoken here, and closes.
+    /// The peer uses another protocol version. A server replies with its own [`PREFACE`], so that
+    /// the client can report the version, and closes the connection.
     Version(u8),
 }
 
@@ -82,15 +80,15 @@ impl fmt::Display for PrefaceError {
 
 impl std::error::Error for PrefaceError {}
 
-/// Checks the preface at the start of a connection and returns how many bytes it has; `None`
-/// when `input` is only a beginning of one.
+/// Checks the preface at the start of a connection and returns its length, or `None` if it is
+/// incomplete.
 ///
 /// # Errors
-/// At the first byte that is not a preface's, without waiting for the rest.
+/// Fails at the first mismatching byte, without waiting for the rest.
 pub fn decode_preface(input: &[u8]) -> Result<Option<usize>, PrefaceError> {
     let wrong = input.iter().zip(PREFACE).position(|(theirs, ours)| *theirs != ours);
     match wrong {
-        // The version is judged last: other bytes behind it may mean another protocol.
+        // Check the version last: a mismatch after it means another protocol.
         Some(VERSION_AT) => match input.get(VERSION_AT + 1) {
             None => Ok(None),
             Some(0x0A) => Err(PrefaceError::Version(input[VERSION_AT])),
@@ -101,29 +99,29 @@ pub fn decode_preface(input: &[u8]) -> Result<Option<usize>, PrefaceError> {
     }
 }
 
-/// Why a stream of frames cannot be read on: the connection must be closed. A server may say so
-/// in a last response with [`CONNECTION_ID`] and [`FrameError::code`].
+/// A fatal framing error: the connection must be closed. A server may report it in a final response
+/// with [`CONNECTION_ID`] and [`FrameError::code`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
     /// The length is below that of the smallest frame.
     TooShort(u32),
     /// The length is over the limit.
     TooLong {
-        /// What the frame says of itself, in bytes.
+        /// The declared length, in bytes.
         length: u32,
         /// The most that is accepted, in bytes.
         limit: usize,
     },
-    /// The frame was damaged on the way; not even its id can be believed.
+    /// The frame is corrupt, so its id is unreliable too.
     Checksum,
     /// A request carries [`CONNECTION_ID`].
     ReservedId,
-    /// A response that is whole, but not one that this version knows. Only a client meets it.
+    /// An intact response that this version cannot decode. Occurs only in clients.
     Response(DecodeError),
 }
 
 impl FrameError {
-    /// The code with which a server takes leave.
+    /// Returns the error code that a server sends before it closes the connection.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -156,8 +154,8 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// Takes the frame at the start of `input` without its checksum; `None` when there is more to
-/// come. The bounds are for the length field, which is judged before anything waits for it.
+/// Returns the frame at the start of `input` without its checksum, or `None` if it is incomplete.
+/// The length field is checked against the bounds before waiting for the body.
 #[inline]
 fn take_frame(
     input: &[u8],
@@ -186,8 +184,8 @@ fn take_frame(
     Ok(Some(covered))
 }
 
-/// How many bytes the frame at the start of `input` has in all, or the least that is needed to
-/// know. The length is as the peer claims it: it has not been compared with any limit.
+/// Returns the total length of the frame at the start of `input`, or the number of bytes needed to
+/// determine it. The length comes from the peer and is not checked against any limit.
 #[must_use]
 pub fn frame_bytes(input: &[u8]) -> usize {
     match input.first_chunk::<LENGTH_BYTES>() {

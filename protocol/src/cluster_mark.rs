@@ -1,9 +1,8 @@
-//! How a client tells its cluster from every other one.
+//! Lets a client distinguish its cluster from other clusters.
 //!
-//! The id of a cluster is a digest of the member list that it began with, so two that began with
-//! the same list share it. What they never share are data directories: each has an incarnation,
-//! drawn at random when it was first used, and the members know each other's. The line that answers
-//! MEMBERS names them:
+//! A cluster id is a digest of the initial member list, so two clusters bootstrapped from the same
+//! list share it. They never share data directories: each directory gets a random incarnation on
+//! first use, and the members know each other's. The MEMBERS reply lists them:
 //!
 //! ```text
 //! id=2 member=1=... cluster=0123456789abcdef incarnations=1:00c0ffee00c0ffee,2:0123456789abcdef
@@ -15,33 +14,31 @@ use std::fmt;
 use crate::error::DecodeError;
 use crate::types::{ClusterId, NodeId};
 
-/// What tells a cluster from others, as far as the one who holds this knows it. Prints as the pairs
-/// of the line.
+/// The known identity of a cluster. Displays as the corresponding pairs of the MEMBERS reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMark {
-    /// Which cluster it is.
+    /// The cluster id.
     pub cluster: ClusterId,
     /// The incarnations of its members' data directories; none from an old server.
     pub incarnations: BTreeMap<NodeId, u64>,
 }
 
-/// What two marks say of each other.
+/// The result of comparing two marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kinship {
-    /// They are of one cluster.
+    /// Both identify the same cluster.
     Same,
-    /// They are of two.
+    /// They identify different clusters.
     Other,
-    /// They have nothing in common yet, as the members of a cluster that is just starting: it will
-    /// show.
+    /// They have no member in common yet, as can happen while a cluster bootstraps.
     Unknown,
 }
 
 impl ClusterMark {
-    /// Reads it from a line that answers MEMBERS.
+    /// Parses a mark from a MEMBERS reply.
     ///
     /// # Errors
-    /// [`DecodeError::Invalid`] when the line names no cluster, or a pair is wrong.
+    /// [`DecodeError::Invalid`] if the line has no cluster id or an invalid pair.
     pub fn parse(line: &str) -> Result<ClusterMark, DecodeError> {
         let (mut cluster, mut incarnations) = (None, BTreeMap::new());
         for pair in line.split(' ') {
@@ -61,8 +58,8 @@ impl ClusterMark {
         Ok(ClusterMark { cluster, incarnations })
     }
 
-    /// Whether the other mark is of the same cluster. One data directory in common proves it:
-    /// a learner may have come back with another.
+    /// Checks whether `other` identifies the same cluster. One shared incarnation is enough,
+    /// because a learner may have rejoined with a new data directory.
     #[must_use]
     pub fn compare(&self, other: &ClusterMark) -> Kinship {
         if self.cluster != other.cluster {
@@ -82,7 +79,7 @@ impl ClusterMark {
         kinship
     }
 
-    /// Adds what a server of the same cluster knows.
+    /// Merges the incarnations reported by a server of the same cluster.
     pub fn learn(&mut self, other: &ClusterMark) {
         self.incarnations.extend(&other.incarnations);
     }

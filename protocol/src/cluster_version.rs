@@ -1,22 +1,22 @@
-//! What the members of a cluster compute.
+//! Cluster versions, which gate changes to the state machine.
 //!
-//! All nodes execute the same entries of the log, and must come to the same state. So whatever a
-//! new release adds to the commands, or changes in what one does, holds from a *cluster version*
-//! on: an entry of the log raises it, when all members run a release that knows it.
+//! All nodes apply the same log entries and must reach the same state. A new or changed command
+//! therefore takes effect only from a given *cluster version* on. A log entry raises the version
+//! once all members run a release that supports it.
 
-/// That of releases which say nothing of it: values, sessions and members.
+/// The version of releases that do not report one: values, sessions and membership.
 pub const OLDEST: u16 = 1;
 
-/// Commands with their arguments, transactions, deadlines, databases.
+/// Adds commands with arguments, transactions, expiry and databases.
 pub const COMMANDS: u16 = 2;
 
-/// Scripts count the loops of the interpreter as steps, `redis.acl_check_cmd` asks the user's
-/// rights, and a `BITFIELD` that changes nothing leaves the version of its key.
+/// Scripts count interpreter loops as steps, `redis.acl_check_cmd` checks the user's permissions,
+/// and a `BITFIELD` that changes nothing keeps its key's version.
 pub const COUNTED_LOOPS: u16 = 3;
 
 /// Hardens scripts, leases and memory admission, and adds replicated settings. The table in
 /// `docs/operations.md` lists the changes.
 pub const HARDENED: u16 = 4;
 
-/// The highest one that this release computes.
+/// The highest version that this release supports.
 pub const NEWEST: u16 = HARDENED;

@@ -1,4 +1,4 @@
-//! The write commands: what stands in the log, and in the body of a binary write request.
+//! Write commands, as encoded in the log and in the body of a binary write request.
 //!
 //! ```text
 //!  0        1       2            4                                   (little-endian)
@@ -21,11 +21,10 @@
 //! RAISE      0x21  0                 u16 cluster version, u128 secret of the hash of keys
 //! ```
 //!
-//! Those from 0x0a to 0x0c, and RAISE, stand in no log before cluster version 2
-//! ([`crate::cluster_version`]).
+//! Opcodes 0x0a to 0x0c and RAISE require cluster version 2 ([`crate::cluster_version`]).
 //!
-//! A SET_MANY is one entry and therefore atomic. `(session, sequence)` names a client's write, so
-//! that a retry is recognised. Only the writes of a client's data have them.
+//! A SET_MANY is one entry and therefore atomic. `(session, sequence)` identifies a client's write
+//! so that retries are deduplicated. Only writes of client data carry these fields.
 
 mod call;
 mod effect;
@@ -58,9 +57,9 @@ pub mod opcode {
     pub const OPEN_SESSION: u8 = 0x09;
     /// A command with its arguments.
     pub const CALL: u8 = 0x0a;
-    /// Checks, and commands that take effect together.
+    /// Checks, and commands that execute atomically.
     pub const TRANSACTION: u8 = 0x0b;
-    /// Removes keys that ended or were evicted.
+    /// Removes expired or evicted keys.
     pub const REMOVE: u8 = 0x0c;
     /// Replaces the member list.
     pub const MEMBERSHIP: u8 = 0x20;
@@ -74,7 +73,7 @@ pub const FLAG_SESSION: u8 = 1;
 const HEADER_BYTES: usize = 4;
 const SESSION_BYTES: usize = 16;
 
-/// Names one write of one client session.
+/// Identifies one write of one client session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionSequence {
     /// The session: the index of the entry that opened it.
@@ -83,12 +82,12 @@ pub struct SessionSequence {
     pub sequence: u64,
 }
 
-/// A write: what it does, and who may retry it. Borrows from the buffer that it was read from.
+/// A write operation and its optional session. Borrows from the buffer that it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command<'a> {
     /// Present when the client may retry this write.
     pub session: Option<SessionSequence>,
-    /// What to do.
+    /// The operation.
     pub op: Op<'a>,
 }
 
@@ -115,30 +114,29 @@ pub enum Op<'a> {
     DeleteMany(KeyList<'a>),
     /// Opens a session, named by the index of this entry.
     OpenSession {
-        /// How many writes the client may have under way at once, 1 to [`SESSION_WINDOW_MAX`].
+        /// Maximum writes that the client may have in flight, 1 to [`SESSION_WINDOW_MAX`].
         window: u32,
     },
-    /// Runs a command of the table on the state.
+    /// Executes a command from the command table.
     Call(Call<'a>),
-    /// Runs several, if what they rely on holds.
+    /// Executes several commands atomically if the checks pass.
     Transaction(Transaction<'a>),
-    /// Removes keys whose deadline is over, or that make room for others.
+    /// Removes expired or evicted keys.
     Remove(Removal<'a>),
     /// Replaces the member list; the bytes are a [`crate::MemberList`].
     Membership(&'a [u8]),
-    /// From this entry on, what the members compute is that of a higher
-    /// [cluster version](crate::cluster_version).
+    /// Raises the [cluster version](crate::cluster_version), starting with this entry.
     Raise {
         /// The version.
         version: u16,
-        /// Keys the hash that orders the keys, on all nodes alike. Borrowed, so that the rarest
-        /// operation does not make all others larger.
+        /// The seed of the hash that orders keys, identical on all nodes. Borrowed so that this
+        /// rare variant does not enlarge the enum.
         secret: &'a [u8; 16],
     },
 }
 
 impl<'a> Command<'a> {
-    /// A command that no session covers.
+    /// Creates a command without a session.
     #[must_use]
     pub fn new(op: Op<'a>) -> Command<'a> {
         Command { session: None, op }
@@ -213,7 +211,7 @@ impl<'a> Command<'a> {
     /// Appends the command in the layout above.
     ///
     /// # Panics
-    /// When a key is longer than a `u16` can say; every decoder has checked that before.
+    /// If a key's length exceeds `u16`. Every decoder rejects such keys.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_with(|bytes| out.extend_from_slice(bytes));
@@ -293,7 +291,7 @@ pub(crate) fn set_key(bytes: &[u8]) -> Option<&[u8]> {
     rest.get(start..start + usize::from(u16::from_le_bytes([low, high])))
 }
 
-/// What is wrong with a command that no session can cover, and that names one.
+/// Returns the error for a session on a command that cannot have one.
 #[cold]
 fn no_session_has(opcode: u8) -> DecodeError {
     match opcode {
@@ -312,7 +310,7 @@ fn encode_raise(version: u16, secret: &[u8; 16]) -> [u8; RAISE_BYTES] {
     bytes
 }
 
-/// A version that this release does not compute is an error: it must not go on as if it did.
+/// Rejects an unsupported version, because this release could not apply the entries after it.
 fn decode_raise(rest: &[u8]) -> Result<Op<'_>, DecodeError> {
     let (version, secret) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
     let secret = secret.try_into().map_err(|_| DecodeError::Truncated)?;

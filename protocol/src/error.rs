@@ -1,12 +1,12 @@
-//! What can be wrong with bytes, and what can go wrong with a request.
+//! Decoding errors and request error codes.
 
 use std::fmt;
 
-/// One way in which bytes from the network or the disk are not what they should be. Whoever gets
-/// one closes that connection, or refuses that file; it is never a reason to stop the process.
+/// Malformed bytes from the network or the disk. The caller closes the connection or rejects the
+/// file; the error is never a reason to stop the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The structure ends before its own lengths say it does.
+    /// The input is shorter than its length fields declare.
     Truncated,
     /// Bytes are left over inside a structure of known length.
     TrailingBytes,
@@ -26,7 +26,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The code with which a request is refused that could not be decoded for this reason.
+    /// Returns the error code for a request that fails to decode with this error.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -76,22 +76,22 @@ pub enum ErrorCode {
     TooLarge = 0x12,
     /// No leader is known; try again soon.
     NoLeader = 0x13,
-    /// W or R voters did not answer in time. **A write's outcome is open.**
+    /// W or R voters did not respond in time. **A write's outcome is unknown.**
     QuorumTimeout = 0x14,
-    /// The leader lost its office before the answer. **A write's outcome is open.**
+    /// The node lost leadership before it could reply. **A write's outcome is unknown.**
     LeaderChanged = 0x15,
     /// The node has too much in flight; try again soon.
     Busy = 0x16,
     /// `--memory-max` is reached; deletes still work.
     MemoryLimit = 0x17,
-    /// The log has no room left on its disk; reads still work.
+    /// The log's disk is full; reads still work.
     DiskFull = 0x18,
-    /// The session of the write is over, or never was. This sending was not applied; whether an
-    /// earlier one was, nobody knows any more.
+    /// The write's session has expired or never existed. This attempt was not applied; the outcome
+    /// of earlier attempts is unknown.
     SessionExpired = 0x19,
-    /// The user may not do that; for AUTH: there is no such user, or the password is another one.
+    /// The user lacks permission. For AUTH: unknown user or wrong password.
     Denied = 0x1a,
-    /// Nothing but AUTH is served before a login.
+    /// The connection must authenticate first.
     LoginRequired = 0x1b,
 }
 

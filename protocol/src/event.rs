@@ -1,19 +1,19 @@
-//! What happens to keys, as those hear it who watch them.
+//! Key change events, as delivered to watches.
 
 use crate::types::LogIndex;
 
-/// One thing that an entry of the log did.
+/// One change made by a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event<'a> {
     /// The entry.
     pub version: LogIndex,
-    /// The number that clients give the database.
+    /// The database number, as clients see it.
     pub database: u8,
-    /// What it did there.
+    /// The change.
     pub what: What<'a>,
 }
 
-/// Such a thing, as one is told it who watches the key.
+/// A change to one key, as delivered to a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyChange<'a> {
     /// The entry that did it.
@@ -24,25 +24,25 @@ pub struct KeyChange<'a> {
     pub key: &'a [u8],
     /// Its value; empty unless it was set.
     pub value: &'a [u8],
-    /// Nothing else that this entry did is watched, or all that is was told before.
+    /// Whether this is the entry's last change that matches the watch.
     pub is_last: bool,
 }
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// It was written, or got another deadline.
+    /// The key was written, or its expiry time changed.
     Set,
     /// It was removed.
     Deleted,
-    /// It ended with its deadline.
+    /// The key expired.
     Expired,
-    /// It made room for others.
+    /// The key was evicted.
     Evicted,
 }
 
 impl<'a> KeyChange<'a> {
-    /// What an event says of a key; `None` when it is about all of them.
+    /// Converts an event about one key. Returns `None` for an event about a whole database.
     #[inline]
     #[must_use]
     pub fn new(event: &Event<'a>, is_last: bool) -> Option<KeyChange<'a>> {
@@ -60,7 +60,7 @@ impl<'a> KeyChange<'a> {
 /// What happened in a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What<'a> {
-    /// A key was written, or got another deadline.
+    /// A key was written, or its expiry time changed.
     Set {
         /// The key.
         key: &'a [u8],
@@ -69,16 +69,16 @@ pub enum What<'a> {
     },
     /// A key was removed.
     Deleted(&'a [u8]),
-    /// A key ended with its deadline.
+    /// A key expired.
     Expired(&'a [u8]),
-    /// A key made room for others.
+    /// A key was evicted.
     Evicted(&'a [u8]),
-    /// All keys are others than before: the database was emptied, or exchanged with another one.
+    /// All keys were replaced: the database was flushed or swapped.
     Replaced,
 }
 
 impl<'a> What<'a> {
-    /// The key that it is about, unless it is about all.
+    /// Returns the affected key, or `None` if all keys are affected.
     #[inline]
     #[must_use]
     pub fn key(&self) -> Option<&'a [u8]> {

@@ -1,11 +1,11 @@
-//! What a node tells about itself, in whichever protocol it is asked.
+//! A node's status and statistics, independent of the client protocol.
 
 use crate::types::{ClusterId, LogIndex, NodeId, Quorum, Term};
 
-/// What a node is at the moment.
+/// A node's current Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
-    /// Leads its term.
+    /// The leader of its term.
     Leader,
     /// A voter that follows, or looks for, a leader.
     Follower,
@@ -28,7 +28,7 @@ impl NodeRole {
     }
 }
 
-/// The node's place in the cluster, and how far its log is.
+/// The node's view of the cluster, and its log positions.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterFacts<'a> {
     /// The cluster.
@@ -53,30 +53,30 @@ pub struct ClusterFacts<'a> {
     pub voters: &'a [NodeId],
     /// All learners.
     pub learners: &'a [NodeId],
-    /// The nodes that copy from this one; empty when it does not lead.
+    /// The nodes that replicate from this one; empty unless it is the leader.
     pub replicas: &'a [ReplicaFacts<'a>],
     /// W of connections that did not choose one.
     pub write_quorum: Quorum,
     /// R of connections that did not choose one.
     pub read_quorum: Quorum,
-    /// The promises that the configuration gives up, a word each: `w`, `r`, `fsync`.
+    /// The settings that relax a default guarantee: any of `w`, `r` and `fsync`.
     pub relaxed: &'a [&'a str],
 }
 
 /// The leader, as another node sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderFacts<'a> {
-    /// Who.
+    /// Its node id.
     pub node_id: NodeId,
     /// Its client address, `host:port`.
     pub address: &'a str,
     /// Whether there is a connection to it.
     pub connected: bool,
-    /// Seconds since it was last heard.
+    /// Seconds since its last message.
     pub silent_s: u64,
 }
 
-/// A node that copies from this leader.
+/// A node that replicates from this leader.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaFacts<'a> {
     /// Its client address, `host:port`.
@@ -112,11 +112,11 @@ pub struct ServerFacts<'a> {
     pub connections_max: usize,
     /// `--memory-max`, in bytes.
     pub memory_max: Option<u64>,
-    /// What happens when it is reached, in the words of `maxmemory-policy`.
+    /// The `maxmemory-policy` name.
     pub memory_policy: &'a str,
     /// `--value-bytes-max`.
     pub value_bytes_max: usize,
-    /// Whether the log is still being read; nothing but this is answered before it is.
+    /// Whether the node is still replaying its log. Until then it serves only this status.
     pub loading: bool,
 }
 
@@ -140,9 +140,9 @@ pub struct StatsFacts {
     pub sessions: u64,
     /// Bytes that the store and the buffers use.
     pub used_memory: u64,
-    /// The most that this has been.
+    /// The peak of `used_memory`.
     pub used_memory_peak: u64,
-    /// Bytes of the process in memory.
+    /// Resident set size, in bytes.
     pub resident_memory: u64,
     /// Connections open, of all client protocols.
     pub connected_clients: u64,
@@ -150,33 +150,33 @@ pub struct StatsFacts {
     pub connections_total: u64,
     /// Connections refused over `--connections-max`.
     pub connections_rejected: u64,
-    /// Requests carried out.
+    /// Requests executed.
     pub commands_total: u64,
-    /// How many of them a second, lately.
+    /// The recent rate of requests per second.
     pub commands_per_second: u64,
-    /// Bytes that clients have sent.
+    /// Bytes received from clients.
     pub input_bytes_total: u64,
-    /// Bytes that they were sent.
+    /// Bytes sent to clients.
     pub output_bytes_total: u64,
     /// Reads that found their key.
     pub hits: u64,
     /// Reads that did not.
     pub misses: u64,
-    /// Keys removed because they had ended.
+    /// Keys removed by expiry.
     pub expired: u64,
-    /// Keys that made room for others.
+    /// Keys evicted.
     pub evicted: u64,
-    /// Channels that connections listen to by name.
+    /// Channels with subscribers.
     pub channels: u64,
-    /// Patterns of channels that they listen to.
+    /// Patterns with subscribers.
     pub patterns: u64,
-    /// Shard channels that they listen to.
+    /// Shard channels with subscribers.
     pub shard_channels: u64,
-    /// Connections that are told when keys change which they have read.
+    /// Connections with client-side cache tracking enabled.
     pub tracking_clients: u64,
-    /// Keys that are remembered for them.
+    /// Keys in the tracking table.
     pub tracked_keys: u64,
-    /// Of the node's own snapshots.
+    /// Status of the node's own snapshots.
     pub snapshots: SnapshotFacts,
     /// CPU time in user mode, in microseconds.
     pub cpu_user_us: u64,
@@ -194,6 +194,6 @@ pub struct SnapshotFacts {
     /// When the last one was finished, or the process began if none was since: in seconds since
     /// 1970, by the wall clock.
     pub saved_at_s: u64,
-    /// Whether the last attempt came to nothing.
+    /// Whether the last attempt failed.
     pub has_failed: bool,
 }

@@ -1,9 +1,8 @@
-//! What a command sees of the state, and the one door through which it changes it.
+//! The interface through which commands read and change the state.
 //!
-//! The server's store implements both traits, so that whoever writes a command need not know how
-//! the state keeps its hash, its memory, deadlines and snapshots right. What a command may look at
-//! is the same on every node: keys, log time, its arguments. Only [`Keyspace::chance`] is not, and
-//! only a read may use it.
+//! The server's store implements both traits, so commands need not maintain the state hash, memory
+//! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time
+//! and arguments. The exception is [`Keyspace::chance`], which only reads may use.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -14,16 +13,16 @@ use crate::resp::Arguments;
 use crate::resp::acl::User;
 use crate::types::{LogIndex, LogTimeMs};
 
-/// A database that no client can choose: it has the scripts that were loaded.
+/// The internal database of loaded scripts. Clients cannot select internal databases.
 pub const LIBRARY: u8 = DATABASES;
 
-/// Another one, which has the libraries of functions.
+/// The internal database of function libraries.
 pub const FUNCTIONS: u8 = DATABASES + 1;
 
-/// Another one, which has the leases.
+/// The internal database of leases.
 pub const LEASES: u8 = DATABASES + 2;
 
-/// Another one, which has the users.
+/// The internal database of users.
 pub const USERS: u8 = DATABASES + 3;
 
 /// Holds the replicated settings, from cluster version 4 on.
@@ -32,24 +31,24 @@ pub const SETTINGS: u8 = DATABASES + 4;
 /// The number of databases in a store, including the internal ones.
 pub const PLACES: usize = SETTINGS as usize + 1;
 
-/// A script, and what it is given.
+/// A script invocation.
 #[derive(Clone, Copy, Debug)]
 pub struct Script<'a> {
-    /// The SHA-1 of the source, in hexadecimal: clients call it by that.
+    /// The hexadecimal SHA-1 of the source, by which clients call the script.
     pub name: &'a str,
     /// Its text.
     pub source: &'a [u8],
-    /// `KEYS`, and behind them `ARGV`.
+    /// `KEYS`, followed by `ARGV`.
     pub arguments: Arguments<'a>,
     /// How many of them are keys.
     pub keys: usize,
     /// The source is a library, and `name` one of its functions.
     pub is_function: bool,
-    /// With whose rights it runs; `None`: it may call everything that scripts may.
+    /// The user whose permissions apply. `None` allows every command that scripts may call.
     pub user: Option<&'a User>,
 }
 
-/// What a library of functions says of itself.
+/// The metadata of a function library.
 #[derive(Clone, Debug, Default)]
 pub struct Library {
     /// Its name.
@@ -63,11 +62,11 @@ pub struct Library {
 pub struct Function {
     /// Its name: letters, digits and underscores.
     pub name: String,
-    /// What it is for, if that is said.
+    /// The optional description.
     pub description: Option<Vec<u8>>,
     /// Its flags.
     pub flags: Vec<&'static str>,
-    /// Whether it has not promised to write nothing.
+    /// False if the function is declared read-only.
     pub may_write: bool,
 }
 
@@ -78,20 +77,21 @@ pub struct Found<'a> {
     pub value: &'a [u8],
     /// The entry that last changed it.
     pub version: LogIndex,
-    /// The entry that made it.
+    /// The entry that created it.
     pub created: LogIndex,
-    /// When it ends, if it does.
+    /// Its expiry time, if any.
     pub deadline: Option<LogTimeMs>,
 }
 
-/// A lease that has not ended.
+/// A live lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease<'a> {
-    /// How long it lasts after each renewal, in milliseconds.
+    /// The TTL that each renewal restores, in milliseconds.
     pub ttl_ms: u64,
-    /// How much of that is left.
+    /// The remaining TTL, in milliseconds.
     pub left_ms: u64,
-    /// The entry that has made the key of its lock; 0: it waits, or is not that of a lock.
+    /// The fencing token: the entry that created the lock's key. 0 if the lease is waiting or holds
+    /// no lock.
     pub token: LogIndex,
     /// How many keys belong to it.
     pub keys: usize,
@@ -111,24 +111,24 @@ pub enum LeaseOwner<'a> {
 /// How many keys a database has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
-    /// All.
+    /// All keys.
     pub keys: usize,
-    /// Those with a deadline.
+    /// Keys with an expiry time.
     pub with_deadline: usize,
 }
 
-/// One database at a time, to look at.
+/// Read access to the state, one database at a time.
 pub trait Keyspace {
-    /// Log time: what is due by it does not exist.
+    /// Returns log time. Keys that have expired by this time do not exist.
     fn time(&self) -> LogTimeMs;
 
-    /// The last entry whose changes are seen: of a command that makes some, its own.
+    /// Returns the last entry whose changes are visible. For a write, this is its own entry.
     fn version(&self) -> LogIndex;
 
     /// The [cluster version](crate::cluster_version) in force.
     fn cluster_version(&self) -> u16;
 
-    /// The database whose keys are meant.
+    /// Returns the selected database.
     fn database(&self) -> u8;
 
     /// The same state, seen from another database.
@@ -140,8 +140,8 @@ pub trait Keyspace {
     /// How many keys there are in a database.
     fn count(&self, database: u8) -> KeyCount;
 
-    /// Gives `each` the keys from a cursor on, some `count` of them, and answers the next cursor; 0
-    /// is the first one, and stands behind the last. `None` for the moment when there is no order.
+    /// Calls `each` for about `count` keys from `cursor` on, and returns the next cursor. Cursor 0
+    /// starts and ends a scan. Returns `None` while the keys have no scan order.
     fn scan(
         &self,
         cursor: u64,
@@ -149,8 +149,8 @@ pub trait Keyspace {
         each: &mut dyn FnMut(&[u8], &Found<'_>),
     ) -> Option<u64>;
 
-    /// Gives `each` the keys that begin with `prefix` and come behind `after`, in their order,
-    /// until it breaks.
+    /// Calls `each`, in key order and until it breaks, for the keys that start with `prefix` and
+    /// sort after `after`.
     fn range(
         &self,
         prefix: &[u8],
@@ -158,16 +158,16 @@ pub trait Keyspace {
         each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
     );
 
-    /// Gives `each` all keys, in no order.
+    /// Calls `each` for all keys, in arbitrary order.
     fn each(&self, each: &mut dyn FnMut(&[u8]));
 
-    /// Any key.
+    /// Returns an arbitrary key.
     fn any(&self) -> Option<Cow<'_, [u8]>>;
 
-    /// A random number, another one for each read.
+    /// Returns a random number, which differs for each read.
     fn chance(&self) -> u64;
 
-    /// A lease, if it has not ended.
+    /// Returns a lease, if it is live.
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
         let _ = id;
         None
@@ -196,14 +196,14 @@ pub trait Keyspace {
         reply.extend_from_slice(NO_SCRIPTS);
     }
 
-    /// What a library has. If its code cannot be run, the reason is appended as a neutral reply.
+    /// Returns a library's metadata. If its code fails, appends the error as a neutral reply.
     fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {
         let _ = code;
         reply.extend_from_slice(NO_SCRIPTS);
         None
     }
 
-    /// Whether a source can be run. If not, the reason is appended as a neutral reply.
+    /// Returns whether a script compiles. If not, appends the error as a neutral reply.
     fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
         let _ = source;
         reply.extend_from_slice(NO_SCRIPTS);
@@ -211,16 +211,16 @@ pub trait Keyspace {
     }
 }
 
-/// The same, to change. Every change has the version of the entry that makes it.
+/// Write access to the state. Every change gets the index of its log entry as its version.
 pub trait KeyspaceMut: Keyspace {
-    /// Stores a value, with or without a deadline.
+    /// Stores a value with an optional expiry time.
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>);
 
-    /// Replaces the bytes of a value from `at` on; it grows as far as it must, with zeros in
-    /// between. An absent key counts as an empty value. The deadline stays.
+    /// Overwrites a value from offset `at`, padding it with zeros as needed. A missing key counts
+    /// as an empty value. Keeps the expiry time.
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]);
 
-    /// Gives a key another deadline, or none; false when it does not exist.
+    /// Sets or clears a key's expiry time. Returns false if the key does not exist.
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool;
 
     /// Removes a key; false when it does not exist.
@@ -229,7 +229,7 @@ pub trait KeyspaceMut: Keyspace {
     /// Removes all keys of a database.
     fn flush(&mut self, database: u8);
 
-    /// From now on another database is meant.
+    /// Selects another database.
     fn select(&mut self, database: u8);
 
     /// Exchanges the keys of two databases.
@@ -241,20 +241,19 @@ pub trait KeyspaceMut: Keyspace {
         false
     }
 
-    /// Whether anybody wants what [`notify`](KeyspaceMut::notify) says of this class. That differs
-    /// between nodes: no change and no reply may depend on it.
+    /// Returns whether [`notify`](KeyspaceMut::notify) events of this class have a consumer. The
+    /// result differs between nodes, so no change or reply may depend on it.
     fn is_notified(&self, class: Class) -> bool {
         let _ = class;
         true
     }
 
-    /// Says what was done to a key, in the word of Redis, for those who want to know. It changes
-    /// nothing.
+    /// Emits a keyspace notification under its Redis event name. Does not change the state.
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
         let _ = (class, name, key);
     }
 
-    /// Sends a message to those who listen to a channel, on all nodes. It changes nothing.
+    /// Publishes a message to a channel's subscribers on all nodes. Does not change the state.
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         let _ = (channel, message, is_sharded);
     }
@@ -267,12 +266,12 @@ pub trait KeyspaceMut: Keyspace {
     /// Reports that the [`SETTINGS`] database has changed.
     fn reload_settings(&mut self) {}
 
-    /// Leases, to change; `None` where there are none, as for scripts.
+    /// Returns write access to leases, or `None` where they are unavailable, as in scripts.
     fn leases(&mut self) -> Option<&mut dyn Leases> {
         None
     }
 
-    /// Runs a script, and appends its neutral reply. Answers whether its source could be run.
+    /// Runs a script and appends its neutral reply. Returns whether the source compiled.
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
         let _ = script;
         reply.extend_from_slice(NO_SCRIPTS);
@@ -280,7 +279,7 @@ pub trait KeyspaceMut: Keyspace {
     }
 }
 
-/// Lets `change` work on another database.
+/// Runs `change` with another database selected.
 pub(crate) fn within(
     keys: &mut dyn KeyspaceMut,
     database: u8,
@@ -292,7 +291,7 @@ pub(crate) fn within(
     keys.select(before);
 }
 
-/// Leases: keys belong to them and end together, unless somebody renews the lease.
+/// Write access to leases. A lease's keys expire together unless the lease is renewed.
 pub trait Leases {
     /// Grants a lease, whose id is the index of the entry; `None` when the entry has granted one
     /// before.
@@ -301,11 +300,10 @@ pub trait Leases {
     /// Records the user of a lease that was just granted, in place of `default`.
     fn assign(&mut self, id: LogIndex, user: &[u8]);
 
-    /// Lets a lease last for its whole time to live from now on, and answers that; `None` when it
-    /// has ended.
+    /// Restarts a lease's TTL and returns it, or `None` if the lease has ended.
     fn renew(&mut self, id: LogIndex) -> Option<u64>;
 
-    /// Ends a lease; false when it has ended before.
+    /// Revokes a lease. Returns false if it has already ended.
     fn revoke(&mut self, id: LogIndex) -> bool;
 
     /// Whether `keys` more keys may belong to a lease.
@@ -314,14 +312,14 @@ pub trait Leases {
     /// Returns the lease that holds this key as its lock.
     fn holder(&self, key: &[u8]) -> Option<LogIndex>;
 
-    /// Lets a key belong to a lease until it is changed again; false when it does not exist.
+    /// Attaches a key to a lease until the key's next write. Returns false if the key does not
+    /// exist.
     fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool;
 
-    /// Stores a value under a key that belongs to the lease then: at once if there is no such key
-    /// and nobody waits for it, and else when it is the lease's turn. Answers whether that was at
-    /// once.
+    /// Acquires a lock: stores the value and attaches the key to the lease. If the key exists or
+    /// has waiters, the lease queues instead. Returns whether the lock was acquired immediately.
     fn take(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool;
 }
 
-/// Where there is no interpreter, as in a state that only tests commands.
+/// The reply of a state without an interpreter, as in command tests.
 const NO_SCRIPTS: &[u8] = b"-ERR scripts do not run here\r\n";

@@ -1,9 +1,8 @@
-//! The vocabulary of kvorum: what travels between a client, a node and its peers, and what stands
-//! in the log, as pure functions over bytes. No I/O, no clock, no global state.
+//! kvorum's wire and log formats, as pure functions over bytes: no I/O, clock or global state.
 //!
-//! Reading order: [`types`] and [`limits`]; [`command`], [`membership`] and [`batch`], the log;
-//! [`request`] and [`response`], what a client asks and is told; then the three protocols, each two
-//! pure functions to and from the same request and response: [`binary`], [`text`], `resp`.
+//! Reading order: [`types`] and [`limits`]; [`command`], [`membership`] and [`batch`] for the log;
+//! [`request`] and [`response`]; then the three client protocols, which decode and encode those
+//! same requests and responses: [`binary`], [`text`] and `resp`.
 
 pub mod batch;
 pub mod binary;

@@ -21,17 +21,16 @@ pub const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 64;
 /// The most keys in one GET_MANY, SET_MANY or DELETE_MANY.
 pub const KEYS_PER_REQUEST_MAX: usize = 65_536;
 
-/// The most keys in one read over RESP, which no log has to hold; as Redis.
+/// The most keys in one RESP read, as in Redis. Reads need not fit in a log entry.
 pub const KEYS_PER_READ_MAX: usize = 1 << 20;
 
-/// The most keys in one page of LIST: a node answers it without holding others up.
+/// The most keys in one page of LIST, so that a page does not stall other clients.
 pub const PAGE_KEYS_MAX: usize = 4096;
 
 /// The most bytes of one page of LIST, unless a single key and its value have more.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// How many databases there are, as in Redis without settings. Only 0 is there before cluster
-/// version 2.
+/// The number of databases, as in a default Redis. Only database 0 exists before cluster version 2.
 pub const DATABASES: u8 = 16;
 
 /// The most commands of one transaction: it is one entry of the log, applied at once.
@@ -44,8 +43,8 @@ pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
 /// The most checks of one transaction.
 pub const CHECKS_MAX: usize = 1 << 16;
 
-/// How many scripts that only `EVAL` has brought are kept, as in Redis 7.4: beyond it the oldest
-/// goes. `SCRIPT LOAD` keeps as many as one likes.
+/// The most scripts cached by `EVAL` alone, as in Redis 7.4; beyond it the oldest is evicted.
+/// `SCRIPT LOAD` has no such limit.
 pub const EVALUATED_SCRIPTS_MAX: u64 = 500;
 
 /// The longest script that `EVAL` and `SCRIPT LOAD` cache while the memory is full.
@@ -70,23 +69,22 @@ pub const LONG_COMMAND_MAX: Duration = Duration::from_secs(60);
 /// The most leases that a cluster keeps.
 pub const LEASES_MAX: usize = 1 << 20;
 
-/// The most keys that belong to one lease: they end together, in one entry of the log.
+/// The most keys attached to one lease. They expire together, in one log entry.
 pub const KEYS_PER_LEASE_MAX: usize = KEYS_PER_REQUEST_MAX;
 
 /// The most leases that one command renews.
 pub const LEASES_PER_RENEWAL_MAX: usize = 1024;
 
-/// The shortest time to live of a lease, in milliseconds: longer than what may hold a renewal up
-/// every day.
+/// The minimum lease TTL, in milliseconds. It exceeds the routine delays of a renewal.
 pub const LEASE_TTL_MIN_MS: u64 = 1000;
 
-/// The longest one: a year.
+/// The maximum lease TTL: one year.
 pub const LEASE_TTL_MAX_MS: u64 = 365 * 86_400_000;
 
 /// The time that a lease gets for reconnecting after an outage, at most once between two renewals.
 pub const LEASE_GRACE_MS: u64 = 2000;
 
-/// The longest value of a lock. Whoever waits for it has the value kept in its lease.
+/// The longest value of a lock. A waiter's value is stored in its lease.
 pub const LOCK_VALUE_BYTES_MAX: usize = 4096;
 
 /// The most users.
@@ -95,13 +93,13 @@ pub const USERS_MAX: usize = 10_000;
 /// The longest name of a user.
 pub const USER_BYTES_MAX: usize = 255;
 
-/// The longest password; more is none.
+/// The longest valid password.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
 
-/// The most bytes of an unfinished request before a login that is needed.
+/// The most bytes of an incomplete request on a connection that has yet to authenticate.
 pub const BYTES_BEFORE_LOGIN_MAX: usize = 16 << 10;
 
-/// The most bytes of values that BITOP combines: every node does nothing else meanwhile.
+/// The most bytes that BITOP combines, because the command blocks every node while it runs.
 pub const COMBINED_BYTES_MAX: usize = 1 << 30;
 
 /// A batch is sealed at the first entry that takes it past this many bytes.
@@ -113,16 +111,16 @@ pub const BATCH_BYTES_MAX: usize = BATCH_BYTES_SOFT + COMMAND_BYTES_MAX + 4096;
 /// The most bytes that one reply may carry; a GET_MANY beyond it is refused.
 pub const REPLY_BYTES_MAX: usize = 128 << 20;
 
-/// The most sessions that a cluster keeps; opening one more ends the one longest without use.
+/// The most sessions in a cluster. Opening another evicts the least recently used one.
 pub const SESSIONS_MAX: usize = 65_536;
 
-/// The largest window of a session: how many of its writes may be under way at once.
+/// The largest session window: the number of writes that a session may have in flight.
 pub const SESSION_WINDOW_MAX: u32 = 8192;
 
-/// The most that the windows of all sessions may be together; as `SESSIONS_MAX`.
+/// The maximum sum of all session windows, enforced like `SESSIONS_MAX`.
 pub const SESSION_SLOTS_MAX: usize = 1 << 22;
 
-/// A session that has not written for longer than this is over, in milliseconds of log time.
+/// A session expires after this many milliseconds of log time without a write.
 pub const SESSION_IDLE_MAX_MS: u64 = 3_600_000;
 
 /// The most voters of a cluster (quorum arithmetic runs on a stack array).
@@ -150,16 +148,17 @@ pub const RESP_ARGS_MAX: usize = 2 * KEYS_PER_READ_MAX + 1;
 /// nine digits, and two line ends.
 pub const RESP_ARG_FRAMING_BYTES_MAX: usize = 14;
 
-/// What each argument of a RESP command beyond the first [`KEYS_PER_REQUEST_MAX`] adds to its
-/// limit: so a million keys of 30 bytes pass.
+/// The bytes that each argument beyond the first [`KEYS_PER_REQUEST_MAX`] adds to a RESP command's
+/// size limit, so that a million keys of 30 bytes fit.
 pub const RESP_FURTHER_ARG_BYTES: usize = 16;
 
-/// The most that arguments add to it, framing included: a million pairs of 28 bytes pass. A leader
-/// takes a command in within one turn, and would lose its office over one of 60 MB.
+/// The most that arguments add to the size limit, including framing: a million pairs of 28 bytes
+/// fit. The leader admits a command in one event loop iteration, and a 60 MB command would cost it
+/// its leadership.
 pub const RESP_ARGS_BYTES_MAX: usize = 32 << 20;
 
-/// A RESP argument of so many bytes is read even when keys and values must be shorter, so that
-/// the words of every command pass.
+/// A RESP argument of this size is accepted even if the key and value limits are lower, so that
+/// command names and options always fit.
 pub const RESP_BULK_BYTES_MIN: usize = 1024;
 
 /// The longest RESP inline command (a line of words instead of an array), as in Redis.
@@ -168,7 +167,7 @@ pub const RESP_INLINE_BYTES_MAX: usize = 64 << 10;
 /// The longest name that a RESP client may give itself or its library; a node keeps them.
 pub const RESP_NAME_BYTES_MAX: usize = 256;
 
-/// What the connections of a node may subscribe to, in bytes: some millions of channels, or 65,000
+/// The memory limit for all subscriptions on a node, in bytes: several million channels, or 65,000
 /// patterns.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 512 << 20;
 
@@ -178,24 +177,24 @@ pub const CHANNEL_PATTERN_BYTES_MAX: usize = 1024;
 /// How many bytes of batches a leader puts into one Append, unless a single batch is larger.
 pub const APPEND_BYTES_SOFT: usize = 1 << 20;
 
-/// The least that a log grows between two snapshots: a smaller one is read faster at the next start
-/// than it is worth to write the keys for.
+/// The minimum log growth between two snapshots. A shorter log replays too quickly at startup to
+/// justify a snapshot.
 pub const LOG_BYTES_BETWEEN_SNAPSHOTS_MIN: u64 = 128 << 20;
 
-/// The same where the disk has much room. When few keys are written again and again, the snapshots
-/// then take a fifth of what the log does to the disk, and not as much as that.
+/// The minimum log growth when the disk has ample free space. If few keys are rewritten repeatedly,
+/// snapshots then write a fifth as much as the log instead of just as much.
 pub const LOG_BYTES_BETWEEN_SNAPSHOTS_ROOMY: u64 = 512 << 20;
 
-/// The most that a log grows between two snapshots, however many keys there are: what a disk must
-/// have beside them.
+/// The maximum log growth between two snapshots, whatever the data size. The disk needs this much
+/// space in addition to the snapshots.
 pub const LOG_BYTES_BETWEEN_SNAPSHOTS_MAX: u64 = 4 << 30;
 
-/// An older snapshot, and the log behind it, are kept while they take no more than this: should the
-/// newest one be damaged, a node that is alone can start from it.
+/// An older snapshot and the log after it are kept while they fit in this size, so that a single
+/// node can recover if the newest snapshot is corrupt.
 pub const OLDER_SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-/// Changes may keep this much in memory for a snapshot that has not come to them. Beyond it the
-/// snapshot is given up, and tried again later.
+/// The most memory that writes may retain for a snapshot that has not reached their keys yet.
+/// Beyond it, the snapshot is aborted and retried later.
 pub const STRAY_BYTES_MAX: usize = 256 << 20;
 
 /// How much of a snapshot one message carries.
@@ -207,22 +206,21 @@ pub const EXPORTS_MAX: usize = 8;
 /// An export ends when its client has not read from it for this long.
 pub const EXPORT_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(10 * 60);
 
-/// The longest message, with its channel, that a client can publish at a node that does not lead.
+/// The longest pub/sub message, including its channel, that a non-leader forwards to the leader.
 pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
 
-/// The most bytes of one frame between peers: the largest batch behind a soft-full Append, and the
-/// frame's own fields.
+/// The most bytes of one peer frame: a soft-full Append, plus the largest batch and the header.
 pub const PEER_FRAME_BYTES_MAX: usize = APPEND_BYTES_SOFT + BATCH_BYTES_MAX + 64;
 
-/// The most bytes of a frame before two peers know each other: its fixed fields and a sentence, and
-/// what is known of every member.
+/// The most bytes of a handshake frame: the fixed fields, a rejection message and every member's
+/// incarnation.
 pub const HANDSHAKE_FRAME_BYTES_MAX: usize = 4096 + MEMBERS_MAX * 10;
 
-/// The highest term that a peer may name. At a thousand elections a second it is reached after
-/// nine thousand years; what is beyond is an attempt to use the terms up.
+/// The highest term accepted from a peer. A thousand elections per second would reach it after nine
+/// thousand years, so a higher one is an attempt to exhaust the terms.
 pub const TERM_MAX: u64 = 1 << 48;
 
-/// The highest log index that a peer may name.
+/// The highest log index accepted from a peer.
 pub const LOG_INDEX_MAX: u64 = 1 << 60;
 
 /// The configured part of the bounds, which a decoder must be given.
@@ -262,11 +260,11 @@ impl Limits {
     }
 }
 
-/// A client that talks to a cluster asks for the members when its list is older than this.
+/// A cluster client refreshes its member list when the list is older than this.
 pub const MEMBERS_AGE_MAX: Duration = Duration::from_millis(1500);
 
-/// A node that was removed sends its clients to the others for so long before it stops. None of
-/// them must find it gone before it has asked for the members once more.
+/// A removed node redirects its clients for this long before it stops, so that each client
+/// refreshes its member list first.
 pub const RETIREMENT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(RETIREMENT.as_millis() > MEMBERS_AGE_MAX.as_millis());

@@ -1,17 +1,15 @@
-//! The line that answers MEMBERS: who is in the cluster, where, and who leads, as one node knows
-//! it.
+//! The MEMBERS reply: one node's view of the members, their addresses and the leader.
 //!
 //! ```text
 //! id=2 leader=1 member=1=a:6381/a:7381 learner=4=d:6381/d:7381 index=9 cluster=0123456789abcdef
 //! ```
 //!
-//! `name=value` pairs with one space between them: `id` is the node that answers, `leader` is left
-//! out when it knows none, and there is one `member` for each voter and one `learner` for each
-//! other member, written as on the command line. `index` is where the list stands in the log: of
-//! two lists the one with the higher index is the newer one. `cluster` names the cluster, in 16
-//! hexadecimal digits, and `incarnations` tells it from others of that name: see
-//! [`cluster_mark`](crate::cluster_mark). Names may be added: readers pass over those that they do
-//! not know.
+//! The line consists of `name=value` pairs separated by one space. `id` is the replying node, and
+//! `leader` is omitted if unknown. Each voter has a `member` pair and each learner a `learner`
+//! pair, in command-line syntax. `index` is the list's log index; a higher index means a newer
+//! list. `cluster` is the cluster id in 16 hexadecimal digits, and `incarnations` distinguishes
+//! clusters with the same id: see [`cluster_mark`](crate::cluster_mark). Readers ignore unknown
+//! names, so new ones can be added.
 
 use std::fmt;
 
@@ -19,27 +17,27 @@ use crate::error::DecodeError;
 use crate::membership::{Member, MemberList, Role};
 use crate::types::{ClusterId, LogIndex, NodeId};
 
-/// What the line says. Prints as it reads.
+/// A parsed MEMBERS reply. Displays in the same format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembersLine {
     /// The node that answers.
     pub id: NodeId,
     /// The leader, if it knows one.
     pub leader: Option<NodeId>,
-    /// Everybody, the node itself included.
+    /// All members, including this node.
     pub members: MemberList,
-    /// The index of the entry that names them; `None` from an old server.
+    /// The log index of the member list; `None` from an old server.
     pub index: Option<LogIndex>,
     /// Which cluster it is; `None` from an old server.
     pub cluster: Option<ClusterId>,
 }
 
 impl MembersLine {
-    /// Reads a line without its line end.
+    /// Parses a line without its line ending.
     ///
     /// # Errors
-    /// [`DecodeError::Invalid`] naming the part that is wrong: something that is no pair, no `id`
-    /// or a second one, or members that are no [`MemberList`].
+    /// [`DecodeError::Invalid`] for a malformed or repeated pair, a missing `id`, or an invalid
+    /// [`MemberList`].
     pub fn parse(line: &str) -> Result<MembersLine, DecodeError> {
         let (mut id, mut leader, mut members) = (None, None, Vec::new());
         let (mut index, mut cluster) = (None, None);

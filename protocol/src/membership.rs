@@ -1,5 +1,5 @@
-//! The members of a cluster: the payload of the MEMBERSHIP command, and the form of one member on
-//! the command line.
+//! The members of a cluster: the payload of the MEMBERSHIP command, and a member's command-line
+//! syntax.
 //!
 //! ```text
 //! payload   u8 format, u16 count, then per member in ascending order of id       (little-endian)
@@ -15,8 +15,8 @@
 //!           u16 floor (all up to here that are no members), u16 count, count times u16 id
 //! ```
 //!
-//! A list has one encoding only, so two nodes that agree on the members agree on the bytes: format
-//! 1 as long as nobody was removed.
+//! The encoding is canonical, so nodes that agree on the members agree on the bytes. Format 1 is
+//! used until a member is removed.
 
 mod change;
 mod retired;
@@ -51,9 +51,9 @@ pub enum Role {
 /// One node of a cluster, as the whole cluster knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Which node.
+    /// The node id.
     pub id: NodeId,
-    /// What it does.
+    /// Voter or learner.
     pub role: Role,
     /// `host:port` for clients.
     pub client: String,
@@ -62,11 +62,11 @@ pub struct Member {
 }
 
 impl Member {
-    /// Reads the `ID=CLIENT/PEER` of `--member` and `--learner`, such as
-    /// `1=127.0.0.1:6381/127.0.0.1:7381`. The part behind the slash may be empty.
+    /// Parses the `ID=CLIENT/PEER` of `--member` and `--learner`, such as
+    /// `1=127.0.0.1:6381/127.0.0.1:7381`. The peer address may be empty.
     ///
     /// # Errors
-    /// Another shape, an id that is not 1 to 65535, or an address that is not `host:port`.
+    /// Invalid syntax, an id outside 1 to 65535, or an address that is not `host:port`.
     pub fn parse(text: &str, role: Role) -> Result<Member, MembershipError> {
         let (id, addresses) = text.split_once('=').ok_or(MembershipError::Shape)?;
         let (client, peer) = addresses.split_once('/').ok_or(MembershipError::Shape)?;
@@ -94,8 +94,8 @@ impl fmt::Display for Member {
     }
 }
 
-/// `host:port` of printable ASCII without spaces; no slash, which separates two of them. Whether
-/// the host exists is for the resolver to say.
+/// Checks for `host:port` in printable ASCII, without spaces or the slash that separates two
+/// addresses. Does not resolve the host.
 pub(crate) fn is_address(text: &str) -> bool {
     let (host, port) = text.rsplit_once(':').unwrap_or_default();
     text.len() <= ADDRESS_BYTES_MAX
@@ -105,7 +105,7 @@ pub(crate) fn is_address(text: &str) -> bool {
         && port.parse::<u16>().is_ok()
 }
 
-/// Why something is not a member, or not a list of members.
+/// Why a member or member list is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipError {
     /// Not of the form `ID=CLIENT/PEER`.
@@ -116,7 +116,7 @@ pub enum MembershipError {
     Id,
     /// A client or peer address of this member that is not `host:port`.
     Address(NodeId),
-    /// This id stands there twice.
+    /// This id appears twice.
     DuplicateId(NodeId),
     /// Another member has the same peer address as this one.
     DuplicatePeer(NodeId),
@@ -172,19 +172,19 @@ pub struct MemberList {
 }
 
 impl MemberList {
-    /// A cluster of one voter, which serves clients at `client`.
+    /// Creates a cluster of one voter, which serves clients at `client`.
     ///
     /// # Errors
-    /// An id or address that is none.
+    /// The id or address is invalid.
     pub fn lone(id: NodeId, client: &str) -> Result<MemberList, MembershipError> {
         let (client, peer) = (client.to_owned(), String::new());
         MemberList::new(vec![Member { id, role: Role::Voter, client, peer }])
     }
 
-    /// Takes members in any order.
+    /// Creates a list from members in any order.
     ///
     /// # Errors
-    /// What contradicts the promises above.
+    /// The members violate an invariant of the type.
     pub fn new(mut members: Vec<Member>) -> Result<MemberList, MembershipError> {
         if members.len() > MEMBERS_MAX {
             return Err(MembershipError::Members(members.len()));
@@ -261,14 +261,14 @@ impl MemberList {
         }
     }
 
-    /// What the same list has everywhere, and another one has not: nodes compare it when they meet.
+    /// Returns a digest of the list, which peers compare in the handshake.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.digest(b"kvorum member list\n")
     }
 
-    /// The identity of a cluster that begins with this list, so that nodes that are configured
-    /// alike agree on it without having met.
+    /// Returns the id of a cluster bootstrapped from this list. Identically configured nodes derive
+    /// the same id without communicating.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
         ClusterId(self.digest(b"kvorum cluster\n"))
@@ -298,7 +298,7 @@ impl MemberList {
             .map(|i| &self.members[i])
     }
 
-    /// Whether a node with this id was a member once and is none any more, or must pass for one.
+    /// Returns whether this id belongs to a removed member, or is treated as such.
     #[must_use]
     pub fn is_retired(&self, id: NodeId) -> bool {
         self.retired.contains(id) && self.get(id).is_none()

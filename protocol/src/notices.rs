@@ -1,20 +1,20 @@
-//! Which of the things that happen to keys are published: `notify-keyspace-events`.
+//! The `notify-keyspace-events` setting, which selects the keyspace notifications to publish.
 
 use std::fmt;
 
-/// A kind of such things. Redis names each with a letter.
+/// A class of keyspace events. Redis denotes each with a letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Class {
-    /// What can happen to any value, such as `del`, `expire` and `rename_from`.
+    /// Type-independent events, such as `del`, `expire` and `rename_from`.
     Generic = 1,
-    /// What happens to strings.
+    /// String events.
     String = 1 << 1,
-    /// A key has ended.
+    /// A key expired.
     Expired = 1 << 6,
-    /// A key made room for others.
+    /// A key was evicted.
     Evicted = 1 << 7,
-    /// A key is there that was not.
+    /// A key was created.
     New = 1 << 10,
 }
 
@@ -30,7 +30,7 @@ const BY_EVENT: u16 = 1 << 12;
 pub struct Notices(u16);
 
 impl Notices {
-    /// Reads letters; `None` when one of them has no meaning.
+    /// Parses the flag letters. Returns `None` for an unknown letter.
     #[must_use]
     pub fn read(letters: &[u8]) -> Option<Notices> {
         letters.iter().try_fold(Notices(0), |Notices(bits), letter| match letter {
@@ -42,7 +42,7 @@ impl Notices {
         })
     }
 
-    /// Whether things of this class are published.
+    /// Returns whether events of this class are published.
     #[inline]
     #[must_use]
     pub fn have(self, class: Class) -> bool {
@@ -67,7 +67,7 @@ impl fmt::Display for Notices {
         let mut rest = self.0;
         if rest & ALL == ALL {
             f.write_str("A")?;
-            // As Redis does: this one is in force, but not shown.
+            // As in Redis, `n` stays in effect but is not printed with `A`.
             rest &= !(ALL | Class::New as u16);
         }
         let mut set = LETTERS.iter().enumerate().filter(|(at, _)| rest & 1 << at != 0);

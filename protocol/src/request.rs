@@ -1,4 +1,4 @@
-//! What a client asks, the same for every protocol.
+//! Client requests, independent of the protocol.
 
 use std::fmt;
 
@@ -21,19 +21,19 @@ pub enum Request<'a> {
         /// R: how many voters a read consults.
         read: Option<Quorum>,
     },
-    /// Asks a leader to hand its office over.
+    /// Asks the leader to transfer leadership.
     Transfer {
-        /// To this voter; `None`: to the one whose log is furthest.
+        /// The target voter. `None` selects the one with the most up-to-date log.
         to: Option<NodeId>,
     },
     /// Asks a leader to change the members.
     ChangeMembers {
         /// The change in words: [`Change::parse`](crate::Change::parse) reads them.
         change: &'a str,
-        /// Only if the list in force is the one of this index; `None`: whichever it is.
+        /// Requires the current member list to have this index. `None` is unconditional.
         base: Option<LogIndex>,
     },
-    /// Asks for nothing but an answer.
+    /// Checks that the node responds.
     Ping,
     /// Asks for the node's state in one line.
     Status,
@@ -43,20 +43,20 @@ pub enum Request<'a> {
     Snapshot,
     /// Asks for a part of a snapshot that is on the node's disk.
     SnapshotRead(SnapshotRead),
-    /// Asks to be told what happens to keys, until the connection or the watch ends.
+    /// Subscribes to key changes until the connection or the watch ends.
     Watch(Watch<'a>),
-    /// Ends the watch of this connection that was asked for under this request id.
+    /// Cancels the watch that this connection started with this request id.
     Unwatch(u32),
-    /// Says who sends what comes behind it on this connection.
+    /// Authenticates the connection for the requests that follow.
     Auth {
-        /// The name.
+        /// The user name.
         user: &'a [u8],
-        /// What proves it.
+        /// The password.
         password: Password<'a>,
     },
 }
 
-/// A password in clear text. It shows itself nowhere.
+/// A plaintext password, redacted in debug output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Password<'a>(pub &'a [u8]);
 
@@ -66,31 +66,31 @@ impl fmt::Debug for Password<'_> {
     }
 }
 
-/// Which keys are watched, and from where on.
+/// The keys to watch and the starting position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Watch<'a> {
     /// The number of the database.
     pub database: u8,
     /// What the keys begin with.
     pub prefix: &'a [u8],
-    /// Only the key that is the prefix, and none that is longer.
+    /// Matches only the key that equals the prefix.
     pub is_whole_key: bool,
-    /// What entries behind this one do is told; `None`: from now on.
+    /// Reports changes after this entry. `None` starts from now.
     pub from: Option<LogIndex>,
 }
 
-/// Which part of which snapshot.
+/// A byte range of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotRead {
     /// The last entry that the snapshot covers; 0 for the newest one.
     pub index: LogIndex,
     /// Where in the file the part begins.
     pub offset: u64,
-    /// How many bytes the answer may bring; at least 1. The node may bring fewer.
+    /// The most bytes to return; at least 1. The node may return fewer.
     pub bytes_max: u32,
 }
 
-/// A question about the state at one point of the log.
+/// A read of the state at one log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Read<'a> {
     /// The value of a key.
@@ -101,8 +101,8 @@ pub enum Read<'a> {
     Exists(KeyList<'a>),
     /// The length of a value in bytes; 0 when the key is absent.
     Length(&'a [u8]),
-    /// What a command answers that only reads.
+    /// A read-only command.
     Call(Call<'a>),
-    /// What several such commands answer at one point of the log, if what they rely on holds.
+    /// Several read-only commands, executed at one log position if the checks pass.
     Transaction(Transaction<'a>),
 }

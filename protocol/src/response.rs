@@ -1,4 +1,4 @@
-//! What a client is told, the same for every protocol.
+//! Responses to clients, independent of the protocol.
 
 use crate::error::{DecodeError, ErrorCode};
 use crate::event::KeyChange;
@@ -7,7 +7,7 @@ use crate::types::LogIndex;
 /// An answer. Borrows from the store, or from the buffer that it was read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response<'a> {
-    /// The request needed no more words (PING, QUORUM, TRANSFER).
+    /// Success without a payload (PING, QUORUM, TRANSFER).
     Ok,
     /// A write was applied at this index, with the durability that was asked for.
     Written {
@@ -34,14 +34,14 @@ pub enum Response<'a> {
     Values(ValueList<'a>),
     /// How many keys exist, how long a value is, or which is the last entry that a snapshot covers.
     Number(u64),
-    /// What a command on the state has answered.
+    /// The reply of a command from the command table.
     Reply {
-        /// The entry that it was, if it was one; else an index whose state it has seen.
+        /// The entry's index for a write; otherwise the index of the state that was read.
         version: LogIndex,
         /// RESP3, in which a null array is `*-1`.
         reply: &'a [u8],
     },
-    /// Who holds the last write of a connection durably. Only RESP asks (`WAIT`, `WAITAOF`).
+    /// The replicas that hold the connection's last write durably. RESP only (`WAIT`, `WAITAOF`).
     Copies(Copies),
     /// The leader's client address, or that none is known.
     Leader(Option<&'a str>),
@@ -58,27 +58,27 @@ pub enum Response<'a> {
         /// The bytes from the offset that was asked for; at least one.
         bytes: &'a [u8],
     },
-    /// A watch has begun: what entries behind this one do to its keys is told.
+    /// A watch has started and reports the changes after `from`.
     Watching {
-        /// The last entry that is not told.
+        /// The last entry that is not reported.
         from: LogIndex,
     },
     /// Something happened to a key that is watched.
     Changed(KeyChange<'a>),
-    /// A watch was told all that the entries up to this one did.
+    /// A watch has received all changes up to this entry.
     Progress {
         /// The last of them.
         version: LogIndex,
     },
-    /// A watch has ended, because what comes next is not kept any more, or because its keys were
-    /// all replaced at once.
+    /// A watch has ended because the next changes have left the history, or because all its keys
+    /// were replaced at once.
     Behind {
         /// A new watch can begin here.
         from: LogIndex,
     },
     /// The write was not applied: this node is not the leader; `leader` is its client address.
     NotLeader {
-        /// Where to go.
+        /// The leader's client address.
         leader: &'a str,
     },
     /// The request failed; see [`ErrorCode`] for what is known of its outcome.

@@ -1,8 +1,8 @@
-//! Sizes, as people write them.
+//! Parsing of sizes with units.
 
-/// A size in bytes, with the units of redis.conf and of IEC 80000-13, in any case: `k`, `m`, `g`
-/// are powers of 1000; `kb`, `mb`, `gb` and `kib`, `mib`, `gib` are powers of 1024. `None`: it is
-/// none, or too large for any number.
+/// Parses a size in bytes, with the case-insensitive units of redis.conf and IEC 80000-13: `k`,
+/// `m`, `g` are powers of 1000; `kb`, `mb`, `gb` and `kib`, `mib`, `gib` are powers of 1024.
+/// Returns `None` for invalid input or overflow.
 #[must_use]
 pub fn parse(word: &str) -> Option<u64> {
     let digits = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());

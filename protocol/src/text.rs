@@ -1,24 +1,23 @@
-//! The text protocol: one request a line, one reply line each, for a person with netcat and for
-//! scripts. `protocol/SPEC.md` has its grammar.
+//! The text protocol, for netcat and scripts: one line per request and per reply.
+//! `protocol/SPEC.md` has the grammar.
 //!
-//! A line ends at `\n`; one `\r` before it belongs to the line end. Exactly one space separates
-//! words, so nothing is ever guessed: a key is what stands between the first and the second space,
-//! and a value is everything behind the second, byte for byte. Every line gets exactly one reply,
-//! also an empty one and one that is no request. Only two things end the connection: a line that
-//! outgrows the limits before its end has come, because there is no telling where the next
-//! request begins, and HTTP.
+//! A line ends with `\n` or `\r\n`. Exactly one space separates words, so parsing is unambiguous:
+//! the key lies between the first and second space, and the value is everything after the second,
+//! byte for byte. Every line gets exactly one reply, even if it is empty or invalid. Only two
+//! errors close the connection: an HTTP request, and a line over the limit, after which the start
+//! of the next request is unknown.
 //!
-//! A value that holds a line break is printed escaped:
+//! A value that contains a line break is printed escaped:
 //!
 //! ```text
 //! \n  \r  \\      line feed, carriage return, backslash
 //! \xNN            any other control character's bytes, and bytes that are not UTF-8 (hex)
 //! ```
 //!
-//! All other characters stand for themselves, so the original comes back by undoing every escape.
+//! All other characters are printed as they are, so the escaping is reversible.
 //!
-//! Reading order: here, where a line ends; `verbs`, what it asks for, and `calls`, the verbs that
-//! run commands of the table; `reply` and `escape`, what is answered.
+//! Reading order: this file splits lines; `verbs` parses them, with `calls` for the verbs that use
+//! the command table; `reply` and `escape` encode the replies.
 
 mod calls;
 mod escape;
@@ -36,12 +35,12 @@ pub use escape::Escaped;
 pub use reply::{Shape, encode, encode_help, encode_line_error, encode_stream_error};
 use verbs::parse_line;
 
-/// What one line asks for.
+/// A parsed line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line<'a> {
     /// A request for the node.
     Request(Request<'a>),
-    /// The same, to be put together: [`Call::request`].
+    /// A request that [`Call::request`] has yet to build.
     Call(Call<'a>),
     /// Asks for the verbs: answer with [`encode_help`].
     Help,
@@ -53,7 +52,7 @@ pub enum Line<'a> {
 /// the next line is read as usual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineError<'a> {
-    /// Nothing stands on the line.
+    /// The line is empty.
     Empty,
     /// The first word is not a verb.
     UnknownVerb(&'a [u8]),
@@ -107,7 +106,7 @@ impl std::error::Error for LineError<'_> {}
 pub enum StreamError {
     /// The line is over this many bytes: answer with [`encode_stream_error`] and close.
     LineTooLong(usize),
-    /// HTTP, sent by mistake or by a browser that was made to: close at once, without a word.
+    /// An HTTP request, sent by mistake or in a cross-protocol attack: close without a reply.
     Http,
 }
 
@@ -124,16 +123,15 @@ impl fmt::Display for StreamError {
 
 impl std::error::Error for StreamError {}
 
-/// A line, or why it is none, and how many bytes of the input it takes with its end.
+/// A parsed line or its error, and the bytes consumed, including the line ending.
 pub type ParsedLine<'a> = (Result<Line<'a>, LineError<'a>>, usize);
 
-/// Reads the line at the start of `input`; `None` when its end has not come yet. `scanned` says
-/// how many bytes of `input` are known to hold no line end, because an earlier call saw them and
-/// returned `None`; 0 is always right, the true number keeps a long line that trickles in from
-/// being searched again and again.
+/// Parses the line at the start of `input`, or returns `None` if it is incomplete. `scanned` is the
+/// number of bytes in which an earlier call found no line ending. 0 is always correct; the true
+/// count avoids rescanning a long line that arrives slowly.
 ///
 /// # Errors
-/// When the connection must be closed; see [`StreamError`].
+/// The connection must be closed; see [`StreamError`].
 #[inline]
 pub fn parse<'a>(
     input: &'a [u8],
@@ -157,8 +155,8 @@ pub fn parse<'a>(
     Ok(Some((parse_line(line, limits), end + 1)))
 }
 
-/// Whether a line, which `input` begins with, is a SET from a file of Redis commands: it ends in
-/// `\r\n`, and its value is in double quotes. Redis would take them off; here they would be stored.
+/// Returns whether `input` starts with a SET from a Redis command file: it ends in `\r\n` and its
+/// value is in double quotes. Redis strips the quotes, but this protocol would store them.
 #[must_use]
 pub fn is_quoted_set(input: &[u8]) -> bool {
     let Some(end) = memchr::memchr(b'\n', input) else { return false };
@@ -172,7 +170,7 @@ pub fn is_quoted_set(input: &[u8]) -> bool {
         && value.ends_with(b"\"")
 }
 
-/// Whether a line that is no request is one of HTTP, such as `GET / HTTP/1.1`.
+/// Returns whether an invalid line is an HTTP request line, such as `GET / HTTP/1.1`.
 #[must_use]
 pub fn is_http_request(line: &[u8]) -> bool {
     let mut words = line.trim_ascii_end().split(|byte| *byte == b' ');

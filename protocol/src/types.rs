@@ -1,4 +1,4 @@
-//! The newtypes that keep one kind of number from being taken for another.
+//! Newtypes that prevent mixing up different kinds of numbers.
 
 use std::fmt;
 
@@ -36,7 +36,7 @@ number!(
     Lsn(u64)
 );
 number!(
-    /// A cluster's identity, drawn at random when its first node boots.
+    /// A cluster's id: a digest of its initial member list.
     ClusterId(u64)
 );
 number!(

@@ -9,7 +9,7 @@ use crate::request::{Password, Read, Request, SnapshotRead, Watch};
 use crate::resp::check_call;
 use crate::types::{LogIndex, NodeId, Quorum};
 
-/// What a request asks for. The writes are those of [`crate::command::opcode`].
+/// Request opcodes. Writes use those of [`crate::command::opcode`].
 pub mod opcode {
     pub use crate::command::opcode::{
         CALL, DELETE, DELETE_MANY, OPEN_SESSION, SET, SET_MANY, TRANSACTION,
@@ -23,11 +23,11 @@ pub mod opcode {
     pub const EXISTS: u8 = 0x07;
     /// The length of a value.
     pub const LENGTH: u8 = 0x08;
-    /// What a command answers that only reads.
+    /// A read-only command.
     pub const LOOK: u8 = 0x0d;
-    /// What several such commands answer at one point of the log.
+    /// Several read-only commands at one log position.
     pub const LOOK_AT_ALL: u8 = 0x0e;
-    /// Nothing but an answer.
+    /// A liveness check.
     pub const PING: u8 = 0x10;
     /// The node's state.
     pub const STATUS: u8 = 0x11;
@@ -45,11 +45,11 @@ pub mod opcode {
     pub const SNAPSHOT_READ: u8 = 0x17;
     /// Changes the members. (0x16 and 0x17 are taken.)
     pub const CHANGE_MEMBERS: u8 = 0x18;
-    /// What happens to keys, from now on or since an entry.
+    /// Starts a watch, from now or from a given entry.
     pub const WATCH: u8 = 0x19;
-    /// The end of that.
+    /// Cancels a watch.
     pub const UNWATCH: u8 = 0x1a;
-    /// Who sends what comes behind it.
+    /// Authenticates the connection.
     pub const AUTH: u8 = 0x1b;
 }
 
@@ -62,14 +62,14 @@ const OPERATION_HEADER_BYTES: usize = 4;
 const MIN_VERSION_BYTES: usize = 8;
 const SNAPSHOT_READ_BYTES: usize = 20;
 
-/// What of a frame the length field counts besides the operation.
+/// The bytes that the length field counts besides the operation.
 const LENGTH_OVERHEAD: usize = HEAD_BYTES - LENGTH_BYTES + CRC_BYTES;
 
 const LEVEL_DEFAULT: u8 = 0;
 const LEVEL_ALL: u8 = 254;
 const LEVEL_MAJORITY: u8 = 255;
 
-/// What stands in every request frame beside the request itself.
+/// The header fields of a request frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestHead {
     /// Chosen by the client, unique among its requests in flight, not [`CONNECTION_ID`]. The
@@ -89,18 +89,18 @@ pub struct RequestHead {
 /// A request frame whose boundaries and checksum are sound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestFrame<'a> {
-    /// Whom to answer, and the terms.
+    /// The request id and options.
     pub head: RequestHead,
-    /// What to do, or why that is refused ([`DecodeError::code`] is the answer's code). A
-    /// refused request was not applied, and the connection goes on behind it.
+    /// The request, or the reason to reject it with [`DecodeError::code`]. A rejected request is
+    /// not applied, and the connection stays open.
     pub request: Result<Request<'a>, DecodeError>,
 }
 
-/// Reads the request frame at the start of `input` and says how many bytes it takes; `None` when
-/// there is more to come.
+/// Decodes the request frame at the start of `input` and returns it with its length, or `None` if
+/// it is incomplete.
 ///
 /// # Errors
-/// What makes the rest of the stream unreadable; see [`FrameError`].
+/// The rest of the stream is unreadable; see [`FrameError`].
 #[inline]
 pub fn decode_request<'a>(
     input: &'a [u8],
@@ -356,8 +356,8 @@ fn decode_level(level: u8) -> Result<Option<Quorum>, DecodeError> {
     }
 }
 
-/// A read that insists on every voter would fail whenever one is down and show nothing that a
-/// majority does not: there is no such R in any of the protocols.
+/// No protocol allows R = all: it would fail whenever one voter is down, and is no more consistent
+/// than a majority.
 #[inline]
 fn check_read_level(level: Option<Quorum>) -> Result<(), DecodeError> {
     if level == Some(Quorum::All) {
@@ -381,8 +381,8 @@ fn encode_level(level: Option<Quorum>) -> u8 {
 /// Appends one request frame.
 ///
 /// # Panics
-/// When a key is longer than [`crate::limits::KEY_BYTES_MAX`], the request longer than a `u32` can
-/// say, the id is [`CONNECTION_ID`], or a [`Quorum::Count`] is not 1 to [`VOTERS_MAX`].
+/// If a key is longer than [`crate::limits::KEY_BYTES_MAX`], the request's length exceeds `u32`,
+/// the id is [`CONNECTION_ID`], or a [`Quorum::Count`] is not 1 to [`VOTERS_MAX`].
 #[inline]
 pub fn encode_request(out: &mut Vec<u8>, head: &RequestHead, request: &Request<'_>) {
     assert_ne!(head.id, CONNECTION_ID, "this request id is reserved");

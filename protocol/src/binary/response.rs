@@ -37,29 +37,28 @@ pub mod kind {
     pub const STATUS: u8 = 7;
     /// A [`MembersLine`](crate::MembersLine) in UTF-8.
     pub const MEMBERS: u8 = 8;
-    /// What a command on the state has answered: RESP3, in which a null array is `*-1`; `version`
-    /// is the entry that it was, if it was one.
+    /// A command's reply in RESP3, with a null array as `*-1`. For a write, `version` is its index.
     pub const REPLY: u8 = 10;
     /// `u64` length of the whole file, then the part; `version` is the index of the snapshot.
     pub const SNAPSHOT_PART: u8 = 9;
-    /// Empty; `version` is the entry behind which a watch begins.
+    /// Empty; the watch starts after `version`.
     pub const WATCHING: u8 = 11;
     /// `u8` what happened, `u8` whether more of the same entry follows, `u16` length of the key,
     /// key, value; `version` is the entry.
     pub const CHANGED: u8 = 12;
-    /// Empty; a watch was told everything up to `version`.
+    /// Empty; the watch has received all changes up to `version`.
     pub const PROGRESS: u8 = 13;
-    /// Empty; a watch has ended, and a new one can begin behind `version`.
+    /// Empty; the watch has ended, and a new one can start after `version`.
     pub const BEHIND: u8 = 14;
 }
 
-/// What happened to a key, in the order of their numbers.
+/// The change kinds, indexed by their wire value.
 const CHANGE_KINDS: [ChangeKind; 4] =
     [ChangeKind::Set, ChangeKind::Deleted, ChangeKind::Expired, ChangeKind::Evicted];
 
 const HEADER_BYTES: usize = 20;
 
-/// What of a frame the length field counts besides the body.
+/// The bytes that the length field counts besides the body.
 const LENGTH_OVERHEAD: usize = HEADER_BYTES - LENGTH_BYTES + CRC_BYTES;
 
 /// A response frame.
@@ -71,7 +70,7 @@ pub struct ResponseFrame<'a> {
     pub response: Response<'a>,
 }
 
-/// Appends one response frame, of a server that does not say which state it answers from.
+/// Appends one response frame without an applied index.
 ///
 /// # Panics
 /// As [`encode_response_at`].
@@ -80,12 +79,12 @@ pub fn encode_response(out: &mut Vec<u8>, request_id: u32, response: &Response<'
     encode_response_at(out, request_id, response, LogIndex(0));
 }
 
-/// Appends one response frame. `applied` is an index whose state, or an earlier one, was read: it
-/// is the version of what has none of its own, so that a client can ask for no older state later.
+/// Appends one response frame. `applied` is at least the index of the state that was read. It
+/// serves as the version of reads that have none, so that clients can request monotonic reads.
 ///
 /// # Panics
-/// When the body is longer than a `u32` can say: replies are bounded by [`REPLY_BYTES_MAX`]. For
-/// [`Response::Copies`]: no frame asks for them.
+/// If the body's length exceeds `u32` (replies are bounded by [`REPLY_BYTES_MAX`]), and for
+/// [`Response::Copies`], which no binary request produces.
 #[inline]
 pub fn encode_response_at(
     out: &mut Vec<u8>,
@@ -147,8 +146,8 @@ pub fn encode_response_at(
     put_crc(out, start);
 }
 
-/// The frame of a [`Response::Value`] in parts, for a sender that does not copy the value: appends
-/// what stands before it, and answers what stands behind it.
+/// Encodes a [`Response::Value`] for zero-copy sending: appends the header, and returns the
+/// checksum to send after the value.
 ///
 /// # Panics
 /// As [`encode_response_at`].
@@ -185,19 +184,19 @@ fn header(
     header
 }
 
-/// What stands before the key of a change.
+/// Returns the bytes that precede the key of a change.
 fn head_of(change: &KeyChange<'_>) -> [u8; 4] {
     let [low, high] =
         u16::try_from(change.key.len()).expect("bounded by KEY_BYTES_MAX").to_le_bytes();
     [change.kind as u8, u8::from(!change.is_last), low, high]
 }
 
-/// Reads the response frame at the start of `input` and says how many bytes it takes; `None` when
-/// there is more to come. Fields that the status and kind give no meaning to are ignored.
+/// Decodes the response frame at the start of `input` and returns it with its length, or `None` if
+/// it is incomplete. Ignores fields that the status and kind do not use.
 ///
 /// # Errors
-/// A response that is damaged, longer than [`REPLY_BYTES_MAX`] allows, or not of this version. The
-/// outcome of every request in flight is then open.
+/// The response is corrupt, exceeds [`REPLY_BYTES_MAX`], or is unknown to this version. The outcome
+/// of every request in flight is then unknown.
 #[inline]
 pub fn decode_response(input: &[u8]) -> Result<Option<(ResponseFrame<'_>, usize)>, FrameError> {
     let length_max = REPLY_BYTES_MAX + LENGTH_OVERHEAD;

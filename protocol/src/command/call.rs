@@ -1,4 +1,4 @@
-//! A command with its arguments, as a client has sent it: what most commands are in the log.
+//! A command name with its arguments, as the client sent it. Most commands are logged in this form.
 //!
 //! ```text
 //!  0          1       5
@@ -14,8 +14,8 @@ use crate::limits::{DATABASES, RESP_ARGS_MAX};
 const HEAD_BYTES: usize = 5;
 const LENGTH_BYTES: usize = 4;
 
-/// A validated, encoded command. What its name and arguments mean is for the table of commands
-/// (`crate::resp`) to say.
+/// A validated, encoded command. The command table (`crate::resp`) interprets its name and
+/// arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call<'a> {
     bytes: &'a [u8],
@@ -46,11 +46,11 @@ impl<'a> Call<'a> {
         if rest.is_empty() { Ok(Call { bytes }) } else { Err(DecodeError::TrailingBytes) }
     }
 
-    /// Puts a call together at the end of `out`, and answers where it begins.
+    /// Appends an encoded call to `out` and returns its offset.
     ///
     /// # Panics
-    /// When there is no argument, or one of them or their number is longer than a `u32` can say:
-    /// requests are bounded far below.
+    /// If there is no argument, or a length or the count exceeds `u32`. Request limits are far
+    /// lower.
     #[inline]
     pub fn encode<'b>(
         database: u8,
@@ -69,10 +69,10 @@ impl<'a> Call<'a> {
         start
     }
 
-    /// A call that [`encode`](Call::encode) has written, and nothing else.
+    /// Wraps exactly the output of [`encode`](Call::encode).
     ///
     /// # Panics
-    /// When it was not.
+    /// If `bytes` is not a valid call.
     #[must_use]
     pub fn written(bytes: &'a [u8]) -> Call<'a> {
         Call::decode(bytes).expect("just written")
@@ -85,7 +85,7 @@ impl<'a> Call<'a> {
         Call { bytes }
     }
 
-    /// The database whose keys are meant.
+    /// Returns the database that the call applies to.
     #[inline]
     #[must_use]
     pub fn database(&self) -> u8 {
@@ -109,14 +109,14 @@ impl<'a> Call<'a> {
         name.map(upper).is_some_and(|name| name == *b"EVAL" || name == *b"FCAL")
     }
 
-    /// The argument that is the first key of most commands: good for a hint, and for no more.
+    /// Returns the argument that is the first key of most commands. Use it only as a hint.
     #[inline]
     #[must_use]
     pub fn likely_key(&self) -> Option<&'a [u8]> {
         self.iter().nth(if self.is_script() { 3 } else { 1 })
     }
 
-    /// Never: there is a name.
+    /// Always false, because a call has a name.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         false

@@ -1,12 +1,12 @@
-//! What others must know of a write to admit it, to make room for it and to answer it. Every
-//! question names every [`Op`], so that a new one has to give its answers.
+//! The properties of a write that admission, memory limits and replies depend on. Every match lists
+//! every [`Op`], so a new variant must define them all.
 
 use super::Op;
 use crate::resp::cluster_version_of;
 
 impl<'a> Op<'a> {
-    /// Whether it may make the data larger, and so needs memory to be left. Sessions have bounds
-    /// of their own, and whoever comes to delete may need one.
+    /// Returns whether the operation may grow the data and so needs free memory. Sessions have
+    /// their own limits, and a client may need one in order to delete keys.
     #[inline]
     #[must_use]
     pub fn grows_data(&self) -> bool {
@@ -20,7 +20,7 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// As long at least as any value that it stores.
+    /// Returns an upper bound on the length of any value that the operation stores.
     #[inline]
     #[must_use]
     pub fn value_bytes(&self) -> usize {
@@ -48,8 +48,8 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// Whether its answer is not certain before it is committed, because it depends on what the
-    /// state is by then: how many keys there were to delete, and whose name a session's will be.
+    /// Returns whether the reply depends on the state at commit, such as the number of deleted keys
+    /// or a new session's id.
     #[inline]
     #[must_use]
     pub fn answer_depends_on_state(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Lists of keys and of pairs, as they stand in a command.
+//! Encoded lists of keys and of key-value pairs within a command.
 
 use super::{check_key, check_value, check_value_bytes};
 use crate::error::DecodeError;
@@ -19,10 +19,10 @@ impl<'a> KeyList<'a> {
         KeyList::decode_up_to(KEYS_PER_REQUEST_MAX, bytes)
     }
 
-    /// The same for a list that stands in no log and in no frame: up to [`KEYS_PER_READ_MAX`] keys.
+    /// Like `decode`, for a list that is never logged or framed: up to [`KEYS_PER_READ_MAX`] keys.
     ///
     /// # Errors
-    /// More of them, or lengths that do not add up.
+    /// Too many keys, or inconsistent lengths.
     pub fn decode_for_read(bytes: &'a [u8]) -> Result<KeyList<'a>, DecodeError> {
         KeyList::decode_up_to(KEYS_PER_READ_MAX, bytes)
     }
@@ -50,7 +50,7 @@ impl<'a> KeyList<'a> {
         KeyList::encode_up_to(KEYS_PER_REQUEST_MAX, keys, limits, scratch)
     }
 
-    /// The same for a list that stands in no log and in no frame: up to [`KEYS_PER_READ_MAX`] keys.
+    /// Like `encode`, for a list that is never logged or framed: up to [`KEYS_PER_READ_MAX`] keys.
     ///
     /// # Errors
     /// [`DecodeError::TooLarge`] for too many keys, or a key over its limit.

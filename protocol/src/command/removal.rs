@@ -1,11 +1,11 @@
-//! Keys that the leader has removed, and not a client.
+//! The log entry with which the leader expires or evicts keys.
 //!
 //! ```text
 //! u8 reason, u32 count, then for each    u8 database, u16 key_length, u64 version, key
 //! ```
 //!
-//! A key that was written again since the leader has looked has another version, and stays. So does
-//! one whose deadline is not over by the log time of the entry.
+//! A key is kept if it was rewritten after the leader selected it, since its version then differs.
+//! An expiry also skips a key that has not expired by the entry's log time.
 //!
 //! From cluster version 4 on, the empty key of the lease database records a pause of the leader.
 //! Its `version` field holds the log time at which the pause began.
@@ -17,23 +17,23 @@ use crate::types::{LogIndex, LogTimeMs};
 
 const KEY_HEAD_BYTES: usize = 11;
 
-/// Why keys go.
+/// Why the keys are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Their deadline is over. Without any keys, the entry only brings log time forward.
+    /// The keys expired. Without keys, the entry only advances log time.
     Ended,
-    /// They make room for others (`--evict`).
+    /// The keys are evicted to free memory (`--evict`).
     Evicted,
 }
 
 /// One key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Removed<'a> {
-    /// The database that it is in; [`LEASES`]: it is a lease, which ends with its keys.
+    /// The key's database. [`LEASES`] denotes a lease, which is removed with its keys.
     pub database: u8,
     /// The entry that last changed it.
     pub version: LogIndex,
-    /// The key; of a lease its id.
+    /// The key, or a lease's id.
     pub key: &'a [u8],
 }
 
@@ -78,10 +78,10 @@ impl<'a> Removal<'a> {
         if rest.is_empty() { Ok(Removal { bytes }) } else { Err(DecodeError::TrailingBytes) }
     }
 
-    /// Puts a list together in `out`, which is empty before.
+    /// Encodes a list into `out`, which must be empty.
     ///
     /// # Panics
-    /// When a key is longer than a `u16` can say: keys are bounded by `KEY_BYTES_MAX`.
+    /// If a key's length exceeds `u16`. Keys are bounded by `KEY_BYTES_MAX`.
     pub fn encode<'k>(
         reason: Reason,
         keys: impl Iterator<Item = Removed<'k>>,
@@ -101,7 +101,7 @@ impl<'a> Removal<'a> {
         Removal { bytes: out }
     }
 
-    /// Why they go.
+    /// Returns why the keys are removed.
     #[must_use]
     pub fn reason(&self) -> Reason {
         if self.bytes[0] == 0 { Reason::Ended } else { Reason::Evicted }

@@ -1,4 +1,4 @@
-//! Commands that take effect together, if what was seen before still holds.
+//! A transaction: checks on keys, and the commands to execute atomically if they pass or fail.
 //!
 //! ```text
 //! u32 checks, then for each      u8 kind, u8 database, u16 key_length, key, then by kind
@@ -15,18 +15,18 @@ use crate::error::DecodeError;
 use crate::limits::{CHECKS_MAX, DATABASES, TRANSACTION_CALLS_MAX};
 use crate::types::LogIndex;
 
-/// What must hold of a key.
+/// A precondition on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Check<'a> {
     /// The database that the key is in.
     pub database: u8,
     /// The key.
     pub key: &'a [u8],
-    /// What must hold.
+    /// The expected state.
     pub expected: Expected<'a>,
 }
 
-/// What must hold of a key.
+/// The expected state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected<'a> {
     /// This entry was the last to change it; 0: it is absent.
@@ -80,7 +80,7 @@ impl<'a> Transaction<'a> {
         self.bytes
     }
 
-    /// What must hold.
+    /// Returns the preconditions.
     pub fn checks(&self) -> impl Iterator<Item = Check<'a>> + use<'a> {
         let (count, mut rest) = take_count(self.bytes).expect(VALIDATED);
         (0..count).map(move |_| {
@@ -174,7 +174,7 @@ impl Part {
     }
 
     fn call<'b>(&mut self, database: u8, arguments: impl ExactSizeIterator<Item = &'b [u8]>) {
-        // Room for a few short commands at once, instead of a series of growths.
+        // Reserve space for several short commands to avoid repeated reallocation.
         self.bytes.reserve(if self.count == 0 { 1024 } else { 0 });
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
@@ -186,10 +186,10 @@ impl Part {
 }
 
 impl TransactionBuilder {
-    /// Demands something of a key.
+    /// Adds a precondition.
     ///
     /// # Panics
-    /// When the key is longer than a `u16` can say: keys are bounded by `KEY_BYTES_MAX`.
+    /// If the key's length exceeds `u16`. Keys are bounded by `KEY_BYTES_MAX`.
     pub fn check(&mut self, check: &Check<'_>) {
         let key_length = u16::try_from(check.key.len()).expect("keys are bounded by KEY_BYTES_MAX");
         let [low, high] = key_length.to_le_bytes();

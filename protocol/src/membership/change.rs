@@ -1,20 +1,18 @@
-//! One change of the members. A list is only ever changed by one voter at a time: then every
-//! majority of the old list shares a voter with every majority of the new one, and no two leaders
-//! can be elected side by side while some nodes know the one and some the other (Raft thesis,
-//! section 4.1).
+//! Single-server membership changes. Changing one voter at a time makes every majority of the old
+//! list overlap every majority of the new one, so two leaders cannot be elected while nodes
+//! disagree on the list (Raft thesis, section 4.1).
 
 use std::fmt;
 
 use super::{Member, MemberList, MembershipError, Role};
 use crate::types::NodeId;
 
-/// What is to be changed.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new node, as a learner whatever its role says: it would hold up commits as a voter before
-    /// it has the log.
+    /// Adds a node, always as a learner: as a voter it would delay commits until it caught up.
     Add(Member),
-    /// A member is none any more, and its id is never used again.
+    /// Removes a member. Its id is never reused.
     Remove(NodeId),
     /// A learner becomes a voter.
     Promote(NodeId),
@@ -23,10 +21,10 @@ pub enum Change {
 }
 
 impl Change {
-    /// Reads what [`Display`](fmt::Display) prints; the verb in any case.
+    /// Parses the [`Display`](fmt::Display) format. The verb is case-insensitive.
     ///
     /// # Errors
-    /// Other words, or a member that is none.
+    /// An unknown verb, or an invalid member or id.
     pub fn parse(words: &str) -> Result<Change, MembershipError> {
         let (verb, whom) = words.split_once(' ').ok_or(MembershipError::Change)?;
         let id = || match whom.parse() {
@@ -47,7 +45,7 @@ impl Change {
         }
     }
 
-    /// Whom it is about.
+    /// Returns the affected member's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         match self {
@@ -69,7 +67,7 @@ impl fmt::Display for Change {
     }
 }
 
-/// Why a list can not be changed like that.
+/// Why a membership change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeError {
     /// The id to be added is a member's.
@@ -80,10 +78,10 @@ pub enum ChangeError {
     Taken {
         /// The address.
         address: String,
-        /// Whose it is.
+        /// The member that uses it.
         by: NodeId,
     },
-    /// The only member so far can not be reached by others.
+    /// The sole member has no peer address.
     Unreachable(NodeId),
     /// No member has this id.
     Unknown(NodeId),
@@ -91,7 +89,7 @@ pub enum ChangeError {
     IsVoter(NodeId),
     /// The member to be demoted is a learner.
     IsLearner(NodeId),
-    /// Nobody would be left to vote.
+    /// The change would leave no voter.
     LastVoter(NodeId),
     /// The list would break another rule.
     List(MembershipError),
@@ -127,10 +125,10 @@ impl fmt::Display for ChangeError {
 impl std::error::Error for ChangeError {}
 
 impl MemberList {
-    /// The list after `change`.
+    /// Returns the list after `change`.
     ///
     /// # Errors
-    /// Why there is none.
+    /// The change is invalid for this list.
     pub fn changed(&self, change: &Change) -> Result<MemberList, ChangeError> {
         let mut retired = self.retired.clone();
         let mut members = self.members.clone();
@@ -162,10 +160,10 @@ impl MemberList {
         Ok(MemberList { retired, ..list })
     }
 
-    /// The same list with other addresses for one member.
+    /// Returns the list with new addresses for one member.
     ///
     /// # Panics
-    /// When they are none, or another member's.
+    /// If an address is invalid, or the peer address belongs to another member.
     #[must_use]
     pub fn moved(&self, id: NodeId, client: &str, peer: &str) -> MemberList {
         let mut members = self.members.clone();
@@ -176,9 +174,9 @@ impl MemberList {
         MemberList { retired: self.retired.clone(), ..list }
     }
 
-    /// The same list with other places, for clients and for peers, for some members: all at once,
-    /// as they may have changed places with each other. `None` when one is no address, or would be
-    /// that of two members.
+    /// Returns the list with new client and peer addresses for some members. All change at once,
+    /// since members may have swapped addresses. Returns `None` if an address is invalid or
+    /// duplicated.
     #[must_use]
     pub fn with_places(&self, places: &[(NodeId, &str, &str)]) -> Option<MemberList> {
         let mut members = self.members.clone();
@@ -222,7 +220,7 @@ impl MemberList {
         Ok(())
     }
 
-    /// Whether there are voters without this member.
+    /// Checks that a voter remains without this member.
     fn check_loses(&self, id: NodeId) -> Result<(), ChangeError> {
         self.known(id)?;
         match self.voters().all(|voter| voter.id == id) {

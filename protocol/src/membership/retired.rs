@@ -1,9 +1,8 @@
-//! The ids that must never be used again.
+//! The ids of removed members, which must never be reused.
 //!
-//! A voter that was removed, and comes back with an empty directory under its old id, could vote a
-//! second time in a term. So an id that was once a member's is never given to another node. The
-//! memory of that is bounded: only the highest ids are kept one by one, and all below count as
-//! used. Who numbers nodes upwards never notices.
+//! A removed voter that rejoined with an empty directory under its old id could vote twice in one
+//! term. The set is bounded: only the highest ids are stored individually, and all lower ids count
+//! as used. Operators who assign increasing ids are unaffected.
 
 use crate::error::DecodeError;
 use crate::limits::RETIRED_IDS_MAX;
@@ -12,14 +11,14 @@ use crate::types::NodeId;
 /// Ids of former members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retired {
-    /// All ids up to here, but for those of members.
+    /// All ids up to this one are retired, except those of current members.
     floor: u16,
-    /// And these, ascending, all above the floor.
+    /// Further retired ids, ascending and above the floor.
     ids: Vec<u16>,
 }
 
 impl Retired {
-    /// Whether nobody was removed yet.
+    /// Returns whether no member has been removed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Retired::default()
@@ -31,7 +30,7 @@ impl Retired {
         id.0 <= self.floor || self.ids.binary_search(&id.0).is_ok()
     }
 
-    /// A member with this id is no more.
+    /// Retires an id.
     pub(super) fn insert(&mut self, id: NodeId) {
         if id.0 <= self.floor {
             return;
@@ -52,7 +51,7 @@ impl Retired {
         }
     }
 
-    /// Reads what fills `bytes` exactly, and says that anybody has gone.
+    /// Decodes a non-empty set that fills `bytes` exactly.
     pub(super) fn decode(bytes: &[u8]) -> Result<Retired, DecodeError> {
         let (head, rest) = bytes.split_first_chunk::<4>().ok_or(DecodeError::Truncated)?;
         let floor = u16::from_le_bytes([head[0], head[1]]);

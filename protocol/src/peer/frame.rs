@@ -1,4 +1,4 @@
-//! The frame: where one thing that a peer says ends and the next begins.
+//! Framing of the peer protocol.
 //!
 //! ```text
 //!  0     4        8      9       10   12
@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Little-endian; `length` counts the whole frame. `crc` is the CRC-32 (IEEE 802.3) of everything
-//! behind it, except in an Append: there it ends before the batches, each of which has its own.
-//! So the bytes of entries are summed up once, and the length of a large frame can be believed
-//! before any room is made for it.
+//! after it, except in an Append, where it ends before the batches, which have their own checksums.
+//! Entries are thus checksummed only once, and the length of a large frame is verified before its
+//! buffer is allocated.
 
 use crate::error::DecodeError;
 use crate::limits::{
@@ -21,15 +21,15 @@ use crate::limits::{
 /// Bytes before the body.
 pub const FRAME_HEAD_BYTES: usize = 12;
 
-/// How many bytes of a connection tell whether it begins with TLS; fewer if it does not.
+/// The most bytes needed to detect whether a connection starts with TLS.
 pub const TLS_MARK_BYTES: usize = 10;
 
-/// Whether a connection that begins with these bytes speaks TLS; `None` when they are too few to
-/// know.
+/// Returns whether a connection that starts with these bytes uses TLS, or `None` if more are
+/// needed.
 ///
-/// A ClientHello (RFC 8446, sections 4.1.2 and 5.1) begins with the type and the version of its
-/// record, 22 and 3, and has another 3 at byte 9, where a HELLO has its flags: 0. What a HELLO
-/// begins with is a checksum, so that alone does not tell.
+/// A ClientHello (RFC 8446, sections 4.1.2 and 5.1) starts with its record type and version, 22 and
+/// 3, and has another 3 at byte 9, where a HELLO has its flags, 0. The first two bytes are not
+/// enough, because a HELLO starts with a checksum.
 #[must_use]
 pub fn speaks_tls(begin: &[u8]) -> Option<bool> {
     match begin {
@@ -42,10 +42,10 @@ pub fn speaks_tls(begin: &[u8]) -> Option<bool> {
 /// Bytes of an Append before its batches.
 pub const APPEND_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 4 * 8;
 
-/// Bytes of a part of a snapshot before the part itself.
+/// Bytes of a snapshot chunk frame before its data.
 pub const SNAPSHOT_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 6 * 8;
 
-/// Bytes of a message of a client before the message itself.
+/// Bytes of a forwarded publish frame before its command.
 pub const PUBLISH_HEAD_BYTES: usize = FRAME_HEAD_BYTES + 2 * 8;
 
 /// Bytes of a report of reads before its hashes.
@@ -89,21 +89,21 @@ pub mod kind {
     pub const DURABLE: u8 = 0x20;
 }
 
-/// How far two peers are.
+/// The phase of a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// They do not know each other: frames of the handshake, all of them small.
+    /// Only the small handshake frames are allowed.
     Handshake,
-    /// They do: messages.
+    /// The handshake is complete, and messages are allowed.
     Open,
 }
 
-/// How many bytes the frame at the start of `input` has; `None` while too few are there to know.
-/// The answer is within the limits of its kind, and that of a large frame is checked.
+/// Returns the length of the frame at the start of `input`, or `None` if more bytes are needed. The
+/// length is within the limit for its kind, and is checksum-verified for a large Append.
 ///
 /// # Errors
-/// A kind that has no place in this phase, a length that the kind can not have, and in a large
-/// frame a wrong checksum: the stream can not be read on.
+/// The kind is invalid in this phase, the length is invalid for the kind, or a large Append has a
+/// wrong checksum. The rest of the stream is unreadable.
 #[inline]
 pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeError> {
     let Some(head) = input.first_chunk::<FRAME_HEAD_BYTES>() else { return Ok(None) };
@@ -158,7 +158,7 @@ pub(super) fn begin(out: &mut Vec<u8>, kind: u8, flags: u8) -> usize {
     start
 }
 
-/// Ends the frame that began at `start`. `behind` bytes that are not covered will follow it.
+/// Completes the frame at `start`. `behind` more bytes follow, which the checksum does not cover.
 pub(super) fn finish(out: &mut [u8], start: usize, behind: usize) {
     let length =
         u32::try_from(out.len() - start + behind).expect("bounded by PEER_FRAME_BYTES_MAX");

@@ -1,5 +1,5 @@
-//! How two nodes get to know each other, before the first message. Two pure state machines, one
-//! for each side: frames in, frames out.
+//! The peer handshake, which precedes the first message. Each side is a pure state machine that
+//! consumes and produces frames.
 //!
 //! ```text
 //! dialer                                     acceptor
@@ -12,11 +12,11 @@
 //!                                        <-  READY
 //! ```
 //!
-//! Either side may say REFUSED instead, and that is the last frame. With a cluster secret a proof
-//! is an HMAC over both introductions, whose nonces are fresh, and the role of who proves; without
-//! one it is empty. "Judges" is where the caller comes in: it looks up what it knows of the other
-//! node, makes durable what it has learnt, and then says yes or no. No state outside the handshake
-//! changes before the other side has proved that it has the secret.
+//! Either side may instead send REFUSED as its last frame. With a cluster secret, a proof is an
+//! HMAC over the prover's role and both introductions, which carry fresh nonces. Without a secret
+//! it is empty. To authorize a peer, the caller checks its records of that node, persists any new
+//! information, and then accepts or refuses. No state outside the handshake changes until the peer
+//! has proved that it has the secret.
 
 use super::frame::{self, kind};
 use super::introduction::Introduction;
@@ -27,37 +27,35 @@ use crate::error::DecodeError;
 use crate::membership::MemberList;
 use crate::types::NodeId;
 
-/// Makes a proof of one side worthless as one of the other.
+/// Domain separation: one side's proof is invalid for the other side.
 const DIALER: &[u8] = b"kvorum peer 1 dialer\n";
 const ACCEPTOR: &[u8] = b"kvorum peer 1 acceptor\n";
 const REFUSAL: &[u8] = b"kvorum peer 1 refusal\n";
 
-/// How far a frame has brought the handshake.
+/// The state of the handshake after a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// There is more to come.
+    /// More frames are needed.
     Wait,
-    /// The other side is who it says. Whether it is welcome is for the caller to say, with
-    /// `accept` or `refuse`.
+    /// The peer is authenticated. The caller must now call `accept` or `refuse`.
     Judge(Introduction),
     /// Messages may follow.
     Ready,
 }
 
-/// Why a handshake is over without success. What the caller has been given to send is to be sent
-/// first.
+/// Why a handshake failed. The caller must send any pending output before closing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The other side does not speak this protocol.
     Malformed(DecodeError),
-    /// This side refuses the other; it has been told why.
+    /// This side refused the peer, and appended the reason to the output.
     Refuses(Rejection),
     /// The other side refuses this one.
     Refused {
-        /// Why.
+        /// The peer's reason.
         refusal: Rejection,
-        /// Both sides have introduced themselves, and it has proved that it has the secret if
-        /// there is one: what it says may be acted upon.
+        /// Whether the refusal can be trusted: both introductions were exchanged, and the peer
+        /// proved that it has the secret, if there is one.
         is_authentic: bool,
     },
 }
@@ -68,12 +66,12 @@ impl From<DecodeError> for Failure {
     }
 }
 
-/// What both sides have said, and prove that they have.
+/// The handshake frames that the proofs cover.
 #[derive(Debug)]
 struct Transcript {
     secret: Option<Secret>,
     hello: Vec<u8>,
-    /// Empty before it was said.
+    /// Empty until the WELCOME is exchanged.
     welcome: Vec<u8>,
 }
 
@@ -93,8 +91,8 @@ impl Transcript {
         }
     }
 
-    /// A refusal is proved as soon as both sides have spoken: before, there is no nonce that
-    /// would keep it from being repeated.
+    /// Appends a refusal. It carries a proof only after both introductions, because until then no
+    /// nonce prevents a replay.
     fn put_refusal(&self, refusal: &Rejection, out: &mut Vec<u8>) {
         let code = refusal.reason.code();
         let start = frame::begin(out, kind::REFUSED, code);
@@ -135,7 +133,7 @@ impl Transcript {
     }
 }
 
-/// Reads a HELLO or WELCOME: another version is told apart before anything else is looked at.
+/// Decodes a HELLO or WELCOME, checking the version first.
 fn introduction(own: NodeId, body: &[u8]) -> Result<Result<Introduction, Rejection>, DecodeError> {
     let version = body.first_chunk::<2>().ok_or(DecodeError::Truncated)?;
     let version = u16::from_le_bytes(*version);
@@ -145,7 +143,7 @@ fn introduction(own: NodeId, body: &[u8]) -> Result<Result<Introduction, Rejecti
     Introduction::decode(body).map(Ok)
 }
 
-/// What the other side has said of itself in a whole frame, if it has.
+/// Returns the introduction in a complete frame, if it has one.
 fn said(frame: &[u8]) -> Option<Introduction> {
     let (_, _, body) = frame::open(frame).ok()?;
     Introduction::decode(body).ok()
@@ -191,10 +189,10 @@ impl Dialer {
         Dialer { own, transcript, state: DialerState::AwaitWelcome }
     }
 
-    /// Takes a whole frame; what is to be sent is appended to `out`.
+    /// Processes a complete frame and appends any reply to `out`.
     ///
     /// # Errors
-    /// The connection is to be closed when `out` is sent.
+    /// The caller must send `out` and close the connection.
     pub fn receive(&mut self, frame: &[u8], out: &mut Vec<u8>) -> Result<Step, Failure> {
         let (kind, code, body) = frame::open(frame)?;
         if kind == kind::REFUSED {
@@ -235,23 +233,23 @@ impl Dialer {
         }
     }
 
-    /// What the other side has said of itself, once it has.
+    /// Returns the peer's introduction, once received.
     #[must_use]
     pub fn theirs(&self) -> Option<Introduction> {
         said(&self.transcript.welcome)
     }
 
-    /// The other side is welcome: proves who this is.
+    /// Accepts the peer and appends this side's proof.
     ///
     /// # Panics
-    /// When nobody was to be judged.
+    /// If no peer is awaiting authorization.
     pub fn accept(&mut self, out: &mut Vec<u8>) {
         assert!(matches!(self.state, DialerState::Judging), "nobody is to be judged");
         self.transcript.put_proof(DIALER, out);
         self.state = DialerState::AwaitReady;
     }
 
-    /// The other side is not welcome. The connection is to be closed when `out` is sent.
+    /// Refuses the peer. The caller must send `out` and close the connection.
     pub fn refuse(&mut self, refusal: &Rejection, out: &mut Vec<u8>) {
         self.transcript.put_refusal(refusal, out);
         self.state = DialerState::Over;
@@ -263,7 +261,7 @@ impl Dialer {
     }
 }
 
-/// The side that was called.
+/// The side that accepted the connection.
 #[derive(Debug)]
 pub struct Acceptor {
     own: Introduction,
@@ -280,8 +278,7 @@ enum AcceptorState {
 }
 
 impl Acceptor {
-    /// Waits for a HELLO. Whom `own` speaks to, on which lane and in which version, is taken from
-    /// there.
+    /// Waits for a HELLO, which determines the recipient, lane and version of `own`.
     #[must_use]
     pub fn new(mut own: Introduction, secret: Option<Secret>) -> Acceptor {
         own.has_secret = secret.is_some();
@@ -289,12 +286,12 @@ impl Acceptor {
         Acceptor { own, transcript, state: AcceptorState::AwaitHello }
     }
 
-    /// Takes a whole frame; what is to be sent is appended to `out`. Callers must be in `members`,
-    /// or have been, or know of a newer list. One that was removed is given to be judged like a
-    /// member: it is to hear it with a proof.
+    /// Processes a complete frame and appends any reply to `out`. The dialer must be a current or
+    /// former member in `members`, or have a newer list. A removed member proceeds to
+    /// authorization, so that its refusal carries a proof.
     ///
     /// # Errors
-    /// The connection is to be closed when `out` is sent.
+    /// The caller must send `out` and close the connection.
     pub fn receive(
         &mut self,
         frame: &[u8],
@@ -345,22 +342,22 @@ impl Acceptor {
             || theirs.members_index > self.own.members_index
     }
 
-    /// What the other side has said of itself, once it has.
+    /// Returns the peer's introduction, once received.
     #[must_use]
     pub fn theirs(&self) -> Option<Introduction> {
         said(&self.transcript.hello)
     }
 
-    /// Whether the other side has said nothing yet that a member says.
+    /// Returns whether the HELLO is still outstanding.
     #[must_use]
     pub fn awaits_hello(&self) -> bool {
         matches!(self.state, AcceptorState::AwaitHello)
     }
 
-    /// The other side is welcome: messages may come. None are sent this way.
+    /// Accepts the peer, which may then send messages. This side sends none on the connection.
     ///
     /// # Panics
-    /// When nobody was to be judged.
+    /// If no peer is awaiting authorization.
     pub fn accept(&mut self, out: &mut Vec<u8>) {
         assert!(matches!(self.state, AcceptorState::Judging), "nobody is to be judged");
         let start = frame::begin(out, kind::READY, 0);
@@ -368,7 +365,7 @@ impl Acceptor {
         self.state = AcceptorState::Over;
     }
 
-    /// The other side is not welcome. The connection is to be closed when `out` is sent.
+    /// Refuses the peer. The caller must send `out` and close the connection.
     pub fn refuse(&mut self, refusal: &Rejection, out: &mut Vec<u8>) {
         self.transcript.put_refusal(refusal, out);
         self.state = AcceptorState::Over;

@@ -1,4 +1,4 @@
-//! What a node says of itself when it meets another.
+//! The body of HELLO and WELCOME, in which a node identifies itself.
 //!
 //! ```text
 //!  0         2       3      4      6    8         16            24     32      40        48
@@ -30,23 +30,22 @@ const KNOWN_BYTES: usize = 10;
 /// One side's part of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// The version that is spoken on the connection, as the caller says.
+    /// The connection's protocol version, chosen by the dialer.
     pub version: u16,
-    /// The highest [cluster version](cluster_version) that it knows. Not told in version 3, whose
-    /// speakers know the oldest alone.
+    /// The sender's highest supported [cluster version](cluster_version). Absent in protocol
+    /// version 3, which implies the oldest.
     pub cluster_version: u16,
-    /// Where it answers over HTTP, on the host that serves its clients; 0: nowhere. Not told in
-    /// version 3.
+    /// The sender's HTTP port on its client host, or 0 for none. Absent in protocol version 3.
     pub http_port: u16,
-    /// Who speaks.
+    /// The sender.
     pub from: NodeId,
-    /// Whom it takes the other side for.
+    /// The node that the sender expects on the other side.
     pub to: NodeId,
-    /// What the connection is for, as the caller says.
+    /// The connection's lane, chosen by the dialer.
     pub lane: Lane,
     /// The cluster that it belongs to.
     pub cluster: ClusterId,
-    /// Of its data directory: drawn when the directory was first used.
+    /// A random id of the sender's data directory, chosen on first use.
     pub incarnation: u64,
     /// Drawn when its process started.
     pub boot: u64,
@@ -59,32 +58,32 @@ pub struct Introduction {
     /// The index of that list: two nodes of a cluster have the same list at the same index, and of
     /// two lists the one with the higher index is the newer one. 0 before there is one.
     pub members_index: LogIndex,
-    /// Where it serves peers, `host:port`: for those whose list does not name it yet, or names
-    /// another place. Then the place for clients and a comma may stand in front.
+    /// The sender's peer address, `host:port`, for nodes whose member list lacks it or is outdated.
+    /// After a move, the client address and a comma may precede it.
     pub address: String,
-    /// The term that it remembers durably.
+    /// The sender's persisted term.
     pub term: Term,
-    /// Index of the last entry of its log at the same point: a restart finds this much of the log
-    /// and this term, or what came later.
+    /// The sender's last durable index at the same moment. A restart recovers at least this index
+    /// and term.
     pub durable: LogIndex,
     /// Whether it has a cluster secret.
     pub has_secret: bool,
-    /// Drawn for this handshake: a proof from another one is worth nothing.
+    /// A fresh random value, which prevents the replay of proofs.
     pub nonce: [u8; 16],
-    /// The incarnations of the members that it has met or heard of, in ascending order of the ids.
+    /// The member incarnations that the sender knows, in ascending order of id.
     pub known: Vec<(NodeId, u64)>,
 }
 
 impl Introduction {
-    /// What [`address`](Introduction::address) is for a node that has moved. Older releases take it
-    /// for one address, and use it only of a node that their list does not name.
+    /// Returns the [`address`](Introduction::address) of a node that has moved. Older releases
+    /// parse it as one address, and use it only for a node that is not in their list.
     #[must_use]
     pub fn address_of(client: &str, peer: &str) -> String {
         let both = format!("{client},{peer}");
         if is_address(&both) { both } else { peer.to_owned() }
     }
 
-    /// Where it serves clients, if it says so, and where it serves peers.
+    /// Returns the sender's client address, if included, and its peer address.
     #[must_use]
     pub fn places(&self) -> (Option<&str>, &str) {
         match self.address.split_once(',') {
@@ -129,7 +128,7 @@ impl Introduction {
         }
     }
 
-    /// Reads what fills `body` exactly, in any version that this crate speaks.
+    /// Decodes an introduction of any supported version that fills `body` exactly.
     pub(super) fn decode(body: &[u8]) -> Result<Introduction, DecodeError> {
         let (fixed, rest) =
             body.split_first_chunk::<FIXED_BYTES>().ok_or(DecodeError::Truncated)?;

@@ -1,21 +1,20 @@
-//! The messages of Raft, those of reads, and those that compare states.
+//! Messages between nodes: Raft, reads and state hash checks.
 
 use bytes::Bytes;
 
 use crate::batch::Batch;
 use crate::types::{LogIndex, Term};
 
-/// One message from a node to another. Both are known from the connection that carries it.
+/// A message from one node to another. The connection identifies both.
 ///
-/// The network may lose, repeat, delay and reorder messages; nothing here relies on anything else.
-/// A receiver that knows a higher term than `term` answers, if at all, with its own term, and a
-/// receiver that knows a lower one adopts it (Raft paper, section 5.1), except for
-/// [`PreVoteRequest`](Message::PreVoteRequest) and granted [`PreVoteReply`](Message::PreVoteReply)
-/// messages, whose term nobody has entered yet, and for `VoteRequest`s that come while a leader is
-/// alive.
+/// The network may lose, duplicate, delay and reorder messages. A receiver with a higher term than
+/// `term` replies, if at all, with its own term, and a receiver with a lower one adopts it (Raft
+/// paper, section 5.1). The exceptions are [`PreVoteRequest`](Message::PreVoteRequest) and granted
+/// [`PreVoteReply`](Message::PreVoteReply) messages, whose term no node has entered yet, and a
+/// `VoteRequest` that arrives while a leader is alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Would you vote for me? (Raft thesis, section 9.6.) Changes nothing at the receiver.
+    /// Asks whether the receiver would grant a vote (Raft thesis, section 9.6). Changes no state.
     PreVoteRequest {
         /// The term that the sender would enter.
         term: Term,
@@ -24,14 +23,14 @@ pub enum Message {
         /// Term of that entry.
         last_term: Term,
     },
-    /// The answer.
+    /// The reply to a pre-vote request.
     PreVoteReply {
         /// The term asked about when granted, else the receiver's own.
         term: Term,
         /// Whether it would.
         granted: bool,
     },
-    /// Vote for me (Raft paper, section 5.2).
+    /// Requests a vote (Raft paper, section 5.2).
     VoteRequest {
         /// The candidate's term.
         term: Term,
@@ -39,17 +38,17 @@ pub enum Message {
         last: LogIndex,
         /// Term of that entry.
         last_term: Term,
-        /// The leader itself has asked the candidate to stand: vote though that leader is alive.
+        /// The election is a leadership transfer, so voters ignore the live leader.
         is_transfer: bool,
     },
-    /// The answer; it leaves when the vote is durable.
+    /// The reply to a vote request, sent once the vote is durable.
     VoteReply {
         /// The voter's term.
         term: Term,
         /// Whether the vote is given.
         granted: bool,
     },
-    /// Entries (Raft paper, section 5.3), or with none the question whether `prev` is there.
+    /// AppendEntries (Raft paper, section 5.3). Without entries, it probes for `prev`.
     Append(Append),
     /// The entry at `prev` of an Append is not in the receiver's log.
     AppendReject {
@@ -62,8 +61,7 @@ pub enum Message {
         hint: LogIndex,
         /// The term of that entry.
         hint_term: Term,
-        /// The receiver's log was damaged and cut: what it has acknowledged may be gone, and does
-        /// not count any more.
+        /// A repair truncated the receiver's log, so its earlier acknowledgements no longer count.
         is_repaired: bool,
     },
     /// The leader is alive.
@@ -72,24 +70,24 @@ pub enum Message {
         term: Term,
         /// The leader's commit index.
         commit: LogIndex,
-        /// Numbers the questions whether this is still the leader (Raft paper, section 8; thesis
-        /// 6.4). Grows within a term; an answer with it confirms all reads that came before.
+        /// The leadership confirmation round (Raft paper, section 8; thesis 6.4). It increases
+        /// within a term, and its acknowledgement confirms all earlier reads.
         round: u64,
     },
-    /// How far a follower is. Answers Heartbeats and Appends, one for all that came in a turn, and
-    /// comes by itself when a sync has made more durable.
+    /// A follower's progress. One Ack answers all Heartbeats and Appends of an event loop
+    /// iteration, and another follows when a sync advances `durable`.
     Ack {
         /// The follower's term.
         term: Term,
         /// The highest round seen in this term.
         round: u64,
-        /// Up to here the follower's log is known to be the leader's.
+        /// The last index known to match the leader's log.
         matched: LogIndex,
-        /// Up to here that is durable: `durable <= matched`. What counts for commit and W.
+        /// The last durable index, `durable <= matched`. Commit and W count this index.
         durable: LogIndex,
     },
-    /// What time is it at the sender? Nodes tell each other beside heartbeats, their answers and
-    /// votes; from what most voters say the leader makes log time. Version 3 does not have it.
+    /// The sender's wall clock, sent along with heartbeats, their replies and votes. The leader
+    /// derives log time from the clocks of a majority of voters. Not in protocol version 3.
     Clock {
         /// The sender's term.
         term: Term,
@@ -101,14 +99,14 @@ pub enum Message {
         /// The leader's term.
         term: Term,
     },
-    /// Which index must a linearizable read wait for? From a follower or learner to the leader.
+    /// Asks the leader for the index that a linearizable read must wait for.
     ReadIndexRequest {
         /// The asker's term.
         term: Term,
         /// Chosen by the asker, never used twice in its life.
         id: u64,
     },
-    /// The answer, after the leader has made sure that it still is one.
+    /// The read index, sent after the leader has confirmed its leadership.
     ReadIndexReply {
         /// The leader's term.
         term: Term,
@@ -117,14 +115,14 @@ pub enum Message {
         /// What was committed when the request came.
         index: LogIndex,
     },
-    /// What is the last entry that you hold durably? For reads with an R of their own.
+    /// Asks for the receiver's last durable entry, for reads with an explicit R.
     DurableRequest {
         /// The asker's term.
         term: Term,
         /// Chosen by the asker, never used twice in its life.
         id: u64,
     },
-    /// The answer.
+    /// The reply to a `DurableRequest`.
     DurableReply {
         /// The voter's term.
         term: Term,
@@ -135,15 +133,14 @@ pub enum Message {
         /// Term of that entry.
         last_term: Term,
     },
-    /// What is the hash of your state when you have applied the entries up to `index`? From the
-    /// leader to all other members, now and then.
+    /// Asks for the state hash at `index`. The leader sends it periodically to all other members.
     StateHashRequest {
         /// The leader's term.
         term: Term,
         /// A multiple of the number of entries between two hashes.
         index: LogIndex,
     },
-    /// The answer, unless the member does not know it any more.
+    /// The state hash. Not sent if the member no longer has it.
     StateHashReply {
         /// The member's term.
         term: Term,
@@ -156,16 +153,15 @@ pub enum Message {
     StateDiffers {
         /// The leader's term.
         term: Term,
-        /// When the entries up to here are applied.
+        /// The applied index at which the hashes differ.
         index: LogIndex,
-        /// What the majority of the voters has: who has another must stop. Or else, as no hash has
-        /// a majority, what the leader has.
+        /// The hash of a majority of voters; a member with another hash must stop. If no hash has a
+        /// majority, the leader's hash.
         hash: u64,
-        /// Which of the two.
+        /// Whether `hash` has a majority.
         is_majority: bool,
     },
-    /// Publish a message that a client has sent here. From a member to the leader. Version 3 does
-    /// not have it.
+    /// Forwards a client's pub/sub message to the leader. Not in protocol version 3.
     PublishRequest {
         /// The member's term.
         term: Term,
@@ -174,13 +170,13 @@ pub enum Message {
         /// The command: a [`Call`](crate::command::Call).
         call: Bytes,
     },
-    /// The answer.
+    /// The reply to a `PublishRequest`.
     PublishReply {
         /// The leader's term.
         term: Term,
         /// From the request.
         id: u64,
-        /// The entry that the message is; 0: it is none, and never will be.
+        /// The message's log index, or 0 if it was definitely not appended.
         index: LogIndex,
     },
     /// Keys that clients have read at a member, for the leader's LRU or LFU eviction. Sent only to
@@ -191,9 +187,9 @@ pub enum Message {
         /// For each read, the low 32 bits of the key's hash, little-endian.
         hashes: Bytes,
     },
-    /// A part of a snapshot, for a member that lacks entries which the leader's log has given up.
+    /// A snapshot chunk, for a member that needs entries that the leader has compacted.
     SnapshotChunk(SnapshotChunk),
-    /// How much of a snapshot a member has; the leader goes on there.
+    /// A member's snapshot progress. The leader resumes from `offset`.
     SnapshotAck {
         /// The member's term.
         term: Term,
@@ -206,8 +202,8 @@ pub enum Message {
     },
 }
 
-/// A part of a snapshot file. Its bytes are the file's, whose own checksums guard them: the
-/// receiver uses none of them before it has checked them all.
+/// A chunk of a snapshot file. The file's own checksums protect the bytes, and the receiver
+/// verifies the whole file before using any of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
     /// The leader's term.
@@ -218,10 +214,10 @@ pub struct SnapshotChunk {
     pub index_term: Term,
     /// Length of the whole file.
     pub total_bytes: u64,
-    /// What tells the file from others of the same index and length, which other nodes may have.
-    /// The same file on two nodes has the same number, so that one can go on where the other was.
+    /// Distinguishes this file from other nodes' snapshots with the same index and length.
+    /// Identical files have the same id, so another node can resume the transfer.
     pub file: u64,
-    /// Where in the file `bytes` stand.
+    /// The offset of `bytes` in the file.
     pub offset: u64,
     /// The part; never empty.
     pub bytes: Bytes,
@@ -238,11 +234,11 @@ pub struct Append {
     pub prev_term: Term,
     /// The leader's commit index.
     pub commit: LogIndex,
-    /// Consecutive batches, the first one starting behind `prev`; may be none.
+    /// Consecutive batches, starting after `prev`. May be empty.
     pub batches: Vec<Batch>,
 }
 
-/// Heartbeats never queue behind bulk data: each lane is a connection of its own.
+/// One of two connections to a peer, so that heartbeats never queue behind bulk data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// Small messages that elections, reads and acknowledgements wait for.

@@ -1,9 +1,9 @@
-//! What the nodes of a cluster say to each other. The normative text is `PEER.md`, beside this
-//! file; this module is its reference implementation.
+//! The peer protocol. `PEER.md` in this directory is the specification, and this module is its
+//! reference implementation.
 //!
-//! - [`Message`] is the vocabulary, in the words of the Raft paper where it has them;
-//! - [`wire`] turns messages into frames and back, [`frame`] tells where a frame ends;
-//! - [`handshake`] is what happens on a connection before the first message.
+//! - [`Message`] defines the messages, named as in the Raft paper where possible.
+//! - [`wire`] encodes and decodes messages, and [`frame`] delimits frames.
+//! - [`handshake`] runs on each connection before the first message.
 
 pub mod frame;
 pub mod handshake;
@@ -20,7 +20,7 @@ pub use rejection::{Reason, Rejection};
 pub use secret::{SECRET_BYTES_MIN, Secret};
 pub use trace::Trace;
 
-/// The newest version of what peers say that this crate reads and writes.
+/// The newest supported version of the peer protocol.
 pub const VERSION: u16 = 4;
 
 /// The oldest one. It has neither cluster versions nor [`Message::Clock`].

@@ -1,4 +1,4 @@
-//! Why two nodes do not talk to each other.
+//! Reasons for refusing a peer connection.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use super::introduction::Introduction;
 use super::{VERSION, VERSION_MIN};
 use crate::types::{LogIndex, NodeId};
 
-/// The longest sentence that a refusal carries, in bytes.
+/// The longest refusal message, in bytes.
 pub(super) const SENTENCE_BYTES_MAX: usize = 1024;
 
 /// The kind of a refusal, for programs.
@@ -16,24 +16,24 @@ pub enum Reason {
     Version,
     /// They belong to different clusters.
     Cluster,
-    /// The one that calls is no member.
+    /// The dialer is not a member.
     NotMember,
-    /// The one that is called is another node than the caller thinks.
+    /// The acceptor is not the node that the dialer expects.
     WrongNode,
     /// Their member lists differ.
     Members,
     /// One of them has a secret and the other has none, or theirs differ.
     Secret,
-    /// The other side's data directory is not the one that is known, or an older state of it: it
-    /// may have forgotten votes and entries that it has promised to remember.
+    /// The peer's data directory was replaced or rolled back, so it may have lost votes and
+    /// acknowledged entries.
     Amnesia,
     /// A newer connection has taken this one's place.
     Replaced,
-    /// The one that calls was a member and is none any more.
+    /// The dialer was removed from the cluster.
     Removed,
-    /// The one that is called speaks TLS only, and the caller does not.
+    /// The acceptor requires TLS, and the dialer does not use it.
     NeedsTls,
-    /// A reason of another version.
+    /// A reason code from another release.
     Other(u8),
 }
 
@@ -85,7 +85,7 @@ impl Rejection {
         Rejection { reason, sentence }
     }
 
-    /// `own` knows another state of `theirs`'s data directory than the one it comes with.
+    /// The data directory of `theirs` differs from the state that `own` has recorded.
     #[must_use]
     pub fn amnesia(own: NodeId, theirs: NodeId) -> Rejection {
         Rejection::new(
@@ -148,7 +148,8 @@ impl Rejection {
         )
     }
 
-    /// Compares what two sides say of themselves; `theirs` calls `own` or is called by it.
+    /// Returns a rejection if the two introductions are incompatible. Either side may be the
+    /// dialer.
     pub(super) fn of(own: &Introduction, theirs: &Introduction, knows: bool) -> Option<Rejection> {
         let (me, other) = (own.from, theirs.from);
         if own.has_secret != theirs.has_secret {

@@ -1,4 +1,4 @@
-//! What the nodes of a cluster know and nobody else does.
+//! The cluster secret, which authenticates peers.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ pub const SECRET_BYTES_MIN: usize = 16;
 /// Bytes of a proof.
 pub(super) const PROOF_BYTES: usize = 32;
 
-/// A shared secret. It is never sent; a node proves that it has it by an HMAC-SHA256 (RFC 2104)
-/// over what both sides have said.
+/// A shared secret, which is never sent. A node proves possession with an HMAC-SHA256 (RFC 2104)
+/// over the handshake transcript.
 #[derive(Clone)]
 pub struct Secret(Vec<u8>);
 
@@ -23,7 +23,7 @@ impl Secret {
         (bytes.len() >= SECRET_BYTES_MIN).then_some(Secret(bytes))
     }
 
-    /// The proof over `parts`, one behind the other.
+    /// Returns the proof over the concatenation of `parts`.
     pub(super) fn proof(&self, parts: &[&[u8]]) -> [u8; PROOF_BYTES] {
         self.mac(parts).finalize().into_bytes().into()
     }

@@ -1,4 +1,4 @@
-//! Messages as lines for people, in Raft's words.
+//! Human-readable, one-line traces of Raft messages.
 
 use std::fmt;
 

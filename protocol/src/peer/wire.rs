@@ -1,5 +1,5 @@
-//! Messages as frames, and back. A message is never trusted: what Raft relies on and one message
-//! alone can show, such as consecutive entries, is checked here.
+//! Encoding and decoding of peer messages. Messages are untrusted, so the decoder checks every Raft
+//! invariant that is visible in a single message, such as consecutive entries.
 
 use bytes::Bytes;
 
@@ -15,29 +15,30 @@ use crate::limits::{
 };
 use crate::types::{LogIndex, Term};
 
-/// The one flag: granted, asked for by the leader, or what a majority has.
+/// The only flag bit. Depending on the kind: `granted`, `is_transfer`, `is_repaired` or
+/// `is_majority`.
 const FLAG: u8 = 1;
 
-/// What a frame says once two peers know each other.
+/// A frame received after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// For the core.
     Message(Message),
-    /// What the sender has on its disk. Whoever hears it can tell later whether the sender has
-    /// forgotten it.
+    /// The sender's durable state. The receiver records it to detect later data loss at the sender.
     Durable {
-        /// The highest term that it remembers.
+        /// The highest persisted term.
         term: Term,
-        /// In this term its log never ends before this index again: that of a leader's last
-        /// durable entry, 0 from anybody else.
+        /// The sender's log never ends before this index again in this term. A leader sends its
+        /// last durable index, and other nodes send 0.
         last: LogIndex,
     },
 }
 
-/// Appends the frame of `message` to `out`, up to its batches: their bytes must follow, in order.
+/// Appends the frame of `message` to `out`, except for its batches. The caller must send the
+/// returned batches next, in order.
 ///
 /// # Panics
-/// When the batches of an Append are more than [`PEER_FRAME_BYTES_MAX`] has room for.
+/// If the batches of an Append exceed [`PEER_FRAME_BYTES_MAX`].
 pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
     let put = |out: &mut Vec<u8>, kind, flag: bool, fields: &[u64]| put(out, kind, flag, fields, 0);
     match *message {

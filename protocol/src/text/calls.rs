@@ -1,5 +1,5 @@
-//! The verbs that run commands of the table (`crate::resp`), in words that fit a person with
-//! netcat: times in seconds, and `NOT_FOUND` where Redis has a number.
+//! The text verbs that map to commands of the table (`crate::resp`). They suit interactive use:
+//! times are in seconds, and `NOT_FOUND` replaces Redis's numeric codes.
 
 use super::LineError;
 use super::escape::read_word;
@@ -10,14 +10,14 @@ use crate::limits::{Limits, PAGE_KEYS_MAX};
 use crate::request::{Read, Request, Watch};
 use crate::types::LogIndex;
 
-/// What such a line asks for.
+/// A parsed line with one of these verbs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
     /// `SETEX key seconds value`
     SetFor {
         /// The key.
         key: &'a [u8],
-        /// How long it lasts.
+        /// The TTL, in milliseconds.
         ms: u64,
         /// The value.
         value: &'a [u8],
@@ -26,7 +26,7 @@ pub enum Call<'a> {
     Expire {
         /// The key.
         key: &'a [u8],
-        /// How long it lasts from now on.
+        /// The new TTL, in milliseconds.
         ms: u64,
     },
     /// `PERSIST key`
@@ -57,14 +57,14 @@ pub enum Call<'a> {
         prefix: &'a [u8],
         /// The most keys.
         limit: usize,
-        /// The last key that is known, as it was written.
+        /// The key to resume after, still escaped.
         after: Option<&'a [u8]>,
     },
     /// `WATCH [prefix [from=version]]`
     Watch {
         /// What the keys begin with, as it was written.
         prefix: &'a [u8],
-        /// What entries behind this one do is told.
+        /// Reports changes after this entry.
         from: Option<LogIndex>,
     },
 }
@@ -73,9 +73,9 @@ pub enum Call<'a> {
 struct Form {
     verb: &'static str,
     usage: &'static str,
-    /// The most words behind it.
+    /// The maximum number of arguments.
     words_max: usize,
-    /// The last one is a value: all that stands there, spaces too.
+    /// Whether the last argument is a value, which takes the rest of the line, including spaces.
     has_value: bool,
 }
 
@@ -102,7 +102,7 @@ impl Form {
 }
 
 impl<'a> Call<'a> {
-    /// Reads what stands behind a verb; `None` when it is none of these.
+    /// Parses the text after a verb. Returns `None` for an unknown verb.
     pub(super) fn parse(
         verb: &[u8],
         behind: Option<&'a [u8]>,
@@ -121,7 +121,7 @@ impl<'a> Call<'a> {
         Call::from_words(verb, words, limits)
     }
 
-    /// What a verb asks for with these words behind it; `None` when it is none of these.
+    /// Parses a verb with its arguments. Returns `None` for an unknown verb.
     #[must_use]
     pub fn from_words(
         verb: &[u8],
@@ -165,7 +165,7 @@ impl<'a> Call<'a> {
             }
             Call::Expire { key, .. } | Call::Increment { key, .. } => (key, &[]),
             Call::Persist(key) | Call::Ttl(key) | Call::Version(key) => (key, &[]),
-            // What no key is like is found nowhere.
+            // An overlong prefix simply matches no key.
             Call::List { .. } => (&[], &[]),
             Call::Watch { prefix, .. } => (prefix, &[]),
         };
@@ -246,7 +246,7 @@ fn persist<'s>(key: &[u8], scratch: &'s mut Vec<u8>) -> Request<'s> {
     Request::Write(Command::new(Op::Transaction(transaction)))
 }
 
-/// The prefix stands first, also when it is empty; without any word it is.
+/// The first word is the prefix, even if empty. Without words, the prefix is empty.
 fn list<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
     let (prefix, options) = match words {
         [prefix, options @ ..] => (*prefix, options),
@@ -273,7 +273,7 @@ fn list<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
     Some(Call::List { prefix, limit: limit.unwrap_or(PAGE_KEYS_MAX), after })
 }
 
-/// The prefix may be empty: then nothing stands there, or only the space before `from`.
+/// The prefix may be empty: no arguments, or only a space before `from`.
 fn watch<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
     let (prefix, from) = match *words {
         [] => (&[][..], None),
@@ -289,8 +289,8 @@ fn watch<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
     }
 }
 
-/// Seconds in decimal, with or without a fraction. What is below a millisecond counts as a whole
-/// one: a key never ends too early.
+/// Parses decimal seconds with an optional fraction. Rounds up to a millisecond, so that a key
+/// never expires early.
 fn milliseconds(seconds: &[u8]) -> Option<u64> {
     let seconds = str::from_utf8(seconds).ok()?;
     let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
@@ -302,7 +302,7 @@ fn milliseconds(seconds: &[u8]) -> Option<u64> {
     let ms = format!("{ms:0<3}").parse::<u64>().expect("three digits");
     let rest = u64::from(below.bytes().any(|digit| digit != b'0'));
     let ms = whole.parse::<u64>().ok()?.checked_mul(1000)?.checked_add(ms + rest)?;
-    // A command knows no larger number.
+    // Commands take signed 64-bit integers.
     i64::try_from(ms).is_ok().then_some(ms)
 }
 

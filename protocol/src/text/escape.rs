@@ -1,8 +1,8 @@
-//! Bytes on one line, so that they can be had back exactly; the head of `text` has the escapes.
+//! Reversible escaping of bytes onto one line. The `text` module lists the escapes.
 
 use std::fmt;
 
-/// Prints bytes on one line, so that they can be had back exactly.
+/// Displays bytes on one line, reversibly escaped.
 pub struct Escaped<'a>(pub &'a [u8]);
 
 impl fmt::Display for Escaped<'_> {
@@ -11,8 +11,7 @@ impl fmt::Display for Escaped<'_> {
     }
 }
 
-/// A binary value of many megabytes comes through here, on the thread that serves everyone: hence
-/// no formatting machinery for each byte.
+/// Avoids per-byte formatting, because values of many megabytes are escaped on the event loop.
 pub(super) fn write_escaped(out: &mut impl fmt::Write, bytes: &[u8]) -> fmt::Result {
     for chunk in bytes.utf8_chunks() {
         let text = chunk.valid();

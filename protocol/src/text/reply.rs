@@ -1,4 +1,4 @@
-//! How answers are printed.
+//! Encoding of text protocol replies.
 
 use std::fmt::{self, Write as _};
 
@@ -10,7 +10,7 @@ use crate::request::Request;
 use crate::response::Response;
 use crate::types::LogIndex;
 
-/// How the answers are printed whose words depend on the request.
+/// The reply format, for responses whose wording depends on the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Shape {
     /// `OK`.
@@ -33,7 +33,7 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// That of a request which is no [`Call`](super::Call).
+    /// Returns the shape for a request that is not a [`Call`](super::Call).
     #[must_use]
     pub fn of(request: &Request<'_>) -> Shape {
         match request {
@@ -111,8 +111,7 @@ pub fn encode_help(out: &mut Vec<u8>) {
     );
 }
 
-/// Prints what a command on the state has answered. A server that answers something else than the
-/// request is answered with is shown as it is.
+/// Encodes the reply of a table command. An unexpected reply is printed verbatim as a value.
 fn encode_reply(out: &mut Vec<u8>, shape: Shape, reply: &[u8]) {
     if shape == Shape::Keys
         && let Some(line) = keys_line(reply)
@@ -175,7 +174,7 @@ fn put_version(out: &mut Vec<u8>, words: &str, version: LogIndex) {
     writeln!(Appender(out), "{words}{version}").expect(CANNOT_FAIL);
 }
 
-/// Prints what a watch tells.
+/// Encodes a watch event.
 fn encode_change(out: &mut Vec<u8>, change: &KeyChange<'_>) {
     let is_plain = memchr::memchr2(b'\n', b'\r', change.value).is_none();
     let verb = match change.kind {

@@ -1,4 +1,4 @@
-//! What each line asks for.
+//! Parsing of a text protocol line into a request.
 
 use super::calls::Call;
 use super::{Line, LineError};
