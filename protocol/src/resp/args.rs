@@ -1,17 +1,17 @@
-//! The arguments of one command, as ranges of the bytes they were read from.
+//! The arguments of one command, as ranges into the input buffer.
 
 use crate::command::Call;
 
-/// Room that is kept for the next commands.
+/// The capacity that `trim` retains.
 const KEPT_ARGS: usize = 16 << 10;
 
-/// Where the arguments of the command decoded last are: scratch space that a whole reactor can
-/// share, because it is only read between one `decode` and the next.
+/// The positions of the last decoded command's arguments. All connections of an event loop can
+/// share this scratch space, because it is only read until the next `decode`.
 #[derive(Debug, Default)]
 pub struct Args {
     /// Start and length of each argument, in `unquoted` or in the decoder's input.
     ranges: Vec<(u32, u32)>,
-    /// The words of an inline command, one behind the other, without their quotes.
+    /// The concatenated words of an inline command, without their quotes.
     unquoted: Vec<u8>,
     /// Whether the ranges are of `unquoted`.
     inline: bool,
@@ -36,7 +36,7 @@ impl Args {
         Arguments { bytes, ranges: &self.ranges }
     }
 
-    /// Takes the arguments of a call.
+    /// Loads the arguments of a call.
     #[inline(always)]
     pub fn load<'a>(&'a mut self, call: Call<'a>) -> Arguments<'a> {
         self.clear();
@@ -44,14 +44,14 @@ impl Args {
         self.of(call.as_bytes())
     }
 
-    /// Forgets the arguments, and gives back the room that only the largest commands need.
+    /// Clears the arguments and releases the capacity that only large commands need.
     pub fn trim(&mut self) {
         self.clear();
         self.ranges.shrink_to(KEPT_ARGS);
         self.unquoted.shrink_to(KEPT_ARGS);
     }
 
-    /// Forgets the arguments.
+    /// Clears the arguments.
     #[inline]
     pub fn clear(&mut self) {
         self.ranges.clear();
@@ -59,10 +59,10 @@ impl Args {
         self.inline = false;
     }
 
-    /// Adds an argument that comes from nowhere else: [`of`](Args::of) needs no input for it.
+    /// Appends a copy of an argument, so that [`of`](Args::of) needs no input.
     ///
     /// # Panics
-    /// When there are arguments of an input.
+    /// If the existing arguments refer to an input buffer.
     pub fn add(&mut self, word: &[u8]) {
         assert!(self.inline || self.ranges.is_empty(), "all arguments come from one place");
         self.inline = true;
@@ -81,7 +81,7 @@ impl Args {
         self.ranges.push((offset(start), offset(length)));
     }
 
-    /// Takes over one word of an inline command, which `write` appends to the buffer it is given.
+    /// Adds one word of an inline command, which `write` appends to the given buffer.
     pub(super) fn push_word<E>(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
@@ -94,7 +94,7 @@ impl Args {
     }
 }
 
-/// `limits.rs` asserts that no request is longer than a `u32` can say.
+/// `limits.rs` asserts that every request length fits in a `u32`.
 #[inline]
 fn offset(at: usize) -> u32 {
     u32::try_from(at).expect("requests are bounded far below 4 GiB")
@@ -115,7 +115,7 @@ impl<'a> Arguments<'a> {
         self.ranges.len()
     }
 
-    /// Whether there is not even a name.
+    /// Returns whether there are no arguments, not even a name.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()

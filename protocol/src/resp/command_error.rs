@@ -1,4 +1,4 @@
-//! Commands that are refused before anything is done, in the words of Redis.
+//! Errors that reject a command before it has any effect, with Redis's error texts.
 
 use super::acl::Refusal;
 use super::args::Arguments;
@@ -7,10 +7,10 @@ use super::encode::Reply;
 use crate::error::{DecodeError, ErrorCode};
 use crate::limits::RESP_NAME_BYTES_MAX;
 
-/// Redis shows at most so much of an unknown command and of its arguments.
+/// The most bytes of an unknown command and its arguments that Redis quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// Why a command is refused. The connection goes on.
+/// Why a command is rejected. The connection stays open.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CommandError<'a> {
     /// No command has this name.
@@ -19,84 +19,84 @@ pub(super) enum CommandError<'a> {
     UnknownSubcommand { subcommand: &'a [u8], command: &'static str },
     /// Too few or too many arguments for this command (`get`, `client|id`).
     WrongArity(&'static str),
-    /// Words that this command does not know.
+    /// An unknown or misplaced option.
     Syntax,
     /// A key, value or request is over its limit.
     OverLimit(DecodeError),
-    /// SELECT's or WAIT's argument is no number.
+    /// An argument is not an integer.
     NotAnInteger,
     /// WAITAOF's numlocal is neither 0 nor 1.
     NotZeroOrOne,
-    /// WAIT's timeout is no number of milliseconds.
+    /// WAIT's timeout is not a number of milliseconds.
     Timeout,
-    /// SELECT of anything but 0.
+    /// The database number is out of range.
     DbIndex,
-    /// HELLO's version is no number.
+    /// HELLO's version is not an integer.
     ProtocolVersion,
     /// HELLO with a version other than 2 and 3.
     NoProtocol,
-    /// A word behind HELLO's version that is no complete option.
+    /// An unknown or incomplete HELLO option.
     HelloOption(&'a [u8]),
-    /// The user may not do that, or there is none yet.
+    /// The user lacks permission, or the connection is not authenticated.
     Refused(&'a Refusal),
     /// ACL about a user or a command that does not exist.
     Missing(&'static str, &'a [u8]),
-    /// ACL CAT of another category.
+    /// ACL CAT with an unknown category.
     Category(&'a [u8]),
-    /// HELLO before a login that is needed.
+    /// HELLO on a connection that must authenticate first.
     HelloBeforeLogin,
-    /// AUTH, and there is no password to compare with.
+    /// AUTH when no password is configured.
     NoPassword,
     /// AUTH as a user that does not exist, is off, or has another password.
     WrongPassword,
     /// CLIENT SETNAME or SETINFO; `what` is "Client names" or the attribute.
     Name { what: &'a str, error: NameError },
-    /// CLIENT SETINFO of something else.
+    /// CLIENT SETINFO with an unknown attribute.
     ClientAttribute(&'a [u8]),
-    /// CLIENT LIST of another type.
+    /// CLIENT LIST with an unknown type.
     ClientType(&'a [u8]),
     /// CLIENT KILL of a user that does not exist.
     NoUser(&'a [u8]),
-    /// LATENCY GRAPH: no delays are kept.
+    /// LATENCY GRAPH: no samples are recorded.
     NoSamples(&'a [u8]),
-    /// CONFIG SET of something that does not exist.
+    /// CONFIG SET with an unknown setting.
     UnknownSetting(&'a [u8]),
-    /// CONFIG SET of a setting that cannot be this, and why.
+    /// CONFIG SET with an invalid value, and the reason.
     NoSetting { name: &'a [u8], why: &'static str },
-    /// CLIENT LIST ID of no number.
+    /// CLIENT LIST ID with an invalid id.
     ClientId,
     /// BGSAVE while a snapshot is being made.
     SaveInProgress,
-    /// A deadline that this command cannot give a key.
+    /// An invalid expiry time for this command.
     ExpireTime(&'static str),
-    /// A word that EXPIRE does not know.
+    /// An unknown EXPIRE option.
     UnsupportedOption(&'a [u8]),
-    /// These words, and what the client has sent.
+    /// A fixed message followed by the client's argument.
     Quoted(&'static str, &'a [u8]),
-    /// What Redis says with the same words each time.
+    /// A fixed message.
     Words(&'static str),
-    /// A command that does not run on the state was sent as one that does.
+    /// A command that does not run on the keyspace was sent as a call.
     NotHere(&'a [u8]),
     /// A command that a subscriber may not send in RESP2.
     Subscribed(&'static str),
     /// Too few or too many arguments for a subcommand that counts them itself.
     SubcommandArity { subcommand: &'a [u8], command: &'static str },
-    /// MULTI behind MULTI.
+    /// MULTI inside MULTI.
     NestedMulti,
     /// This command without MULTI before it.
     NoMulti(&'static str),
-    /// WATCH behind MULTI.
+    /// WATCH inside MULTI.
     WatchInMulti,
     /// A command that is not for transactions.
     NotInTransaction,
     /// More commands, bytes or watched keys than a transaction takes.
     TransactionTooLarge,
-    /// EXEC, and a command before it was refused.
+    /// EXEC after a queued command was rejected.
     Aborted,
 }
 
-/// Which code an error reply amounts to that a server gives before anything is carried out: its
-/// first words tell. `None`: it is no error.
+/// Maps an error reply that was sent before execution to an error code, by its prefix. Returns
+/// `None` if the reply is not an error.
 #[must_use]
 pub fn code_of_refusal(reply: &[u8]) -> Option<ErrorCode> {
     let words = reply.strip_prefix(b"-")?;

@@ -1,4 +1,4 @@
-//! What a node keeps for one RESP connection.
+//! The per-connection state of RESP.
 
 use super::args::Arguments;
 use super::command_error::CommandError;
@@ -18,9 +18,9 @@ use crate::response::Response;
 pub(super) enum Hearing {
     #[default]
     All,
-    /// All but that to the command behind the present one.
+    /// Skip the reply to the next command.
     AllButNext,
-    /// All but that to the present command.
+    /// Skip the reply to the current command.
     AllButThis,
     Nothing,
 }
@@ -34,16 +34,16 @@ pub struct ConnectionState {
     /// What `SELECT` has chosen.
     database: u8,
     names: Option<Box<Names>>,
-    /// What the next `EXEC` is about.
+    /// The queued commands and watched keys for the next `EXEC`.
     queue: Option<Box<Queue>>,
-    /// What it listens to; `None`: nothing.
+    /// `None` without subscriptions.
     subscriptions: Option<Box<Subscriptions>>,
-    /// Which keys it is told of.
+    /// The `CLIENT TRACKING` options.
     tracking: Option<Box<Tracking>>,
     caching: Caching,
-    /// The present command.
+    /// The current command.
     command: CommandNumber,
-    /// Whether it is shown what others do (`MONITOR`).
+    /// Whether the connection is in `MONITOR` mode.
     is_monitor: bool,
 }
 
@@ -84,7 +84,7 @@ impl ConnectionState {
         self.version = version;
     }
 
-    /// Whether the connection gets the reply to the present command.
+    /// Returns whether the reply to the current command is sent (`CLIENT REPLY`).
     #[inline]
     #[must_use]
     pub fn hears(&self) -> bool {
@@ -95,7 +95,7 @@ impl ConnectionState {
         self.hearing = hearing;
     }
 
-    /// `CLIENT REPLY SKIP`, which may itself be skipped, and says nothing new after `OFF`.
+    /// `CLIENT REPLY SKIP`, which may itself be skipped, and has no effect after `OFF`.
     pub(super) fn skip_next(&mut self) {
         if self.hearing != Hearing::Nothing {
             self.hearing = Hearing::AllButNext;
@@ -107,14 +107,15 @@ impl ConnectionState {
         self.command = command;
     }
 
-    /// The present command.
+    /// Returns the current command.
     #[inline]
     #[must_use]
     pub fn command(&self) -> CommandNumber {
         self.command
     }
 
-    /// The present command is carried out, or under way: the next one may be heard again.
+    /// Advances the `CLIENT REPLY` and `CLIENT CACHING` state once the current command has been
+    /// executed or submitted.
     #[inline]
     pub fn end_command(&mut self) {
         self.hearing = match self.hearing {
@@ -127,7 +128,7 @@ impl ConnectionState {
         }
     }
 
-    /// Whether `READONLY` is in force: this node's own state answers reads, whatever its age.
+    /// Returns whether `READONLY` is set, which allows stale reads from this node's own state.
     #[inline]
     #[must_use]
     pub fn is_read_only(&self) -> bool {
@@ -138,7 +139,7 @@ impl ConnectionState {
         self.read_only = read_only;
     }
 
-    /// The database whose keys the connection means.
+    /// Returns the selected database.
     #[inline]
     #[must_use]
     pub fn database(&self) -> u8 {
@@ -149,7 +150,7 @@ impl ConnectionState {
         self.database = database;
     }
 
-    // What it is told unasked
+    // Push messages
 
     pub(super) fn is_monitor(&self) -> bool {
         self.is_monitor
@@ -160,24 +161,24 @@ impl ConnectionState {
         self.is_monitor = true;
     }
 
-    /// Whether it listens to anything.
+    /// Returns whether the connection has any subscription.
     #[must_use]
     pub fn is_subscribed(&self) -> bool {
         self.subscriptions.is_some()
     }
 
-    /// Whether a command has to wait until the client listens to nothing any more.
+    /// Returns whether a command is forbidden because a RESP2 connection is subscribed.
     #[inline]
     pub(super) fn refuses(&self, row: &Row) -> bool {
         self.is_subscribed() && self.version == Version::Resp2 && !row.has(Flag::ForSubscribers)
     }
 
-    /// Answers whether that is new.
+    /// Returns whether the subscription is new.
     pub(super) fn subscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         self.subscriptions.get_or_insert_default().add(kind, name)
     }
 
-    /// Answers whether it has listened to it.
+    /// Returns whether the subscription existed.
     pub(super) fn unsubscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         let Some(subscriptions) = &mut self.subscriptions else { return false };
         let has_listened = subscriptions.remove(kind, name);
@@ -203,7 +204,7 @@ impl ConnectionState {
         subscriptions.flat_map(move |subscriptions| subscriptions.of(kind)).map(|name| &**name)
     }
 
-    /// Which keys it is told of; `None`: of none.
+    /// Returns the `CLIENT TRACKING` options, or `None` if tracking is off.
     #[inline]
     #[must_use]
     pub fn tracking(&self) -> Option<&Tracking> {
@@ -217,7 +218,7 @@ impl ConnectionState {
         }
     }
 
-    /// Whether the keys that the present command reads are to be remembered.
+    /// Returns whether to track the keys that the current command reads.
     #[inline]
     #[must_use]
     pub fn remembers_keys(&self) -> bool {
@@ -233,7 +234,7 @@ impl ConnectionState {
         self.caching != Caching::Unsaid
     }
 
-    /// The present command is one of `CLIENT`, and not what `CLIENT CACHING` was about.
+    /// Carries `CLIENT CACHING` over the current command, which is a `CLIENT` subcommand.
     pub(super) fn put_caching_off(&mut self) {
         if self.caching == Caching::Now {
             self.caching = Caching::Next;
@@ -242,7 +243,7 @@ impl ConnectionState {
 
     // Transactions
 
-    /// Whether `MULTI` was said, and neither `EXEC` nor `DISCARD` since.
+    /// Returns whether the connection is between `MULTI` and `EXEC` or `DISCARD`.
     #[must_use]
     pub fn is_in_transaction(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.is_open())
@@ -269,7 +270,7 @@ impl ConnectionState {
         args: Arguments<'a>,
         limits: &Limits,
     ) -> Result<(), CommandError<'a>> {
-        // What is no database is refused when its turn comes.
+        // An invalid database number fails when the command executes.
         let selected = if row.name == "select" { database(args.get(1)).ok() } else { None };
         let queue = self.queue.as_mut().expect("it takes the command");
         queue.push(row, args, selected, limits)
@@ -281,7 +282,7 @@ impl ConnectionState {
         let Some(queue) = &mut self.queue else { return };
         let is = |name: &[u8]| args.get(0).eq_ignore_ascii_case(name);
         if matches!(refusal, CommandError::NoMulti(_)) {
-            // What is watched stays so.
+            // Keep the watched keys.
             return;
         }
         if is(b"EXEC") {
@@ -311,15 +312,16 @@ impl ConnectionState {
         }
     }
 
-    /// The node has taken the transaction. A `SELECT` in it counts only if it is carried out.
+    /// Records that the node accepted the transaction. A `SELECT` in it takes effect only if the
+    /// transaction executes.
     pub fn end_transaction(&mut self) {
         let chosen = self.queue.take().and_then(|queue| queue.database());
         let chosen = chosen.filter(|chosen| *chosen != self.database);
         self.queue = chosen.map(|chosen| Box::new(Queue::choosing(chosen)));
     }
 
-    /// The node has answered the transaction, and only then anything behind it is dispatched whose
-    /// database depends on that.
+    /// Handles the reply to a transaction. Later commands whose database depends on the outcome are
+    /// dispatched only after this.
     pub fn transaction_answered(&mut self, response: &Response<'_>) {
         let Some(chosen) = self.queue.as_ref().and_then(|queue| queue.chosen()) else { return };
         self.queue = None;
@@ -329,7 +331,7 @@ impl ConnectionState {
         }
     }
 
-    /// Whether only the answer to `EXEC` will tell which database the connection has.
+    /// Returns whether the selected database depends on a pending `EXEC`.
     #[inline]
     pub(super) fn is_choosing(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.chosen().is_some())
@@ -339,13 +341,13 @@ impl ConnectionState {
         self.queue.as_ref().is_none_or(|queue| queue.has_room_for(keys))
     }
 
-    /// The node has taken a `WATCH`, which `args` are.
+    /// Records that the node accepted the `WATCH` in `args`.
     pub fn watch(&mut self, args: Arguments<'_>) {
         let database = self.database;
         self.queue.get_or_insert_default().watch(database, args);
     }
 
-    /// The node has not taken it after all.
+    /// Undoes the last `watch`, because the node did not accept it.
     pub fn unwatch_last(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.forget_last();
@@ -353,7 +355,8 @@ impl ConnectionState {
         self.drop_empty_queue();
     }
 
-    /// It has answered; false when that is no list of versions, and is to be told to the client.
+    /// Handles the reply to a `WATCH`. Returns false if it is not a list of versions and must be
+    /// sent to the client.
     pub fn watched(&mut self, response: &Response<'_>) -> bool {
         let Some(queue) = &mut self.queue else { return true };
         let is_watching = queue.watched(response);
@@ -361,7 +364,7 @@ impl ConnectionState {
         is_watching
     }
 
-    /// What `CLIENT SETNAME` has set; empty before that.
+    /// Returns the name from `CLIENT SETNAME`, or an empty string.
     #[must_use]
     pub fn name(&self) -> &str {
         self.name_of(Name::Connection)
@@ -386,7 +389,7 @@ impl ConnectionState {
         *place = name.into();
     }
 
-    /// `RESET`: back to RESP2, no name, `READWRITE`. What the library said of itself stays, as in
+    /// `RESET`: restores RESP2, no name and `READWRITE`. The library name and version stay, as in
     /// Redis.
     pub(super) fn reset(&mut self) {
         self.version = Version::Resp2;

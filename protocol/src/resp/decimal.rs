@@ -1,6 +1,6 @@
-//! Whole numbers as they stand in arguments, values and replies.
+//! Decimal integers in arguments, values and replies.
 
-/// Reads a whole number as Redis writes it: no sign but `-`, no zeros in front, no spaces.
+/// Parses an integer as Redis does: no sign except `-`, no leading zeros and no spaces.
 #[inline]
 #[must_use]
 pub fn parse_integer(word: &[u8]) -> Option<i64> {
@@ -16,11 +16,11 @@ pub fn parse_integer(word: &[u8]) -> Option<i64> {
     })
 }
 
-/// Appends a line of a reply that has its kind and a number, as `:-5` or `$12`.
+/// Appends a reply line of a type byte and a number, such as `:-5` or `$12`.
 #[inline]
 pub fn encode_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer) {
     out.push(kind);
-    // Byte by byte: a call to copy them takes longer than the few that there mostly are.
+    // Pushing the few digits one by one is faster than a call to `memcpy`.
     itoa::Buffer::new().format(number).bytes().for_each(|digit| out.push(digit));
     out.extend_from_slice(b"\r\n");
 }

@@ -10,17 +10,17 @@ use super::args::Args;
 use super::inline;
 use crate::limits::{Limits, RESP_ARGS_MAX, RESP_BULK_BYTES_MIN, RESP_INLINE_BYTES_MAX};
 
-/// Reads commands off the front of one connection's input.
+/// An incremental decoder of one connection's commands.
 ///
-/// Call [`decode`](Decoder::decode) with the unconsumed input, which must start where it started
-/// at the last call and may only have grown. After `Command` or `Skip`, drop `consumed` bytes from
-/// its front before the next call. After an error the connection is lost: send
-/// [`ProtocolError::encode`] and close. It may go on behind one alone,
-/// [`ProtocolError::RequestTooLarge`]: call [`skip`](Decoder::skip) until it has nothing to say.
+/// Call [`decode`](Decoder::decode) with the unconsumed input, which must start at the same byte as
+/// in the last call and may only have grown. After `Command` or `Skip`, drop `consumed` bytes from
+/// its front before the next call. After an error, send [`ProtocolError::encode`] and close the
+/// connection. Only [`ProtocolError::RequestTooLarge`] is recoverable: call [`skip`](Decoder::skip)
+/// until it returns `None`.
 ///
-/// A command that has not arrived as a whole is not scanned from its start again: the decoder
-/// remembers how far it came, and reads the ranges of all arguments in one pass when the last has
-/// arrived. So each byte of a command's framing is looked at twice at most, however it dribbles in.
+/// The decoder resumes an incomplete command where it stopped, and collects the ranges of all
+/// arguments in one more pass when the last arrives. Each framing byte is thus scanned at most
+/// twice, however the input is fragmented.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Decoder {
     /// Bytes that hold whole arguments, or an inline command's bytes without a line end;
@@ -28,22 +28,22 @@ pub struct Decoder {
     scanned: usize,
     /// How many arguments the command has in all.
     args_total: usize,
-    /// How many of them are behind `scanned`.
+    /// The number of arguments after `scanned`.
     args_left: usize,
-    /// The command is over the limit, and is only passed over.
+    /// Whether the command is over the limit and is being discarded.
     skips: bool,
 }
 
-/// What stands at the front of the input.
+/// The result of decoding the front of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// The start of a command. Calling again is of no use before the input has `at_least` bytes;
-    /// what a client claims here it has not sent yet, so memory should follow what arrives.
+    /// An incomplete command. Call again when the input has `at_least` bytes. The client controls
+    /// this number, so allocate only for bytes that have arrived.
     NeedMore {
         /// Bytes of input, from the command's start.
         at_least: usize,
     },
-    /// A command, of which [`Args`] now holds the arguments; at least its name.
+    /// A complete command. [`Args`] holds its arguments, including at least the name.
     Command {
         /// Its length in bytes.
         consumed: usize,
@@ -55,7 +55,7 @@ pub enum Decoded {
     },
 }
 
-/// Bytes that are no RESP command. The stream can not be resynchronised after it.
+/// Input that is not valid RESP. The stream cannot be resynchronised after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The number of arguments is not a number, or over [`RESP_ARGS_MAX`].
@@ -87,7 +87,7 @@ impl ProtocolError {
 }
 
 impl fmt::Display for ProtocolError {
-    /// In the words of Redis, where it has some.
+    /// Uses Redis's texts where they exist.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ProtocolError::MultibulkLength => f.write_str("invalid multibulk length"),
@@ -112,18 +112,18 @@ impl fmt::Display for ProtocolError {
 impl std::error::Error for ProtocolError {}
 
 impl Decoder {
-    /// Whether the input starts with a command of which nothing was looked at before.
+    /// Returns whether the decoder is between two commands.
     #[inline]
     #[must_use]
     pub fn is_at_start(&self) -> bool {
         self.scanned == 0 && !self.skips
     }
 
-    /// Reads the command at the front of `input`.
+    /// Decodes the command at the front of `input`.
     ///
     /// # Errors
-    /// Bytes that are no command, or that claim more than `limits` allow; the claim is refused
-    /// before the claimed bytes arrive.
+    /// The input is malformed, or declares a length over `limits`. Lengths are rejected before
+    /// their bytes arrive.
     #[inline]
     pub fn decode(
         &mut self,
@@ -187,18 +187,18 @@ impl Decoder {
         let consumed = self.scanned;
         *self = Decoder::default();
         if resumed {
-            // Whole by now: one more pass, for the arguments that were there before.
+            // The command is complete: one more pass collects the arguments that arrived earlier.
             return self.decode_array(input, limits, args);
         }
         Ok(Decoded::Command { consumed })
     }
 
-    /// Passes over what is left of a command for which [`decode`](Decoder::decode) has returned
-    /// [`ProtocolError::RequestTooLarge`]; `None` when there is none. It never asks for more than
-    /// one argument at once.
+    /// Discards the rest of a command for which [`decode`](Decoder::decode) returned
+    /// [`ProtocolError::RequestTooLarge`]. Returns `None` if nothing is left to discard. Never
+    /// requests more than one argument at a time.
     ///
     /// # Errors
-    /// As `decode`: the connection is lost.
+    /// As `decode`. The connection must be closed.
     pub fn skip(
         &mut self,
         input: &[u8],
@@ -289,7 +289,7 @@ fn take_length(input: &[u8], at: usize, bytes_max: usize) -> Result<Length, Prot
     }
 }
 
-/// Looks for the line end behind an argument; `Some`: so many bytes have to be there for that.
+/// Checks the line ending after an argument. Returns the required input length if it is incomplete.
 #[inline]
 fn check_line_end(input: &[u8], end: usize) -> Result<Option<usize>, ProtocolError> {
     match input.get(end..end + 2) {
@@ -311,7 +311,7 @@ fn decode_negative_count(input: &[u8]) -> Result<Decoded, ProtocolError> {
     }
 }
 
-/// For a number that could not be taken: whether it is incomplete, or none.
+/// Classifies a number that failed to parse as incomplete or malformed.
 #[cold]
 fn need_more_or(input: &[u8], at: usize, error: ProtocolError) -> Result<Decoded, ProtocolError> {
     match take_number(input, at) {
@@ -321,7 +321,7 @@ fn need_more_or(input: &[u8], at: usize, error: ProtocolError) -> Result<Decoded
 }
 
 enum Number {
-    /// A number and its line end; `end` is behind them.
+    /// A number and its line ending. `end` is the offset after both.
     Line {
         number: usize,
         end: usize,
@@ -346,7 +346,7 @@ fn take_number(input: &[u8], at: usize) -> Number {
     }
 }
 
-/// The same for the few numbers with more than two digits, and for what is none.
+/// The slow path of `take_number`, for more than two digits and for invalid input.
 fn take_any_number(input: &[u8], at: usize) -> Number {
     let mut number = 0;
     let mut digits = 0;

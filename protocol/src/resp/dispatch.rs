@@ -1,4 +1,4 @@
-//! What one command asks for, and how those are carried out that concern the node.
+//! Maps a command to an action, and executes the commands about the node itself.
 
 use super::acl::Refusal;
 use super::args::{Args, Arguments};
@@ -16,17 +16,17 @@ use crate::command::{Call, Command, Op};
 use crate::limits::Limits;
 use crate::request::{Read, Request};
 
-/// What is to be done with one command.
+/// The action to take for one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
-    /// Carry out `request` and print the response with [`encode`](super::encode()) in its turn.
+    /// Execute `request`, and [`encode`](super::encode()) its response in request order.
     Request {
         /// The request, within all limits.
         request: Request<'a>,
         /// How its response is printed.
         shape: Shape,
     },
-    /// Print who holds the last write of this connection, once enough do.
+    /// Reply with the replica count of the connection's last write, once it is high enough.
     Wait {
         /// For how many to wait, and how long.
         wait: Wait,
@@ -35,8 +35,8 @@ pub enum Action<'a> {
     },
     /// The whole reply was appended to `out`; it needs nothing from the node.
     Reply,
-    /// Read no further on this connection, and dispatch the same command again when all before it
-    /// are answered.
+    /// Stop reading from this connection, and dispatch the command again when all earlier ones are
+    /// answered.
     Later,
     /// Read no further on this connection, and call [`execute`] with the same arguments once all
     /// commands before this one are answered.
@@ -48,31 +48,31 @@ pub enum Action<'a> {
 pub struct Wait {
     /// This node has to hold the write durably.
     pub here: bool,
-    /// How many others have to.
+    /// The number of other nodes that must hold it durably.
     pub others: usize,
-    /// What is so after this many milliseconds is the answer, too; `None`: there is no hurry.
+    /// Reply with the current count after this many milliseconds. `None` waits indefinitely.
     pub timeout_ms: Option<u64>,
 }
 
-/// What becomes of the connection.
+/// The follow-up to a barrier command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum After {
-    /// It goes on.
+    /// Keep the connection open.
     Continue,
-    /// It goes on, and the node begins a snapshot, of which this connection hears no more.
+    /// Start a snapshot in the background, and keep the connection open.
     Snapshot,
-    /// It goes on, and the node does this.
+    /// Apply this effect to the node, and keep the connection open.
     Obey(Order),
     /// Close it when all its replies are sent.
     Close,
 }
 
-/// Maps one decoded command, which has at least a name.
+/// Maps a decoded command, which has at least a name, to an action.
 ///
-/// One that was [judged](super::acl::judge) to be refused is. Lists of keys are encoded into
-/// `scratch`; a reply that can be given at once is appended to
-/// `out`, which otherwise stays as it is.
+/// `refusal` is the result of the [permission check](super::acl::judge), and rejects the command.
+/// Key lists are encoded into `scratch`. An immediate reply is appended to `out`, which is
+/// otherwise unchanged.
 #[inline]
 pub fn dispatch<'a>(
     session: &mut ConnectionState,
@@ -128,7 +128,7 @@ fn begin<'a>(
             check_channel(args.get(1))?;
             let action = call(session, row, State::Change(run), args, limits, scratch)?;
             let Action::Request { request, .. } = action else { return Ok(action) };
-            // The node knows how many.
+            // The node fills in the number of receivers.
             Ok(Action::Request { request, shape: Shape::Receivers(0) })
         }
         Run::Request(run) => run(args, limits, scratch),
@@ -142,7 +142,7 @@ fn begin<'a>(
     }
 }
 
-/// The command runs on the state, as it was sent.
+/// Wraps the command, unchanged, in a request that runs on the keyspace.
 fn call<'a>(
     session: &ConnectionState,
     row: &Row,
@@ -174,8 +174,8 @@ fn queue<'a>(
     Ok(Action::Reply)
 }
 
-/// Carries out a command about the node, `INFO` or `HOTKEYS`, for who does not speak RESP, and
-/// appends its neutral reply.
+/// Executes a command about the node (`INFO` or `HOTKEYS`) for a non-RESP client, and appends its
+/// neutral reply.
 pub fn tell_of_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {
     let mut args = Args::new();
     let args = args.load(call);
@@ -192,8 +192,8 @@ pub fn tell_of_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Carries out a command for which [`dispatch`] has returned [`Action::Barrier`], and appends its
-/// reply to `out`.
+/// Executes a command for which [`dispatch`] returned [`Action::Barrier`], and appends its reply to
+/// `out`.
 ///
 /// # Panics
 /// For any other command.

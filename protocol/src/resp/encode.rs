@@ -29,9 +29,9 @@ impl Version {
     }
 }
 
-/// Appends what stands before the bytes of a string of this length. Behind them comes [`BULK_END`].
+/// Appends the header of a bulk string. The caller sends the bytes and [`BULK_END`] after it.
 ///
-/// For a long value that is not to be copied; [`encode`] appends the whole reply.
+/// For sending a long value without copying it; [`encode`] appends a whole reply.
 pub fn encode_bulk_head(out: &mut Vec<u8>, length: usize) {
     Reply::new(out, Version::Resp2).head(b'$', length as u64);
 }
@@ -43,7 +43,7 @@ pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(BULK_END);
 }
 
-/// What stands behind the bytes of a string.
+/// The terminator of a bulk string.
 pub const BULK_END: &[u8] = b"\r\n";
 
 /// Appends the reply to a data command.
@@ -109,12 +109,12 @@ pub fn encode(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Resp
 pub(super) struct Reply<'o> {
     pub(super) out: &'o mut Vec<u8>,
     pub(super) version: Version,
-    /// How long `out` may become with a value; what does not fit is an error in its place.
+    /// The maximum length of `out`. A value that does not fit is replaced by an error.
     end: usize,
-    /// What the command may still do for it, in bytes that are copied in the same time. Only
-    /// scripts have a limit, and one that reaches it gets no reply.
+    /// The remaining work budget, in units of the time to copy one byte. Only scripts have a limit,
+    /// and one that reaches it gets no reply.
     pub(super) work_left: usize,
-    /// Which of its keys the command is to work on now.
+    /// The slice of its keys that the command processes now.
     pub(super) slice: Slice,
     /// The cluster version whose command table the reply describes. It is the version in force
     /// while an entry or a script runs, because the reply can then become part of the state.
@@ -125,20 +125,20 @@ pub(super) struct Reply<'o> {
 const DIGITS_MAX: usize = 20;
 
 impl<'o> Reply<'o> {
-    /// Writes what is bounded otherwise.
+    /// Creates a writer without a size limit, for replies that are bounded by other means.
     #[inline]
     pub(super) fn new(out: &'o mut Vec<u8>, version: Version) -> Reply<'o> {
         Reply { version, ..Reply::neutral(out, usize::MAX) }
     }
 
-    /// Writes a neutral reply, in which values come no further than to `end`.
+    /// Creates a writer of a neutral reply, whose values may extend `out` up to `end`.
     #[inline]
     pub(super) fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
         let (version, cluster_version) = (Version::Resp3, crate::cluster_version::NEWEST);
         Reply { out, version, end, work_left: usize::MAX, slice: Slice::WHOLE, cluster_version }
     }
 
-    /// Counts work that is about to be done; false when that is too much.
+    /// Charges upcoming work to the budget. Returns false if the budget is exhausted.
     pub(super) fn affords(&mut self, work: usize) -> bool {
         self.work_left = self.work_left.saturating_sub(work);
         self.work_left > 0
@@ -194,7 +194,7 @@ impl<'o> Reply<'o> {
         }
     }
 
-    /// Whether `bytes` fit; an error takes their place otherwise.
+    /// Returns whether `bytes` more bytes fit. If not, appends an error instead.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.end.saturating_sub(self.out.len());
@@ -219,8 +219,7 @@ impl<'o> Reply<'o> {
         self.head(b'*', count as u64);
     }
 
-    /// The head of what a client has not asked for now, before its `count` elements; an array in
-    /// RESP2.
+    /// The header of a push message with `count` elements; an array in RESP2.
     pub(super) fn push(&mut self, count: usize) {
         match self.version {
             Version::Resp2 => self.array(count),
@@ -255,9 +254,9 @@ impl<'o> Reply<'o> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A failed request. The first word tells programs what is known: after `READONLY`,
-    /// `TRYAGAIN`, `OOM`, `MISCONF` and `ERR` the write is not applied and never will be, after
-    /// `INDOUBT` it may be. `TRYAGAIN` is what clients of Redis Cluster retry by themselves.
+    /// Appends the error of a failed request. Its prefix gives the outcome: after `READONLY`,
+    /// `TRYAGAIN`, `OOM`, `MISCONF` and `ERR` the write is never applied; after `INDOUBT` it may
+    /// be. Redis Cluster clients retry `TRYAGAIN` automatically.
     #[cold]
     fn failure(&mut self, shape: Shape, code: ErrorCode, message: &str) {
         let word = match code {
@@ -275,7 +274,7 @@ impl<'o> Reply<'o> {
                 );
             }
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged if shape.is_write() => "INDOUBT",
-            // Nothing of a read can be in doubt.
+            // A read is always safe to retry.
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged => "TRYAGAIN",
             ErrorCode::MemoryLimit => return self.error(super::OUT_OF_MEMORY.as_bytes()),
             ErrorCode::DiskFull => "MISCONF",

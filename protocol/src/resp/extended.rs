@@ -1,17 +1,17 @@
-//! Numbers as `INCRBYFLOAT` of Redis on x86-64 has them: extended precision, 64 bits of mantissa,
-//! in which C's `long double` is there. Done in software, so that every node computes the same
-//! bytes, whatever its processor.
+//! The x87 extended-precision floats (C's `long double`, with a 64-bit mantissa) that Redis uses
+//! for `INCRBYFLOAT` on x86-64. They are emulated in software, so that every node computes the same
+//! bytes on any processor.
 
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round, Status};
 
-/// Longer words are no numbers to Redis, either.
+/// Redis also rejects longer numbers.
 const WORD_BYTES_MAX: usize = 5 * 1024 - 1;
 
-/// How many digits behind the point are printed at most.
+/// The most digits printed after the decimal point.
 const FRACTION_DIGITS: u32 = 17;
 
-/// What the bits of the exponent say more than it is, for a mantissa that is a whole number.
+/// The exponent bias when the mantissa is read as an integer.
 const EXPONENT_BIAS: i32 = 16_383 + 63;
 
 /// Any number, or an infinity.
@@ -21,8 +21,8 @@ pub(super) struct Extended(X87DoubleExtended);
 impl Extended {
     pub(super) const ZERO: Extended = Extended(X87DoubleExtended::ZERO);
 
-    /// Reads what C's `strtold` reads, if that is all of the word. `None` for what is no number, is
-    /// too large for one, or so small that nothing is left of it.
+    /// Parses the whole word like C's `strtold`. Returns `None` for invalid input, overflow, or
+    /// underflow to zero.
     pub(super) fn read(word: &[u8]) -> Option<Extended> {
         let word = std::str::from_utf8(word).ok()?;
         let (is_negative, digits) = match word.as_bytes().first()? {
@@ -42,16 +42,16 @@ impl Extended {
         Some(Extended(if is_negative { -number } else { number }))
     }
 
-    /// The sum, if it is a number.
+    /// Returns the sum, if it is finite.
     pub(super) fn plus(self, other: Extended) -> Option<Extended> {
         let sum = (self.0 + other.0).value;
         sum.is_finite().then_some(Extended(sum))
     }
 
-    /// In decimal, rounded to 17 digits behind the point, without zeros at the end.
+    /// Formats in decimal, rounded to 17 places and without trailing zeros.
     pub(super) fn print(self) -> String {
         let bits = self.0.to_bits();
-        // The lower half is the mantissa, above it stand 15 bits of exponent and the sign.
+        // The low 64 bits are the mantissa, followed by 15 exponent bits and the sign.
         #[allow(clippy::cast_possible_truncation)]
         let (mantissa, exponent) = (bits as u64, (bits >> 64) as i32 & 0x7fff);
         let shift = EXPONENT_BIAS - exponent.max(1);
@@ -103,7 +103,7 @@ fn finite(digits: &str) -> Option<X87DoubleExtended> {
 /// Prints `mantissa / 2^shift`.
 fn fraction(mantissa: u64, shift: u32) -> String {
     let one = 10_u128.pow(FRACTION_DIGITS);
-    // Below 2^121: a shift by more leaves less than a half.
+    // The product is below 2^121, so a larger shift rounds to zero.
     let scaled = u128::from(mantissa) * one;
     let rounded = if shift > 122 {
         0

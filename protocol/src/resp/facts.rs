@@ -1,5 +1,4 @@
-//! What the commands are told that only a node can answer: [its facts](crate::facts), and those of
-//! its RESP connections.
+//! The node state that commands can report: [its status](crate::facts) and its RESP connections.
 
 use super::acl::Denials;
 use super::connection_state::ConnectionState;
@@ -15,18 +14,18 @@ pub use crate::facts::{
     StatsFacts,
 };
 
-/// The state of a node at the moment when a command is [executed](super::execute()).
+/// The state of a node when a command is [executed](super::execute()).
 ///
-/// `other_clients` has to leave out the connection that asks: its [`ConnectionState`] is borrowed
-/// by `execute`. A reactor takes that out of its table for the call (it has a cheap default) and
-/// puts it back.
+/// `other_clients` must omit the requesting connection, because `execute` borrows its
+/// [`ConnectionState`]. The event loop takes that state out of its table for the call (the default
+/// is cheap) and then puts it back.
 #[derive(Clone, Copy)]
 pub struct Facts<'a> {
-    /// The connection that asks.
+    /// The requesting connection.
     pub client: ClientFacts<'a>,
     /// Calls its argument once for every other RESP connection, in any order.
     pub other_clients: ClientVisitor<'a>,
-    /// The node's place in the cluster.
+    /// The node's view of the cluster.
     pub cluster: ClusterFacts<'a>,
     /// The process: version, clocks, addresses, settings.
     pub server: ServerFacts<'a>,
@@ -34,44 +33,44 @@ pub struct Facts<'a> {
     pub stats: StatsFacts,
     /// How many keys each database has.
     pub databases: &'a [KeyCount],
-    /// What is known of users, and of a password in the command.
+    /// User information, and the result of checking the command's password.
     pub users: UserFacts<'a>,
-    /// The commands that took long.
+    /// The slow log.
     pub slow_log: &'a SlowLog,
     /// How often each command was sent.
     pub commands: &'a CommandStats,
     /// Which keys are used most.
     pub hot_keys: &'a HotKeys,
-    /// The most that `maxclients` can be: what the node was started with.
+    /// The upper bound for `maxclients`: its value at startup.
     pub connections_room: usize,
-    /// What all clients together may have unread, in bytes.
+    /// The limit on unread output of all clients together, in bytes.
     pub client_output_max: usize,
-    /// What is logged.
+    /// The log level.
     pub log_level: LogLevel,
-    /// What is published of the things that happen to keys.
+    /// The `notify-keyspace-events` setting.
     pub notices: Notices,
     /// The step limit of scripts that is in force.
     pub script_steps_max: i64,
-    /// What connections may still subscribe to, in bytes: see
+    /// The remaining capacity for subscriptions, in bytes: see
     /// [`SUBSCRIPTION_BYTES_MAX`](crate::limits::SUBSCRIPTION_BYTES_MAX).
     pub subscription_room_bytes: usize,
 }
 
-/// What commands about users are told.
+/// The inputs of authentication and ACL commands.
 #[derive(Clone, Copy)]
 pub struct UserFacts<'a> {
     /// Whether the [`credentials`](super::credentials) in the command are right; `None`: it has
     /// none.
     pub login: Option<bool>,
-    /// Nobody has logged in, and somebody has to.
+    /// Whether the connection must still authenticate.
     pub needs_login: bool,
-    /// Whoever has not logged in is `default`, who has no password.
+    /// Whether unauthenticated connections act as `default`, which has no password.
     pub default_is_open: bool,
     /// Whether there is a user of this name.
     pub has: &'a dyn Fn(&[u8]) -> bool,
-    /// What was denied lately.
+    /// Recent denials, for `ACL LOG`.
     pub denials: &'a Denials,
-    /// Fills a buffer with random bytes that nobody can guess.
+    /// Fills a buffer with cryptographically secure random bytes.
     pub draw: &'a dyn Fn(&mut [u8]),
 }
 
@@ -83,7 +82,7 @@ pub type ClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(ClientFacts<'_>, &Connect
 pub struct ClientFacts<'a> {
     /// Its number, never used twice by one process.
     pub id: u64,
-    /// The user that has logged in.
+    /// The authenticated user.
     pub user: &'a str,
     /// The client's address.
     pub address: &'a str,

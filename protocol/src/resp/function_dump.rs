@@ -1,17 +1,16 @@
-//! What `FUNCTION DUMP` answers and `FUNCTION RESTORE` takes: libraries as Redis has them in its
-//! files.
+//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: libraries in Redis's RDB format.
 //!
 //! ```text
 //! for each library   u8 245, a string: its code
 //! at the end         u16 version of the format, u64 CRC-64 of all before it
 //! ```
 //!
-//! A string is its length and its bytes, or what LZF makes of them.
+//! A string is length-prefixed, and may be LZF-compressed.
 
-/// What stands before each library.
+/// The opcode before each library.
 const LIBRARY: u8 = 245;
 
-/// The format of Redis 7.0. What a later one has said is refused there.
+/// The RDB version of Redis 7.0, which rejects later versions.
 const VERSION: u16 = 10;
 
 const FOOT_BYTES: usize = 10;
@@ -23,7 +22,7 @@ const CANNOT_READ: &str = "ERR failed loading functions from payload";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Dump(pub(super) Vec<Vec<u8>>);
 
-/// Puts a dump together.
+/// Encodes a dump.
 pub(super) fn written(codes: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut out = Vec::new();
     for code in codes {
@@ -39,10 +38,10 @@ pub(super) fn written(codes: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
 }
 
 impl Dump {
-    /// Reads a dump of this or an earlier format.
+    /// Decodes a dump of this or an earlier version.
     ///
     /// # Errors
-    /// Anything else, in the words of Redis.
+    /// Redis's error text for an invalid payload.
     pub(super) fn read(bytes: &[u8]) -> Result<Dump, &'static str> {
         let body = bytes.len().checked_sub(FOOT_BYTES).ok_or(WRONG)?;
         let (summed, sum) = bytes.split_at(body + 2);
@@ -71,7 +70,7 @@ fn string(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
             let (packed, rest) = rest.split_at_checked(packed)?;
             Some((unpacked(packed, plain)?, rest))
         }
-        // Short numbers are no code.
+        // An integer-encoded string cannot be code.
         0xc0.. => None,
         _ => {
             let (length, rest) = length(bytes)?;
@@ -102,9 +101,9 @@ fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     }
 }
 
-/// What LZF has packed: pieces of text, and references to what came before.
+/// Decompresses LZF: literal runs and back references.
 fn unpacked(mut packed: &[u8], length: usize) -> Option<Vec<u8>> {
-    // It grows as it is read: the length is only a claim.
+    // Do not preallocate: `length` is untrusted.
     let mut out = Vec::new();
     while let Some((&control, rest)) = packed.split_first() {
         let control = usize::from(control);
@@ -117,7 +116,7 @@ fn unpacked(mut packed: &[u8], length: usize) -> Option<Vec<u8>> {
             let (low, rest) = rest.split_first()?;
             let count = (control >> 5) + usize::from(*more) + 2;
             let start = out.len().checked_sub(((control & 31) << 8 | usize::from(*low)) + 1)?;
-            // It may reach into what it makes.
+            // A back reference may overlap its own output.
             (start..start + count).for_each(|at| out.push(out[at]));
             packed = rest;
         }

@@ -7,16 +7,16 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_by(pattern, text, |byte| byte)
 }
 
-/// The same without regard to ASCII case.
+/// Like `matches`, but ignores ASCII case.
 pub(super) fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
     matches_by(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// The same for bytes that count as equal when `fold` makes the same of them.
+/// Like `matches`, but compares bytes after applying `fold`.
 fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // Behind the last star, and the text that the star has not swallowed yet. A later star makes
-    // the earlier ones final, which is what keeps this from being exponential.
+    // The pattern after the last star, and the text that the star has not consumed yet.
+    // Backtracking only to the last star avoids exponential time.
     let mut star = None;
     loop {
         if let Some(behind) = pattern.strip_prefix(b"*") {
@@ -40,7 +40,7 @@ fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     }
 }
 
-/// What is behind the first element of `pattern`, if that matches `byte`.
+/// Returns the rest of `pattern` if its first element matches `byte`.
 fn take_one(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     let is = |other: &u8| fold(*other) == fold(byte);
     match pattern {
@@ -52,7 +52,7 @@ fn take_one(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     }
 }
 
-/// `class` is behind its `[`. A class that is not closed ends with the pattern, as in Redis.
+/// `class` starts after the `[`. An unclosed class ends with the pattern, as in Redis.
 fn take_class(class: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     let (negated, mut class) = match class {
         [b'^', class @ ..] => (true, class),

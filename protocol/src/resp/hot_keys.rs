@@ -1,63 +1,63 @@
-//! Which keys clients use most, for `HOTKEYS`.
+//! Tracks the most frequently used keys, for `HOTKEYS`.
 //!
-//! One request in [`REQUESTS_PER_SAMPLE`] or so is looked at, and of the keys found there the most
-//! frequent are kept ("space-saving", Metwally et al., 2005): a key that has no place takes that of
-//! the least frequent one, and its count, which is then known to be too high by so much. What is
-//! told leaves that out, so that no key seems hot that is not. What was long ago counts less: all
-//! counts are halved from time to time, and the time that they stand for with them.
+//! About one request in [`REQUESTS_PER_SAMPLE`] is sampled, and the Space-Saving algorithm
+//! (Metwally et al., 2005) keeps the most frequent keys. A new key replaces the least frequent one
+//! and inherits its count as an error bound. Reports subtract that bound, so a cold key never
+//! appears hot. Counts decay: they are halved periodically, together with the time window that they
+//! cover.
 
 use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// How many requests there are to one that is looked at, in the mean.
+/// The mean number of requests per sample.
 pub const REQUESTS_PER_SAMPLE: u64 = 512;
 
 const KEYS_MAX: usize = 128;
 
-/// Of a longer key so much is kept, and tells it from others of its length.
+/// Longer keys are truncated to this prefix, and identified by it and their length.
 const KEY_BYTES_MAX: usize = 128;
 
 /// How often counts are halved.
 const HALF_LIFE: Duration = Duration::from_secs(10);
 
-/// How often a count is halved until nothing is left of it.
+/// The number of halvings after which every count is zero.
 const HALVES_MAX: u128 = 32;
 
 /// Counts keys.
 #[derive(Clone, Debug, Default)]
 pub struct HotKeys {
-    /// Beside `keys`, so that one is found in a few steps of the processor.
+    /// Parallel to `keys`, for a fast linear search.
     hashes: Vec<u64>,
     counts: Vec<Count>,
     keys: Vec<(u8, Vec<u8>)>,
-    /// For how long counts were kept before the last halving, as far as that counts now.
+    /// The decayed length of the time window before the last halving.
     before: Duration,
-    /// When that was, since the start of the process.
+    /// The time of the last halving, since the process started.
     halved_at: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Count {
-    /// How often the key was found, at most.
+    /// An upper bound on the key's samples.
     most: u32,
-    /// How many of those may have been other keys.
+    /// The part of `most` that may belong to replaced keys.
     others: u32,
 }
 
-/// A key that is used much.
+/// A frequently used key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HotKey<'a> {
     /// The number of its database.
     pub database: u8,
     /// The key, or the beginning of a long one.
     pub key: &'a [u8],
-    /// How many requests a second name it, about.
+    /// The estimated requests per second.
     pub requests_a_second: u64,
 }
 
 impl HotKeys {
-    /// A request named this key; `now` is the time since the process began.
+    /// Records a sampled key. `now` is the time since the process started.
     pub fn note(&mut self, now: Duration, database: u8, key: &[u8]) {
         self.halve(now);
         let kept = &key[..key.len().min(KEY_BYTES_MAX)];
@@ -74,7 +74,7 @@ impl HotKeys {
             let others = self.counts[least].most;
             self.hashes[least] = hash;
             self.counts[least] = Count { most: others.saturating_add(1), others };
-            // Into the room of the other one.
+            // Reuse the replaced key's buffer.
             let (its_database, its_key) = &mut self.keys[least];
             *its_database = database;
             its_key.clear();
@@ -97,12 +97,12 @@ impl HotKeys {
         self.halved_at = now;
     }
 
-    /// Forgets all of them.
+    /// Resets all counts.
     pub fn clear(&mut self, now: Duration) {
         *self = HotKeys { halved_at: now, ..HotKeys::default() };
     }
 
-    /// The keys that are used most, the hottest first. One that was found only once is none.
+    /// Returns the most used keys, hottest first. Omits keys that were sampled only once.
     #[must_use]
     pub fn hottest(&self, now: Duration) -> Vec<HotKey<'_>> {
         let window = self.before + now.saturating_sub(self.halved_at);

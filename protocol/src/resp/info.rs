@@ -13,7 +13,7 @@ use crate::types::NodeId;
 
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;
 
-/// `# Server` stands first because redis-cli looks for a line end before `redis_version`.
+/// `# Server` comes first because redis-cli expects a line ending before `redis_version`.
 const SECTIONS: [(&str, Print); 10] = [
     ("Server", server),
     ("Clients", clients),
@@ -53,7 +53,7 @@ pub(super) fn print(args: Arguments<'_>, facts: &Facts<'_>, reply: &mut Reply<'_
     reply.verbatim(&text);
 }
 
-/// Some calls are timed, and stand for all.
+/// Times are estimated from a sample of calls.
 fn command_stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "# Commandstats\r\n")?;
     for CommandUse { name, calls, refused, took } in facts.commands.used() {
@@ -111,7 +111,7 @@ fn persistence(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let status = if snapshots.has_failed { "err" } else { "ok" };
     write!(text, "rdb_last_bgsave_status:{status}\r\n")?;
     write!(text, "aof_enabled:1\r\n")?;
-    // Were it not ok, this process would have stopped.
+    // A failed log write would have stopped the process.
     write!(text, "aof_last_write_status:ok\r\n")
 }
 
@@ -167,7 +167,7 @@ fn cpu(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "used_cpu_user:{}.{:06}\r\n", user / 1_000_000, user % 1_000_000)
 }
 
-/// Redis Cluster is meant, which shares keys out among nodes; this is none.
+/// This section describes Redis Cluster sharding, which kvorum does not use.
 fn cluster(text: &mut String, _: &Facts<'_>) -> fmt::Result {
     write!(text, "cluster_enabled:0\r\n")
 }

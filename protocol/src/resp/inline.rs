@@ -18,7 +18,7 @@ pub(super) fn split(line: &[u8], args: &mut Args) -> Result<(), ProtocolError> {
     Ok(())
 }
 
-/// Appends the first word of `line` to `word` and returns what is behind it.
+/// Appends the first word of `line` to `word` and returns the rest of the line.
 fn take_word<'a>(line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     let mut rest = line;
     while let Some((&byte, behind)) = rest.split_first() {
@@ -88,7 +88,7 @@ fn unescape(byte: u8) -> u8 {
     }
 }
 
-/// Of an ASCII hexadecimal digit.
+/// Returns the value of an ASCII hexadecimal digit.
 fn hex_digit(digit: u8) -> u8 {
     match digit {
         b'0'..=b'9' => digit - b'0',

@@ -1,31 +1,30 @@
-//! RESP, the protocol of Redis, versions 2 and 3: the commands that `protocol/RESP.md` lists, from
-//! bytes to [`Request`](crate::Request) and from [`Response`](crate::Response) to bytes. Pure: no
-//! sockets, no clock.
+//! RESP2 and RESP3, the Redis protocol: decodes the commands in `protocol/RESP.md` to a
+//! [`Request`](crate::Request), and encodes a [`Response`](crate::Response). Uses no sockets or
+//! clock.
 //!
-//! How a connection drives it, once it has unconsumed input:
+//! A connection processes its input in a loop:
 //!
-//! 1. [`Decoder::decode`] finds the next command and leaves its arguments in [`Args`].
-//! 2. [`dispatch()`] says what it asks for.
-//!    - [`Action::Request`]: hand the request to the node; when the response comes, print it with
-//!      [`encode()`] in the order of the requests.
-//!    - [`Action::Reply`]: the reply is written; it waits for the replies before it.
-//!    - [`Action::Barrier`]: leave the command in the input and stop reading commands. When all
-//!      earlier ones are answered, decode it again and call [`execute()`] with the node's
-//!      [`Facts`].
-//! 3. Drop the consumed bytes, and go on.
+//! 1. [`Decoder::decode`] finds the next command and stores its arguments in [`Args`].
+//! 2. [`dispatch()`] maps it to an action.
+//!    - [`Action::Request`]: submit the request to the node, and [`encode()`] the responses in
+//!      request order.
+//!    - [`Action::Reply`]: the reply is already encoded, and is sent after the earlier replies.
+//!    - [`Action::Barrier`]: leave the command in the input and stop reading. When all earlier
+//!      commands are answered, decode it again and call [`execute()`] with the node's [`Facts`].
+//! 3. Drop the consumed bytes.
 //!
-//! So a connection needs a [`Decoder`] and a [`ConnectionState`]; `Args`, the scratch of `dispatch`
-//! and the output of a turn can be shared by all connections. Replies have to be counted against
-//! the connection's bound on output after each command: `COMMAND DOCS` answers 24 bytes with
+//! Each connection needs a [`Decoder`] and a [`ConnectionState`]. All connections can share `Args`,
+//! the scratch buffer of `dispatch` and the output buffer of an event loop iteration. Check the
+//! connection's output limit after each command, because the 24 bytes of `COMMAND DOCS` produce
 //! kilobytes.
 //!
-//! Reading order: `decode` (with `args` and `inline`), `dispatch`, `shape` and `encode`; then
-//! `commands`, where each command is one row and one function, with `connection_state`, `facts` and
-//! `info`; `run`, where they meet the state, and `script`, where scripts call them; `orders`, what
-//! they tell the node to do, and `push` what clients hear unasked; `command_error` has all error
+//! Reading order: `decode` (with `args` and `inline`), `dispatch`, `shape` and `encode`. Then
+//! `commands`, where each command is one table entry and one function, with `connection_state`,
+//! `facts` and `info`. `run` executes commands on the keyspace, and `script` does so for scripts.
+//! `orders` has their effects on the node, `push` the push messages, and `command_error` the error
 //! texts.
 //!
-//! [`acl`] has users and their rights, and judges each command before it is dispatched.
+//! [`acl`] has users and permissions, and authorizes each command before dispatch.
 
 pub mod acl;
 mod args;

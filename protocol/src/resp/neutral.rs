@@ -1,9 +1,9 @@
-//! Printing what a command on the state has answered.
+//! Converts a neutral reply to the connection's RESP version.
 
 use super::decimal::{encode_number, parse_integer};
 use super::encode::{Version, encode_bulk};
 
-/// Appends a neutral reply (see `run`) as this version of RESP has it.
+/// Appends a neutral reply (see `run`) in the given RESP version.
 #[inline]
 pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     match (version, reply) {
@@ -14,7 +14,7 @@ pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     }
 }
 
-/// Element by element: what RESP2 does not have becomes what Redis sends instead.
+/// Converts each RESP3-only type to the RESP2 type that Redis sends instead.
 fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
     while let Some((&kind, behind)) = reply.split_first() {
         let end =

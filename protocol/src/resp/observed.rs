@@ -1,5 +1,5 @@
-//! What those see of a command who watch a node: the counters of `INFO commandstats`, `MONITOR`,
-//! and an audit log. Passwords are never a part of it.
+//! The view of a command for `INFO commandstats`, `MONITOR` and the audit log. Passwords are always
+//! redacted.
 
 use std::time::Duration;
 
@@ -8,24 +8,24 @@ use super::commands::row::{Row, Secrets, State};
 use super::commands::{NUMBERS, by_number, resolve};
 use crate::command::Call;
 
-/// What stands for a password, as in Redis.
+/// The placeholder for a password, as in Redis.
 const REDACTED: &[u8] = b"(redacted)";
 
-/// The number of a command of the table; 0 for what is none.
+/// A command's number in the table; 0 for an unknown command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandNumber(pub(super) u16);
 
 impl CommandNumber {
-    /// That of the command with this name, without a subcommand.
+    /// Returns the number of the top-level command with this name.
     ///
     /// # Panics
-    /// When there is none.
+    /// If there is no such command.
     #[must_use]
     pub const fn of(name: &str) -> CommandNumber {
         super::commands::number_of(name)
     }
 
-    /// That of a call, whatever its arguments.
+    /// Returns the number of a call's command, without checking its arguments.
     #[must_use]
     pub fn of_call(call: Call<'_>) -> CommandNumber {
         super::commands::number_of_call(call)
@@ -37,20 +37,19 @@ impl CommandNumber {
     }
 }
 
-/// What a server does for a command, in two parts that are timed apart.
+/// The two separately timed phases of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// It takes the command in, and answers what it can answer at once.
+    /// Admitting the command and sending any immediate reply.
     Serve = 0,
-    /// It applies a write that is committed.
+    /// Applying a committed write.
     Apply = 1,
 }
 
-/// How often each command was carried out and how often it was refused, and how long the server has
-/// worked on it, estimated from some of its calls.
+/// Per-command counts of executed and rejected calls, and execution time estimated by sampling.
 #[derive(Clone, Debug)]
 pub struct CommandStats {
-    /// With those that were refused.
+    /// Includes rejected calls.
     calls: [u64; NUMBERS],
     refused: [u64; NUMBERS],
     /// By [`Work`].
@@ -60,20 +59,20 @@ pub struct CommandStats {
 #[derive(Clone, Copy, Debug, Default)]
 struct Timed {
     nanos: u64,
-    /// How many calls these stand for.
+    /// The number of calls that `nanos` covers.
     calls: u64,
 }
 
-/// What is known of one command.
+/// The statistics of one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandUse {
     /// Its name.
     pub name: &'static str,
-    /// How often it was carried out.
+    /// The number of executed calls.
     pub calls: u64,
-    /// How often it was refused.
+    /// The number of rejected calls.
     pub refused: u64,
-    /// How long the server has worked on it, about.
+    /// The estimated total execution time.
     pub took: Duration,
 }
 
@@ -85,19 +84,19 @@ impl Default for CommandStats {
 }
 
 impl CommandStats {
-    /// A command was carried out, is under way, or was refused.
+    /// Counts a call, whether executed, in progress or rejected.
     #[inline]
     pub fn count(&mut self, command: CommandNumber) {
         self.calls[command.index()] += 1;
     }
 
-    /// The command that is counted next was refused.
+    /// Counts a rejection. The caller must also `count` the call.
     pub fn refuse(&mut self, command: CommandNumber) {
         self.refused[command.index()] += 1;
     }
 
-    /// One call took so long. It stands for all calls of its command since the last one that was
-    /// timed: so the sum never goes back, and those who plot how it grows see the mean.
+    /// Records the duration of a sampled call, weighted by the command's calls since the last
+    /// sample. The sum is thus monotonic, and its rate gives the mean.
     pub fn time(&mut self, command: CommandNumber, work: Work, took: Duration) {
         let calls = self.carried_out(command.index());
         let timed = &mut self.timed[work as usize][command.index()];
@@ -110,7 +109,7 @@ impl CommandStats {
         self.calls[index] - self.refused[index]
     }
 
-    /// Those that anybody has sent.
+    /// Returns the statistics of the commands that have been called.
     pub fn used(&self) -> impl Iterator<Item = CommandUse> {
         let sent = by_number().zip(1..).filter(|(_, index)| self.calls[*index] > 0);
         sent.map(|(row, index)| CommandUse {
@@ -122,22 +121,22 @@ impl CommandStats {
     }
 }
 
-/// What a command does, for those who keep account of it.
+/// A command's category for auditing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// It says who somebody is.
+    /// Authentication.
     Login,
-    /// It changes data, or tells others something.
+    /// Changes data or publishes a message.
     Change,
-    /// It shows or changes what is for administrators: settings, connections, rights.
+    /// Reads or changes settings, connections or permissions.
     Administration,
-    /// It reads data.
+    /// Reads data.
     Read,
-    /// It asks for nothing that is kept.
+    /// Accesses no stored data.
     Other,
 }
 
-/// A command as others may see it.
+/// A command with its secrets redacted.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
     is: Is,
@@ -147,7 +146,7 @@ pub struct Observed<'a> {
 #[derive(Clone, Copy, Debug)]
 enum Is {
     Command(&'static Row),
-    /// Something that RESP has no command for.
+    /// A request without a RESP equivalent.
     Verb(&'static str, Deed),
     Unknown,
 }
@@ -159,7 +158,7 @@ impl<'a> Observed<'a> {
         Observed { is: resolve(args).map_or(Is::Unknown, Is::Command), args }
     }
 
-    /// Something that RESP has no command for, and other protocols do.
+    /// Describes a request of another protocol that has no RESP equivalent.
     #[must_use]
     pub fn verb(name: &'static str, deed: Deed, args: Arguments<'a>) -> Observed<'a> {
         Observed { is: Is::Verb(name, deed), args }
@@ -169,7 +168,7 @@ impl<'a> Observed<'a> {
         if let Is::Command(row) = self.is { Some(row) } else { None }
     }
 
-    /// Its name in lower case; `None` when it is no command, or its arguments are too few or many.
+    /// Returns the lowercase name, or `None` for an unknown command or wrong arity.
     #[must_use]
     pub fn name(&self) -> Option<&'static str> {
         match self.is {
@@ -179,7 +178,7 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// What it does.
+    /// Returns the audit category.
     #[must_use]
     pub fn deed(&self) -> Deed {
         let row = match self.is {
@@ -214,7 +213,7 @@ impl<'a> Observed<'a> {
         keys.map(|(at, _)| self.args.get(at)).collect()
     }
 
-    /// What it is about: keys, or the names of users, settings and members. Never a value.
+    /// Returns the command's targets: keys, or names of users, settings and members. Never values.
     #[must_use]
     pub fn names(&self) -> Vec<&'a [u8]> {
         let args = self.args;
@@ -237,7 +236,7 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Its arguments, the name included; something else stands for passwords.
+    /// Returns the name and arguments, with passwords redacted.
     pub fn arguments(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         let this = *self;
         let count = self.args.len();
@@ -254,10 +253,10 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Appends the line that `MONITOR` shows of it, without the `+` and the line end; nothing for
-    /// commands of administrators, which Redis does not show either.
+    /// Appends the `MONITOR` line, without the `+` and the line ending. Appends nothing for admin
+    /// commands, as in Redis.
     ///
-    /// `at_us` is when it was, in microseconds since 1970.
+    /// `at_us` is the Unix time in microseconds.
     pub fn monitor_line(&self, at_us: u64, database: u8, address: &str, out: &mut Vec<u8>) {
         if self.deed() == Deed::Administration {
             return;
@@ -281,8 +280,8 @@ impl<'a> Observed<'a> {
     }
 }
 
-/// What `MONITOR` shows of a command at most: arguments, and bytes of each. Redis shows all; here
-/// one large value must not push everything else out of the room that there is for monitors.
+/// The most arguments, and bytes per argument, that `MONITOR` shows. Redis shows all, but here one
+/// large value must not fill the monitors' buffer.
 const MONITORED_ARGUMENTS_MAX: usize = 64;
 const MONITORED_BYTES_MAX: usize = 1024;
 

@@ -1,4 +1,4 @@
-//! What a command tells the node to do beyond its reply.
+//! The side effects of commands on the node.
 
 use std::fmt;
 
@@ -12,41 +12,41 @@ pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 /// The name of the replicated setting that limits the steps of scripts.
 pub const SCRIPT_STEPS_MAX: &str = "script-steps-max";
 
-/// What the node does once the command is answered.
+/// An effect that the node applies after replying.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Close the connections with these numbers.
+    /// Close the connections with these ids.
     Kill(Vec<u64>),
-    /// Carry out no more commands for a while.
+    /// Pause command execution (`CLIENT PAUSE`).
     Pause {
-        /// For so long, in milliseconds.
+        /// The duration, in milliseconds.
         for_ms: u64,
-        /// Only those that may change the state have to wait.
+        /// Whether only writes are paused.
         writes_only: bool,
     },
-    /// Carry them out again.
+    /// Resume command execution.
     Unpause,
-    /// Change settings, all of which are checked.
+    /// Apply these validated settings.
     Configure(Vec<Setting>),
-    /// Begin the counters of `INFO stats` again.
+    /// Reset the counters of `INFO stats`.
     ResetStatistics,
-    /// Forget what was denied.
+    /// Clear the ACL log.
     ForgetDenials,
-    /// Forget the slow commands.
+    /// Clear the slow log.
     ForgetSlow,
-    /// Bring the connection the messages of these channels.
+    /// Subscribe the connection to these channels or patterns.
     Subscribe(SubscriptionKind, Vec<Box<[u8]>>),
-    /// Bring it those of these no more.
+    /// Unsubscribe the connection from these channels or patterns.
     Unsubscribe(SubscriptionKind, Vec<Box<[u8]>>),
-    /// Tell it when keys change that it knows, in this way; `None`: no more.
+    /// Enable client-side cache tracking with these options, or disable it.
     Track(Option<Tracking>),
-    /// Show it what others do.
+    /// Put the connection into `MONITOR` mode.
     Monitor,
-    /// Tell it nothing any more that it does not ask for.
+    /// Stop all push messages to the connection.
     TellNothing,
 }
 
-/// What can be changed while a node runs.
+/// A setting that can be changed at runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
     /// `client-output-max`, in bytes.
@@ -55,7 +55,7 @@ pub enum Setting {
     ConnectionsMax(usize),
     /// `maxmemory`, in bytes; `None`: no limit.
     MemoryMax(Option<u64>),
-    /// `slowlog-log-slower-than`, in microseconds; `None`: nothing is kept.
+    /// `slowlog-log-slower-than`, in microseconds. `None` disables the slow log.
     SlowerThan(Option<u64>),
     /// `notify-keyspace-events`.
     Notices(Notices),
@@ -100,16 +100,16 @@ impl fmt::Display for Setting {
     }
 }
 
-/// What a node logs, in Redis's words: from each level on, all of those below it here.
+/// A Redis log level. Each level includes the ones listed after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
-    /// All there is.
+    /// Everything.
     Debug,
-    /// What helps to find a mistake.
+    /// Details for troubleshooting.
     Verbose,
-    /// What an operator may want to know.
+    /// Events of interest to an operator.
     Notice,
-    /// What needs somebody's attention.
+    /// Problems that need attention.
     Warning,
 }
 

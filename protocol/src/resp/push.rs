@@ -1,50 +1,50 @@
-//! What a client is told that it has not asked for now.
+//! Push messages: pub/sub and client-side cache invalidation.
 
 use super::connection_state::ConnectionState;
 use super::encode::{Reply, Version};
 
-/// The channel by which clients in RESP2 are told of keys.
+/// The channel on which RESP2 clients receive invalidations.
 const INVALIDATE: &[u8] = b"__redis__:invalidate";
 
-/// Such a thing.
+/// A push message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Push<'a> {
     /// A message of a channel.
     Message {
         /// The channel.
         channel: &'a [u8],
-        /// What it says.
+        /// The payload.
         message: &'a [u8],
     },
-    /// The same for one who listens to a pattern of channels.
+    /// A message for a pattern subscription.
     PatternMessage {
         /// The pattern.
         pattern: &'a [u8],
         /// The channel.
         channel: &'a [u8],
-        /// What it says.
+        /// The payload.
         message: &'a [u8],
     },
     /// A message of a shard channel.
     ShardMessage {
         /// The channel.
         channel: &'a [u8],
-        /// What it says.
+        /// The payload.
         message: &'a [u8],
     },
-    /// What the client knows of a key is out of date.
+    /// Invalidates a key in the client's cache.
     Invalid {
         /// The key; `None`: all of them.
         key: Option<&'a [u8]>,
-        /// Another connection has read it, and wants this one to be told.
+        /// Whether another connection redirected its invalidations to this one.
         is_redirected: bool,
     },
-    /// The connection with this number has ended, which was to be told of keys instead.
+    /// The redirect target with this connection id has closed.
     NobodyThere(u64),
 }
 
 impl ConnectionState {
-    /// Appends what the client is told; nothing if it could not understand it.
+    /// Appends a push message, or nothing if the connection cannot receive it in RESP2.
     pub fn push(&self, push: &Push<'_>, out: &mut Vec<u8>) {
         let mut reply = Reply::new(out, self.version());
         match *push {

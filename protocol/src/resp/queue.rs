@@ -1,4 +1,4 @@
-//! What a connection has said since `MULTI`, and the keys that it watches.
+//! A connection's commands queued since `MULTI`, and its watched keys.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ struct Watched {
     version: Option<LogIndex>,
 }
 
-/// What a connection keeps for its next `EXEC`.
+/// A connection's state for its next `EXEC`.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The commands since `MULTI`; `None` before it.
@@ -29,10 +29,10 @@ pub(super) struct Queue {
     watched: Vec<Watched>,
     /// How many keys each `WATCH` has that is not answered yet, in the order they were sent.
     asked: VecDeque<usize>,
-    /// So many of these, the first ones, are of no interest any more.
+    /// The number of leading entries of `asked` whose replies are to be ignored.
     forgotten: usize,
-    /// What the connection has as its database if the last `EXEC`, which is not answered yet, is
-    /// carried out. Nothing else is kept then.
+    /// The database that becomes selected if the pending `EXEC` executes. The other fields are
+    /// empty while this is set.
     chosen: Option<u8>,
 }
 
@@ -49,19 +49,19 @@ struct Commands {
     writes: bool,
 }
 
-/// What `EXEC` asks for.
+/// The request that `EXEC` produces.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Exec<'a> {
-    /// All of it, at one point of the log.
+    /// A transaction that may write.
     Write(Transaction<'a>),
-    /// The same, and nothing changes the state.
+    /// A read-only transaction.
     Read(Transaction<'a>),
-    /// An answer to `WATCH` is due: come again.
+    /// A `WATCH` reply is pending; retry later.
     Later,
 }
 
 impl Queue {
-    /// What is left of a transaction that changes the database, until it is answered.
+    /// Returns the state that remains while a transaction containing `SELECT` is pending.
     pub(super) fn choosing(database: u8) -> Queue {
         Queue { chosen: Some(database), ..Queue::default() }
     }
@@ -92,7 +92,7 @@ impl Queue {
             && self.chosen.is_none()
     }
 
-    /// Nothing is queued and watched any more. Answers to `WATCH` may still come.
+    /// Discards the queued commands and watched keys. Pending `WATCH` replies may still arrive.
     pub(super) fn forget(&mut self) {
         self.commands = None;
         self.watched.clear();
@@ -116,7 +116,7 @@ impl Queue {
         }
     }
 
-    /// Keeps a command. `selected` is the database that it chooses, if it does.
+    /// Queues a command. For `SELECT`, `selected` is the new database.
     pub(super) fn push<'a>(
         &mut self,
         row: &Row,
@@ -143,8 +143,7 @@ impl Queue {
         Ok(())
     }
 
-    /// `EXEC`: the transaction is put together in `out`. The queue stays, until the node has taken
-    /// it.
+    /// `EXEC`: encodes the transaction into `out`. The queue is kept until the node accepts it.
     pub(super) fn exec<'a>(&self, out: &'a mut Vec<u8>) -> Result<Exec<'a>, CommandError<'static>> {
         let commands = self.commands.as_ref().ok_or(CommandError::NoMulti("EXEC"))?;
         if commands.is_broken {
@@ -168,19 +167,19 @@ impl Queue {
         })
     }
 
-    /// The database that the connection has behind `EXEC`.
+    /// Returns the database that is selected after `EXEC`.
     pub(super) fn database(&self) -> Option<u8> {
         self.commands.as_ref().map(|commands| commands.database)
     }
 
-    /// The versions of these keys were asked for.
+    /// Records keys whose versions have been requested.
     pub(super) fn watch(&mut self, database: u8, args: Arguments<'_>) {
         let keys = args.from(1);
         self.asked.push_back(keys.len());
         self.watched.extend(keys.map(|key| Watched { database, key: key.into(), version: None }));
     }
 
-    /// The last keys were not asked for after all.
+    /// Undoes the last `watch`.
     pub(super) fn forget_last(&mut self) {
         let keys = self.asked.pop_back().expect("they were asked for");
         self.watched.truncate(self.watched.len() - keys);
@@ -191,8 +190,8 @@ impl Queue {
         self.watched.len() + keys <= CHECKS_MAX
     }
 
-    /// The versions for the first `WATCH` that is not answered have come; false when something else
-    /// has, and its keys are not watched.
+    /// Stores the versions for the oldest pending `WATCH`. Returns false for any other response,
+    /// and its keys are then not watched.
     pub(super) fn watched(&mut self, response: &Response<'_>) -> bool {
         let keys = self.asked.pop_front().expect("each WATCH is answered once");
         let versions = match response {

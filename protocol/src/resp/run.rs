@@ -1,8 +1,7 @@
-//! Running commands on the state: where an entry of the log is applied, and where a read is
-//! answered.
+//! Executes commands on the keyspace, both for log entries and for reads.
 //!
-//! A reply is *neutral*: RESP3, in which a null array is `*-1` as in RESP2, so that every protocol
-//! can print it ([`encode`](super::encode()) does for RESP).
+//! Replies are *neutral*: RESP3, but with a null array as RESP2's `*-1`, so that every protocol can
+//! convert them ([`encode`](super::encode()) does so for RESP).
 
 use super::args::{Args, Arguments};
 use super::command_error::CommandError;
@@ -27,7 +26,7 @@ pub fn check_call(call: Call<'_>, limits: &Limits) -> Result<(), DecodeError> {
     check_arguments(resolve(args).ok(), args, limits)
 }
 
-/// The same for arguments that are decoded, of the command in this row; `None`: of none at all.
+/// Like `check_call`, for decoded arguments. `row` is `None` for an unknown command.
 pub(super) fn check_arguments(
     row: Option<&Row>,
     args: Arguments<'_>,
@@ -44,15 +43,15 @@ pub(super) fn check_arguments(
     })
 }
 
-/// Whether a command may not be a part of a transaction. One that changes users could not: its
-/// passwords are hashed before it becomes an entry.
+/// Returns whether a command is forbidden in a transaction. This applies to commands that change
+/// users, whose passwords are hashed before they enter the log.
 #[must_use]
 pub fn is_alone(call: Call<'_>) -> bool {
     let mut args = Args::new();
     resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Run::Alone(_)))
 }
 
-/// Whether a call may make the data larger, and so needs memory to be left.
+/// Returns whether a call may grow the data and so needs free memory.
 #[must_use]
 pub fn grows_data(call: Call<'_>) -> bool {
     let mut args = Args::new();
@@ -73,7 +72,7 @@ pub fn is_forwardable(call: Call<'_>) -> bool {
     is_message(call) || super::commands::sets_valid_settings(Args::new().load(call))
 }
 
-/// Whether a call only reads the state. What is no command at all changes nothing either.
+/// Returns whether a call is read-only. An unknown command counts as read-only.
 #[must_use]
 pub fn is_read(call: Call<'_>) -> bool {
     let mut args = Args::new();
@@ -115,8 +114,8 @@ fn run_upto(
     answer(out, end, |reply| run_row(state, keys, arguments, reply));
 }
 
-/// As [`run`], but only the next slice. While the call [is midway](Slice::is_midway) it is to be
-/// run again, with the same `args`, and nothing else may change or see a key.
+/// Like [`run`], but executes only the next slice. While the call [is midway](Slice::is_midway),
+/// the caller must repeat it with the same `args`, and nothing else may read or write a key.
 pub fn run_slice(
     keys: &mut dyn KeyspaceMut,
     call: Call<'_>,
@@ -162,8 +161,8 @@ fn answer<'a>(
     }
 }
 
-/// Runs a transaction, and appends its neutral reply: an array with the reply of each command, or a
-/// null array when a check fails and nothing is to be done then.
+/// Executes a transaction and appends its neutral reply: an array of the commands' replies, or a
+/// null array if a check fails and there are no commands for that case.
 pub fn run_transaction(
     keys: &mut dyn KeyspaceMut,
     transaction: Transaction<'_>,
@@ -190,8 +189,8 @@ pub fn look_at_all(
     calls.for_each(|call| look_upto(end, &*keys.of(call.database()), call, args, out));
 }
 
-/// Begins the reply to a transaction. Answers the commands that are to be run, and how far their
-/// replies may reach together; `None` when the reply is complete.
+/// Starts a transaction's reply. Returns the commands to execute and the output limit for their
+/// replies, or `None` if the reply is complete.
 fn begin<'a>(
     transaction: Transaction<'a>,
     holds: bool,

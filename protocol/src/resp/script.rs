@@ -1,4 +1,4 @@
-//! Commands that a script calls: which of them it may, and what it is told otherwise.
+//! Executes the commands that a script calls, and enforces the restrictions on them.
 
 use super::acl::User;
 use super::args::Arguments;
@@ -13,7 +13,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::LogTimeMs;
 
-/// The state as a script has it.
+/// A script's access to the keyspace.
 pub enum ScriptKeys<'k> {
     /// It may only read, in this database.
     Look(&'k dyn Keyspace, u8),
@@ -48,10 +48,11 @@ impl ScriptKeys<'_> {
     }
 }
 
-/// Runs a command that a script has called, and appends its neutral reply. There is at least a
-/// name. Answers what it had to do beyond its arguments and its reply, as a number of bytes that
-/// are copied in the same time, about. `user` is who sent the script, if there are limits to what
-/// it may do. A command that has to do `work_max` or more is given up, and has no valid reply.
+/// Executes a command for a script and appends its neutral reply. `args` has at least a name, and
+/// `user` is the script's sender, if restricted.
+///
+/// Returns the work beyond reading the arguments and writing the reply, in units of the time to
+/// copy one byte. A command that needs `work_max` or more is aborted and has no valid reply.
 pub fn run_for_script(
     user: Option<&User>,
     keys: &mut ScriptKeys<'_>,
@@ -61,7 +62,7 @@ pub fn run_for_script(
 ) -> usize {
     let (start, end) = (out.len(), out.len() + REPLY_BYTES_MAX);
     let mut reply = Reply::neutral(out, end);
-    // The work was done, also if the command fails.
+    // Work is charged even if the command fails.
     let mut work = 0;
     if let Err(refusal) = run(user, keys, args, work_max, &mut work, &mut reply) {
         reply.out.truncate(start);
@@ -70,7 +71,7 @@ pub fn run_for_script(
     work
 }
 
-/// What it takes to look at one key among all.
+/// The work of visiting one key during a scan.
 const KEY_WORK: usize = 256;
 
 /// Returns the work of one pass over the hash table in search of a database's keys. The table holds
@@ -91,7 +92,7 @@ fn scan_count(args: Arguments<'_>) -> usize {
     counts.flatten().max().map_or(10, |count| usize::try_from(count).unwrap_or(0))
 }
 
-/// Some commands look at whole values, and answer with a number.
+/// Returns the work of commands that read much more than they return.
 fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let length = |at: usize| {
         let found = |keys: &dyn Keyspace| keys.find(args.get(at)).map_or(0, |key| key.value.len());
@@ -103,9 +104,9 @@ fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let are_keys = (1..args.len()).filter(|at| row.is_key(*at, args.len()));
     match (row.name, keys) {
         ("bitcount" | "bitop" | "bitpos" | "delex" | "digest", _) => are_keys.map(length).sum(),
-        // It compares each byte with each.
+        // LCS is quadratic.
         ("lcs", _) => are_keys.map(length).fold(16, usize::saturating_mul),
-        // Where keys can change, their draft counts how many are looked at.
+        // For scripts that may write, the write overlay counts the visited keys.
         (name @ ("keys" | "scan" | "randomkey"), ScriptKeys::Look(keys, number)) => {
             let all = keys.count(*number).keys;
             let visited = match name {
@@ -122,18 +123,18 @@ fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     }
 }
 
-/// What cluster version 2 leaves out of that, or counts only when it is done.
+/// Returns the work that cluster version 2 omits, or charges only afterwards.
 fn further_work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let ScriptKeys::Change(keys, _) = keys else { return 0 };
     match row.name {
-        // The draft counts its index, and the keys that are visited.
+        // The write overlay counts its index and the visited keys.
         "scan" | "randomkey" if keys.cluster_version() >= HARDENED => 0,
-        // All keys are put in order.
+        // These sort all keys.
         "keys" | "scan" | "randomkey" => KEY_WORK * keys.count(keys.database()).keys,
         "set" if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) => {
             keys.find(args.get(1)).map_or(0, |found| found.value.len())
         }
-        // Computed in software, with as many digits as an exponent says.
+        // Software floating point, whose cost grows with the exponent.
         "incrbyfloat" => {
             let words = [args.get(2), keys.find(args.get(1)).map_or(&[][..], |found| found.value)];
             let is_long = |word: &[u8]| word.len() > 40 || word.iter().any(u8::is_ascii_alphabetic);
@@ -221,7 +222,7 @@ fn run_on_state<'a>(
     }
 }
 
-/// What a client sends was compared with the limits before; what a script has made was not.
+/// Checks the length limits. Client input was checked earlier, but a script's arguments were not.
 fn check_lengths(row: &Row, args: Arguments<'_>) -> Result<(), CommandError<'static>> {
     let too_large =
         |what, limit| Err(CommandError::OverLimit(DecodeError::TooLarge { what, limit }));
@@ -237,7 +238,7 @@ fn check_lengths(row: &Row, args: Arguments<'_>) -> Result<(), CommandError<'sta
     Ok(())
 }
 
-/// `TIME` is log time here: all nodes have the same.
+/// In scripts, `TIME` returns log time, which is the same on all nodes.
 fn put_time(now: LogTimeMs, reply: &mut Reply<'_>) {
     reply.array(2);
     reply.bulk((now.0 / 1000).to_string().as_bytes());

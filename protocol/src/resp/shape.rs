@@ -1,4 +1,4 @@
-//! What a data command expects to be answered.
+//! The reply format of a data command.
 
 /// How the [`Response`](crate::Response) to one data command is printed. A reactor keeps it beside
 /// the request until the answer comes.
@@ -18,22 +18,22 @@ pub enum Shape {
     Wait,
     /// Whether this node does, as 0 or 1, and how many others do (WAITAOF).
     Waitaof,
-    /// What a command on the state has answered, which changes nothing.
+    /// The neutral reply of a read-only command.
     Read,
-    /// The same of one that may change the state.
+    /// The neutral reply of a command that may write.
     Written,
     /// How many connections of this node get the message that was published.
     Receivers(u32),
-    /// What the commands of a transaction have answered.
+    /// The replies of a transaction's commands.
     Exec,
-    /// `OK`: the versions of the keys are for the connection to keep.
+    /// `OK`; the connection stores the keys' versions.
     Watch,
     /// The word `string` or `none`, from a number of existing keys (TYPE).
     Type,
 }
 
 impl Shape {
-    /// Whether the command changes the state, so that its failure can leave its outcome open.
+    /// Returns whether the command writes, so that a failure may leave its outcome unknown.
     #[must_use]
     pub fn is_write(self) -> bool {
         match self {
@@ -45,7 +45,7 @@ impl Shape {
         }
     }
 
-    /// Whether the command waits for copies of an earlier write.
+    /// Returns whether the command waits for the replication of an earlier write.
     #[must_use]
     pub fn is_wait(self) -> bool {
         matches!(self, Shape::Wait | Shape::Waitaof)

@@ -1,16 +1,15 @@
-//! A command on very many keys is run a slice at a time, so that a node serves its peers meanwhile.
+//! Splits a command on many keys into slices, so that the node can serve its peers in between.
 
 use std::ops::Range;
 
-/// How much of a command is run at once, and how far it has come. Most commands do not ask, and
-/// are whole in their first slice.
+/// The slice size and progress of a command. Most commands ignore it and finish in one slice.
 #[derive(Clone, Copy, Debug)]
 pub struct Slice {
     /// Invariant: above 0.
     steps_max: usize,
     /// Steps of the earlier slices; 0 unless a command is midway.
     done: usize,
-    /// What these have counted; 0 unless a command is midway.
+    /// The total count of the earlier slices; 0 unless a command is midway.
     count: u64,
 }
 
@@ -18,7 +17,7 @@ impl Slice {
     /// All of a command at once.
     pub const WHOLE: Slice = Slice { steps_max: usize::MAX, done: 0, count: 0 };
 
-    /// From now on a slice is of so many keys, and at least of one.
+    /// Sets the number of keys per slice, which is at least 1.
     pub fn set_keys_max(&mut self, keys: usize) {
         self.steps_max = keys.max(1);
     }
@@ -30,14 +29,14 @@ impl Slice {
         self.steps_max
     }
 
-    /// Whether a command is begun and not finished. What it has replied so far means nothing.
+    /// Returns whether a command has started but not finished. Its reply so far is meaningless.
     #[inline]
     #[must_use]
     pub fn is_midway(&self) -> bool {
         self.done > 0
     }
 
-    /// Those of a command's `steps`, one for each key, that are to be taken now.
+    /// Returns the range of a command's `steps`, one per key, to execute now.
     #[inline]
     pub(super) fn take(&mut self, steps: usize) -> Range<usize> {
         let (start, end) = (self.done, steps.min(self.done.saturating_add(self.steps_max)));
@@ -50,7 +49,7 @@ impl Slice {
         self.done = 0;
     }
 
-    /// Adds what this slice has counted to what the earlier ones have, and answers the sum.
+    /// Adds this slice's count to that of the earlier slices, and returns the sum.
     #[inline]
     pub(super) fn sum(&mut self, count: usize) -> u64 {
         let sum = self.count + count as u64;

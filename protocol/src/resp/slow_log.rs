@@ -1,4 +1,4 @@
-//! The commands that took a node long, for `SLOWLOG`.
+//! The slow log (`SLOWLOG`).
 
 use std::collections::VecDeque;
 
@@ -9,10 +9,10 @@ use super::observed::Observed;
 const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 128;
 
-/// More are never kept, whatever `slowlog-max-len` asks for.
+/// The hard limit on entries, regardless of `slowlog-max-len`.
 pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
 
-/// One command that took long.
+/// One slow log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Slow {
     pub(super) id: u64,
@@ -24,19 +24,19 @@ pub(super) struct Slow {
     pub(super) name: String,
 }
 
-/// The last ones of them.
+/// The most recent slow commands.
 #[derive(Debug)]
 pub struct SlowLog {
     entries: VecDeque<Slow>,
     next_id: u64,
-    /// What takes longer is kept, in microseconds; `None`: nothing.
+    /// The threshold in microseconds. `None` disables the slow log.
     pub threshold_us: Option<u64>,
     /// How many are kept.
     pub length_max: usize,
 }
 
 impl Default for SlowLog {
-    /// What Redis keeps without settings.
+    /// Redis's defaults.
     fn default() -> SlowLog {
         let (threshold_us, length_max) = (Some(10_000), 128);
         SlowLog { entries: VecDeque::new(), next_id: 0, threshold_us, length_max }
@@ -44,7 +44,7 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    /// Keeps a command, if it took long enough.
+    /// Records a command if it reached the threshold.
     pub fn note(
         &mut self,
         took_us: u64,
@@ -63,12 +63,12 @@ impl SlowLog {
         self.shorten();
     }
 
-    /// Forgets those that are too many.
+    /// Drops the oldest entries beyond the length limit.
     pub fn shorten(&mut self) {
         self.entries.truncate(self.length_max.min(SLOW_LOG_LENGTH_MAX));
     }
 
-    /// Forgets all of them.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         self.entries.clear();
     }

@@ -1,5 +1,5 @@
-//! Requests of the binary and the text protocol as the commands that they are in RESP: rights,
-//! counters and observers know one kind.
+//! Maps binary and text requests to their RESP commands, so that permissions, statistics and
+//! monitoring handle only one form.
 
 use super::args::{Args, Arguments};
 use super::observed::CommandNumber;
@@ -29,7 +29,7 @@ impl Named {
         Named { name, number: CommandNumber::of(name) }
     }
 
-    /// The command that a request is, unless it brings the name along.
+    /// Returns the equivalent command of a request that carries no command name.
     #[inline]
     fn of(request: &Request<'_>) -> Option<Named> {
         match request {
@@ -67,7 +67,7 @@ pub fn command_of(request: &Request<'_>) -> CommandNumber {
     }
 }
 
-/// What a request is in RESP.
+/// The RESP equivalent of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Spelled<'a> {
     /// A command, and the number of its database.
@@ -79,7 +79,7 @@ pub enum Spelled<'a> {
 }
 
 impl<'a> Spelled<'a> {
-    /// Spells a request; `args` has room for its words.
+    /// Converts a request, storing its arguments in `args`.
     #[must_use]
     pub fn of(request: &Request<'a>, args: &'a mut Args) -> Spelled<'a> {
         match request {
@@ -112,7 +112,7 @@ impl<'a> Spelled<'a> {
             }
             Request::Auth { user, .. } => {
                 args.add(user);
-                // Nobody is to see what stands for the password.
+                // Omit the password.
                 args.add(b"");
             }
             _ => {}

@@ -1,21 +1,21 @@
-//! What a connection listens to: channels, and patterns of their names.
+//! A connection's subscriptions to channels and patterns.
 
 use std::collections::BTreeSet;
 
-/// How a subscription says what it is about.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SubscriptionKind {
     /// By the name of a channel.
     Channel,
     /// By a pattern of such names.
     Pattern,
-    /// By the name of a shard channel: those of Redis Cluster, whose names are others.
+    /// By the name of a Redis Cluster shard channel. These have their own namespace.
     ShardChannel,
 }
 
 impl SubscriptionKind {
-    /// What a subscription counts for among those of a node, in bytes. A pattern takes time with
-    /// each message, so there can be fewer of them.
+    /// Returns the bytes that a subscription counts against the node's limit. Patterns weigh more,
+    /// because every message is matched against them.
     #[must_use]
     pub fn weight(self, name: &[u8]) -> usize {
         match self {
@@ -60,7 +60,7 @@ impl Subscriptions {
         self.of_mut(kind).remove(name)
     }
 
-    /// What Redis tells behind a change: shard channels are counted on their own.
+    /// Returns the count in Redis's (un)subscribe replies, which counts shard channels separately.
     pub(super) fn count(&self, kind: SubscriptionKind) -> usize {
         match kind {
             SubscriptionKind::ShardChannel => self.shard_channels.len(),

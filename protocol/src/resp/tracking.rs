@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING`: which keys a client keeps a copy of, to be told when they change.
+//! `CLIENT TRACKING`: the options of client-side caching.
 
 use std::collections::BTreeSet;
 
@@ -8,41 +8,41 @@ use super::commands::resolve;
 use crate::command::{Call, Op};
 use crate::request::{Read, Request};
 
-/// Which keys it is told of.
+/// Selects the keys for which a client receives invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TrackingMode {
-    /// Those that it has read.
+    /// All keys that the client reads.
     #[default]
     Read,
-    /// Those that it has read behind `CLIENT CACHING YES`.
+    /// Keys read directly after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it has read, but not behind `CLIENT CACHING NO`.
+    /// All keys read, except directly after `CLIENT CACHING NO`.
     OptOut,
-    /// Those that begin with a prefix.
+    /// All keys with one of the given prefixes.
     Broadcast,
 }
 
-/// What a connection wants to be told.
+/// A connection's tracking options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tracking {
-    /// Which keys it is about.
+    /// The keys to track.
     pub mode: TrackingMode,
-    /// Not when it has changed them itself.
+    /// `NOLOOP`: skips invalidations for the connection's own writes.
     pub skips_own: bool,
-    /// The number of another connection that is told instead.
+    /// `REDIRECT`: the id of the connection that receives the invalidations instead.
     pub redirect: Option<u64>,
     /// For [`TrackingMode::Broadcast`]; the empty one stands for all keys.
     pub prefixes: BTreeSet<Box<[u8]>>,
 }
 
-/// How far `CLIENT CACHING` is in force. It is about the next command or transaction.
+/// The state of `CLIENT CACHING`, which applies to the next command or transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Caching {
     #[default]
     Unsaid,
-    /// The present command has said it, or comes between it and the one that is meant.
+    /// It applies to a later command.
     Next,
-    /// It is about the present command.
+    /// It applies to the current command.
     Now,
 }
 
@@ -64,8 +64,8 @@ impl Tracking {
     }
 }
 
-/// Gives `each` the keys whose values the answer to a request may tell of. Of scripts that is all
-/// that they are given, as what they read is not known before.
+/// Calls `each` for the keys whose values a request's reply may depend on. For a script these are
+/// all its declared keys, because its reads are not known in advance.
 pub fn each_read_key(request: &Request<'_>, each: &mut dyn FnMut(&[u8])) {
     match request {
         Request::Read(Read::Get(key) | Read::Length(key)) => each(key),

@@ -4,7 +4,7 @@ use crate::resp::args::Arguments;
 use crate::resp::commands::flag::Flag;
 use crate::resp::commands::row::Row;
 
-/// Gives `each` the channels of a command until it fails, and whether they are patterns.
+/// Calls `each` with a command's channels and whether they are patterns, until it fails.
 pub(super) fn each_channel<'a, E>(
     row: &Row,
     args: Arguments<'a>,

@@ -1,4 +1,4 @@
-//! What `ACL LOG` shows: what was denied lately on this node, and which logins have failed.
+//! `ACL LOG`: this node's recent permission denials and failed authentications.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use crate::resp::encode::Reply;
 /// How many denials are kept, as in Redis.
 const KEPT: usize = 128;
 
-/// The same within this time counts as one.
+/// Identical denials within this time are merged into one entry.
 const SAME_WITHIN_MS: u64 = 60_000;
 
 /// The longest key or channel that is kept whole.
@@ -17,9 +17,9 @@ const OBJECT_BYTES_MAX: usize = 256;
 /// Where a command was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
-    /// As it came.
+    /// Outside a transaction.
     TopLevel,
-    /// Behind `MULTI`.
+    /// Inside `MULTI`.
     Multi,
 }
 
@@ -32,7 +32,7 @@ struct Entry {
     user: Box<str>,
     count: u64,
     wall_ms: u64,
-    /// The connection that has asked last.
+    /// The most recently denied connection.
     client: Box<str>,
 }
 
@@ -82,7 +82,7 @@ impl Denials {
         self.entries.push_front(Entry { reason, context, object, user, count, wall_ms, client });
     }
 
-    /// Forgets all.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         self.entries.clear();
     }

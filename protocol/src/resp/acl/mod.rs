@@ -1,13 +1,12 @@
-//! Users and their rights, as Redis has them in its ACL: what a rule means, how a user is printed,
-//! and whether it may run a command with these arguments.
+//! Redis ACLs: parses and prints a user's rules, and checks commands against them.
 //!
-//! A [`User`] has the rules of a first selector and perhaps more of them; a command passes when one
-//! of them allows it, with all its keys and channels. Which arguments are keys and what happens to
-//! them, and in which categories a command is, its row in the table says. The rules are kept in the
-//! order in which they were given, and the last one that speaks of a command counts.
+//! A [`User`] has a root selector and optionally more. A command is allowed if one selector allows
+//! it with all its keys and channels. The command table defines each command's keys, their use and
+//! its categories. Rules are kept in the order given, and the last rule that matches a command
+//! wins.
 //!
-//! What other protocols ask for amounts to commands, too ([`User::permits_request`]); so one set of
-//! rules holds for all of them. Scripts run with the rights of who sent them ([`in_name_of`]).
+//! Requests of the other protocols map to commands ([`User::permits_request`]), so the same rules
+//! apply to them. Scripts run with their sender's permissions ([`in_name_of`]).
 
 mod access;
 mod denials;
@@ -29,7 +28,7 @@ use super::encode::Reply;
 use crate::cluster_version::{HARDENED, NEWEST};
 use std::fmt;
 
-/// The user that a connection has before it logs in.
+/// The user of a connection that has not authenticated.
 pub const DEFAULT: &str = "default";
 
 /// All categories, in the order of Redis.
@@ -57,7 +56,7 @@ pub(super) const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
-/// What a user lacks the right to.
+/// The kind of permission that a user lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// The command.
@@ -71,23 +70,23 @@ pub enum Reason {
 /// Why a command is refused before anything is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Who asks has to log in first.
+    /// The client must authenticate first.
     LoginRequired,
-    /// The user may not do that.
+    /// The user lacks permission.
     Denied(Denial),
 }
 
 /// What was denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// What it is.
+    /// The kind of `object`.
     pub reason: Reason,
     /// Which command (`get`, `client|id`), key or channel.
     pub object: Box<[u8]>,
 }
 
 impl fmt::Display for Denial {
-    /// As Redis says it, without the key or channel: an error may be seen by others.
+    /// Uses Redis's text, which omits the key or channel because third parties may see the error.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.reason {
             Reason::Command => {
@@ -105,7 +104,7 @@ impl fmt::Display for Denial {
 }
 
 impl Denial {
-    /// What `ACL DRYRUN` says.
+    /// Appends the reply of `ACL DRYRUN`.
     pub(super) fn explain(&self, reply: &mut Reply<'_>) {
         let (before, behind): (&str, &str) = match self.reason {
             Reason::Command => ("run the '", "' command"),
@@ -117,7 +116,7 @@ impl Denial {
             .bulk(&[words.as_bytes(), before.as_bytes(), &self.object, behind.as_bytes()].concat());
     }
 
-    /// What a script is told whose user may not do that.
+    /// Returns the error that a script receives.
     pub(super) fn to_script(&self) -> &'static str {
         match self.reason {
             Reason::Command => {
@@ -135,8 +134,8 @@ impl Denial {
     }
 }
 
-/// Whether a command of a RESP client is refused; `user` is `None` before a login that is needed.
-/// What is no command is refused later, in other words.
+/// Authorizes a RESP command, and returns the refusal, if any. `user` is `None` if the connection
+/// must still authenticate. Unknown commands pass here and fail in dispatch.
 #[must_use]
 pub fn judge(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
     let row = resolve(args).ok()?;

@@ -1,5 +1,5 @@
-//! What the binary and the text protocol ask for, as commands: so their clients need the same
-//! rights as those of RESP.
+//! Permission checks for binary and text requests, which need the same permissions as their RESP
+//! equivalents.
 
 use super::{Denial, User};
 use crate::command::{Call, Command, Op, Transaction, TransactionBuilder};
@@ -12,18 +12,18 @@ use crate::resp::commands::row::Run;
 use crate::resp::spelled::Spelled;
 
 impl User {
-    /// Whether it may change users. Who may can give itself any right; so what concerns the whole
-    /// cluster needs this one.
+    /// Checks the permission to change users. It lets a user grant itself any other, so
+    /// cluster-wide operations require it.
     pub(in crate::resp) fn permits_administration(&self) -> Result<(), Denial> {
         let mut args = Args::new();
         [&b"ACL"[..], b"SETUSER", b"*"].iter().for_each(|word| args.add(word));
         self.permits(args.of(&[]))
     }
 
-    /// Whether it may do all of what a request asks for.
+    /// Checks that the user may execute the whole request.
     ///
     /// # Errors
-    /// What it lacks the right to.
+    /// The missing permission.
     pub fn permits_request(&self, request: &Request<'_>) -> Result<(), Denial> {
         let permits = |name: &[u8], word: Option<&[u8]>| {
             let mut args = Args::new();
@@ -32,7 +32,7 @@ impl User {
             self.permits(args.of(&[]))
         };
         match request {
-            // It stores nothing.
+            // Opening a session stores no data.
             Request::Write(Command { op: Op::OpenSession { .. }, .. }) => Ok(()),
             Request::Read(_) | Request::Write(_) | Request::Ping => {
                 match Spelled::of(request, &mut Args::new()) {
@@ -56,7 +56,7 @@ impl User {
                     false => self.permits_administration().or(Err(denial)),
                 })
             }
-            // Whoever has logged in has to find the leader, and may say what it waits for.
+            // Every authenticated client must be able to find the leader and set its quorums.
             Request::WhoIsLeader
             | Request::Members
             | Request::Quorum { .. }
@@ -65,7 +65,7 @@ impl User {
         }
     }
 
-    /// Also what would run if a check failed; and a check tells something of its key.
+    /// Covers both branches, and the preconditions, which reveal information about their keys.
     fn permits_transaction(&self, transaction: Transaction<'_>) -> Result<(), Denial> {
         let mut args = Args::new();
         for check in transaction.checks() {
@@ -114,7 +114,7 @@ fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
         .is_ok_and(|row| row.has(Flag::RunsScript) || with_leases && needs_owner(row))
 }
 
-/// The words of a call that runs in the name of a user.
+/// Returns the arguments of a call, wrapped to run as `user`.
 fn words<'a>(user: &'a str, call: Call<'a>) -> Vec<&'a [u8]> {
     let only_reads =
         resolve(Args::new().load(call)).is_ok_and(|row| matches!(row.run, Run::Look(_)));

@@ -1,4 +1,4 @@
-//! What some rules together allow: commands, keys and channels.
+//! An ACL selector: a set of rules on commands, keys and channels.
 
 use super::access::{each_channel, prefix};
 use super::user::ModifierError;
@@ -22,20 +22,20 @@ struct KeyPattern {
     pattern: Box<[u8]>,
 }
 
-/// A set of rights. A new one allows nothing.
+/// A set of permissions. The default allows nothing.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Selector {
     all_keys: bool,
     keys: Vec<KeyPattern>,
     all_channels: bool,
     channels: Vec<Box<[u8]>>,
-    /// All commands, also those that a later release has; but for what `rules` say.
+    /// Allows all commands, including those of later releases, unless `rules` override it.
     all_commands: bool,
-    /// `+get`, `-@write`, `+config|get`, `+select|0`: the last one that speaks of a command counts.
+    /// `+get`, `-@write`, `+config|get`, `+select|0`. The last matching rule wins.
     rules: Vec<Box<str>>,
 }
 
-/// Why a command is denied, and how far the arguments were allowed.
+/// The reason for a denial, the position of the denied argument, and the denied object.
 pub(super) type Obstacle<'a> = (Reason, usize, &'a [u8]);
 
 impl Selector {
@@ -44,7 +44,7 @@ impl Selector {
         Selector { all_keys: true, all_channels: true, all_commands: true, ..Selector::default() }
     }
 
-    /// Whether nothing has to be looked at.
+    /// Returns whether the selector allows everything, so that checks can be skipped.
     pub(super) fn allows_all(&self) -> bool {
         self.all_keys && self.all_channels && self.all_commands && self.rules.is_empty()
     }
@@ -132,7 +132,7 @@ impl Selector {
         if cluster_version != STORED {
             check_rule(allows, &name, cluster_version)?;
         }
-        // What was said of the same command before does not count any more.
+        // The new rule supersedes earlier rules for the same command.
         self.rules.retain(|rule| {
             let before = rule[1..].strip_prefix(&name[..]);
             before.is_none_or(|rest| !rest.is_empty() && !rest.starts_with('|'))
@@ -196,8 +196,8 @@ impl Selector {
         })
     }
 
-    /// Whether all keys may be read that begin with this: a pattern has to say so by an end of its
-    /// own.
+    /// Returns whether all keys with this prefix are readable. Only a literal pattern with a
+    /// trailing `*` can grant that.
     fn permits_prefix(&self, prefix: &[u8]) -> bool {
         self.keys.iter().filter(|known| known.reads).any(|known| {
             let start = known.pattern.strip_suffix(b"*");
@@ -207,7 +207,7 @@ impl Selector {
         })
     }
 
-    /// A pattern has to be one that the user has, because it cannot be told what else it may match.
+    /// A pattern must equal one of the user's patterns, because what else it matches is unknown.
     pub(super) fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let mut channels = self.channels.iter();
         self.all_channels
@@ -248,7 +248,7 @@ impl Selector {
         patterns.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The modifiers that make it of a new one.
+    /// Returns the modifiers that recreate this selector.
     pub(super) fn text(&self) -> Vec<u8> {
         let resets: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
         let parts = [self.keys(), resets.into(), self.channels(), self.commands().into_bytes()];
@@ -290,7 +290,7 @@ fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), Modi
     }
 }
 
-/// Whether a rule says something of a command with these arguments.
+/// Returns whether a rule matches a command with these arguments.
 fn speaks_of(name: &str, row: &Row, args: Arguments<'_>) -> bool {
     let parent = row.parent_name();
     if name.starts_with('@') {

@@ -1,4 +1,4 @@
-//! A user: whether it may log in, by which passwords, and what it may do.
+//! An ACL user: its status, passwords and permissions.
 
 use std::fmt;
 
@@ -9,29 +9,29 @@ use crate::resp::args::Arguments;
 use crate::resp::commands::resolve;
 use crate::resp::commands::row::Row;
 
-/// A hash by argon2id begins so; its other part says how it was made.
+/// The prefix of an argon2id hash. Its parameters follow.
 const ARGON2: &str = "$argon2id$";
 
 /// No hash that kvorum makes is longer.
 const HASH_BYTES_MAX: usize = 256;
 
-/// The most passwords that a user has: each login may have to be compared with all of them.
+/// The most passwords per user, because authentication may have to check all of them.
 const PASSWORDS_MAX: usize = 8;
 
-/// Why a modifier of `ACL SETUSER` is refused, in the words of Redis.
+/// Why an `ACL SETUSER` modifier is rejected. Displays as Redis's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModifierError {
-    /// It is none.
+    /// The modifier is malformed.
     Syntax,
     /// A command or category does not exist.
     Unknown,
-    /// A pattern of keys where all are allowed.
+    /// A key pattern after all keys are allowed.
     AllKeys,
-    /// The same of channels.
+    /// A channel pattern after all channels are allowed.
     AllChannels,
     /// The user does not have the password that is to be removed.
     NoPassword,
-    /// A hash that is none.
+    /// An invalid password hash.
     Hash,
     /// `+config|get|x`.
     FirstArgument,
@@ -72,14 +72,14 @@ impl fmt::Display for ModifierError {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct User {
     is_on: bool,
-    /// Any password will do.
+    /// `nopass`: any password is accepted.
     needs_no_password: bool,
     passwords: Vec<Box<str>>,
     root: Selector,
     others: Vec<Selector>,
 }
 
-/// What it may do. Hashes are nobody's business.
+/// Shows the permissions and omits the password hashes.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rules = self.root.text();
@@ -88,15 +88,15 @@ impl fmt::Debug for User {
 }
 
 impl User {
-    /// The user that everybody is where nothing was said of users: it may do everything.
+    /// Returns the unrestricted user that applies when no users are configured.
     #[must_use]
     pub fn anybody() -> User {
         let (is_on, needs_no_password, root) = (true, true, Selector::all());
         User { is_on, needs_no_password, root, ..User::default() }
     }
 
-    /// The user that [`rules`](User::rules) have described. A rule that this release does not know,
-    /// because a later one has written it, says nothing.
+    /// Parses the output of [`rules`](User::rules). Ignores unknown rules, which a later release
+    /// may have written.
     #[must_use]
     pub fn parse(rules: &[u8]) -> User {
         let mut user = User::default();
@@ -111,10 +111,10 @@ impl User {
         user
     }
 
-    /// Changes the user by one modifier of `ACL SETUSER`. Passwords have to be hashed before.
+    /// Applies one `ACL SETUSER` modifier. Passwords must already be hashed.
     ///
     /// # Errors
-    /// What is wrong with it; the user is as it was.
+    /// The modifier is invalid. The user is unchanged.
     pub fn change(&mut self, word: &[u8]) -> Result<(), ModifierError> {
         self.change_in(word, NEWEST)
     }
@@ -148,7 +148,7 @@ impl User {
                 }
                 self.needs_no_password = false;
             }
-            // What stands for a password that the user does not have: see where they are hashed.
+            // Password hashing substitutes a bare `!` for a password that the user does not have.
             b"!" => return Err(ModifierError::NoPassword),
             [b'!', hash @ ..] => {
                 if !str::from_utf8(hash).is_ok_and(is_hash) {
@@ -157,7 +157,7 @@ impl User {
                 let at = self.passwords.iter().position(|known| known.as_bytes() == hash);
                 self.passwords.remove(at.ok_or(ModifierError::NoPassword)?);
             }
-            // Where it ends would not be known any more.
+            // An inner `)` would make the end of the stored selector ambiguous.
             [b'(', rules @ .., b')'] if rules.contains(&b')') => {
                 return Err(ModifierError::Syntax);
             }
@@ -172,7 +172,7 @@ impl User {
         Ok(())
     }
 
-    /// The modifiers that make this user of a new one, as `ACL LIST` shows them.
+    /// Returns the modifiers that recreate this user, as `ACL LIST` shows them.
     #[must_use]
     pub fn rules(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
@@ -195,21 +195,20 @@ impl User {
         flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect()
     }
 
-    /// What `ACL GETUSER` shows of its rights: commands, keys and channels, of the first selector
-    /// and of the others.
+    /// Returns the commands, keys and channels of each selector for `ACL GETUSER`, root first.
     pub(in crate::resp) fn selectors(&self) -> impl ExactSizeIterator<Item = [Vec<u8>; 3]> {
         let selectors: Vec<_> = std::iter::once(&self.root).chain(&self.others).collect();
         let shown = |of: &Selector| [of.commands().into_bytes(), of.keys(), of.channels()];
         selectors.into_iter().map(shown)
     }
 
-    /// Whether it may log in at all.
+    /// Returns whether the user is enabled.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// Whether any password will do.
+    /// Returns whether any password is accepted (`nopass`).
     #[must_use]
     pub fn needs_no_password(&self) -> bool {
         self.needs_no_password
@@ -220,21 +219,22 @@ impl User {
         self.passwords.iter().map(|hash| &**hash)
     }
 
-    /// Whether it may do everything, so that nothing has to be looked at.
+    /// Returns whether the user is unrestricted, so that checks can be skipped.
     #[must_use]
     pub fn may_do_all(&self) -> bool {
         self.root.allows_all()
     }
 
-    /// Whether it may run a command, which has at least a name. What is no command fails anyway.
+    /// Checks that the user may run a command, which has at least a name. Unknown commands pass,
+    /// since they fail later.
     ///
     /// # Errors
-    /// What it lacks the right to.
+    /// The missing permission.
     pub fn permits(&self, args: Arguments<'_>) -> Result<(), Denial> {
         resolve(args).map_or(Ok(()), |row| self.permits_row(row, args, NEWEST))
     }
 
-    /// Whether it still may listen to a channel, or to a pattern of them.
+    /// Returns whether the user may subscribe to a channel or pattern.
     #[must_use]
     pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let mut selectors = std::iter::once(&self.root).chain(&self.others);
@@ -247,7 +247,7 @@ impl User {
         args: Arguments<'_>,
         cluster_version: u16,
     ) -> Result<(), Denial> {
-        // Of several selectors the one counts that has come furthest.
+        // Report the denial of the selector that got furthest.
         let mut furthest = (Reason::Command, 0, row.name.as_bytes());
         for selector in std::iter::once(&self.root).chain(&self.others) {
             let Err(obstacle) = selector.permits(row, args, cluster_version) else { return Ok(()) };
