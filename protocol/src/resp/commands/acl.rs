@@ -1,8 +1,8 @@
-//! `ACL`: users and their rights. What they mean stands in [`crate::resp::acl`].
+//! The `ACL` commands. [`crate::resp::acl`] defines the rules.
 //!
-//! The state keeps users in a database of its own ([`USERS`]): the key is the name, the value the
-//! rules as `ACL LIST` shows them. So a change holds on every node, and outlives all of them.
-//! Everybody who has not logged in is `default`, who is there before anybody has changed it.
+//! Users are stored in an internal database ([`USERS`]): the key is the name, and the value is the
+//! rules as `ACL LIST` shows them. Changes are thus replicated and durable. Unauthenticated
+//! connections act as `default`, which exists implicitly until it is changed.
 
 use super::command::help;
 use super::flag::Flag;
@@ -33,7 +33,7 @@ const ADMIN: About = About {
     ..ABOUT
 };
 
-/// For everybody who may ask anything.
+/// The metadata of the subcommands that need no admin permission.
 const TELL: About =
     About { flags: &[Flag::NoScript, Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
@@ -186,7 +186,7 @@ const NO_FILE: CommandError<'static> = CommandError::Words(
      and saved as all of it is",
 );
 
-/// A user who is there, if only because everybody is `default`.
+/// Returns a stored user, or the implicit `default` user.
 pub(super) fn user_of(keys: &dyn Keyspace, name: &[u8]) -> Option<User> {
     let found = keys.of(USERS).find(name).map(|found| User::parse(found.value));
     found.or_else(|| (name == DEFAULT.as_bytes()).then(User::anybody))
@@ -201,7 +201,7 @@ fn names(keys: &dyn Keyspace) -> Vec<Vec<u8>> {
     names
 }
 
-/// A name is a part of lines, such as those of `CLIENT LIST`.
+/// Rejects whitespace, because names appear in line-based output such as `CLIENT LIST`.
 fn check_name(name: &[u8]) -> Result<&str, CommandError<'static>> {
     let name = str::from_utf8(name).ok().filter(|name| !name.is_empty());
     let name = name.filter(|name| !name.chars().any(|c| c.is_whitespace() || c.is_control()));
@@ -213,7 +213,7 @@ fn check_name(name: &[u8]) -> Result<&str, CommandError<'static>> {
     Ok(name)
 }
 
-/// The modifiers, in which a selector in parentheses may have come in several words.
+/// Returns the modifiers, joining a parenthesized selector that spans several arguments.
 fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let mut modifiers: Vec<Vec<u8>> = Vec::new();
     let mut is_open = false;
@@ -236,13 +236,13 @@ fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     }
 }
 
-/// Whether a user can log in and change users.
+/// Returns whether a user can authenticate and change users.
 fn administers(user: &User) -> bool {
     let can_log_in = user.needs_no_password() || user.passwords().len() > 0;
     user.is_on() && can_log_in && user.permits_administration().is_ok()
 }
 
-/// Whether one of the users whose names are `counted` does.
+/// Returns whether any user that `counted` accepts is an administrator.
 fn has_administrator(keys: &dyn Keyspace, counted: impl Fn(&[u8]) -> bool) -> bool {
     let counted = names(keys).into_iter().filter(|name| counted(name));
     counted.filter_map(|name| user_of(keys, &name)).any(|user| administers(&user))

@@ -1,4 +1,4 @@
-//! `BITFIELD`: whole numbers of any width within a string.
+//! `BITFIELD`: integers of arbitrary width within a string.
 
 use super::bits::{offset, offset_of_field};
 use super::key_spec::{KeySpec, KeyUse};
@@ -70,18 +70,18 @@ const OVERFLOW: Argument = token(
     Kind::OneOf(&[word("wrap", "WRAP"), word("sat", "SAT"), word("fail", "FAIL")]),
 );
 
-/// What becomes of a number that does not fit.
+/// The overflow behaviour.
 #[derive(Clone, Copy, Debug)]
 enum Overflow {
-    /// It loses its upper bits.
+    /// Discards the high bits.
     Wrap,
-    /// The nearest one that fits takes its place.
+    /// Clamps to the field's range.
     Saturate,
-    /// Nothing is written.
+    /// Writes nothing.
     Fail,
 }
 
-/// Where a number is, and how it is written there.
+/// The position and encoding of an integer.
 #[derive(Clone, Copy, Debug)]
 struct Field {
     offset: usize,
@@ -124,7 +124,7 @@ impl Field {
         Ok(Field { offset, bits, is_signed })
     }
 
-    /// The last byte that has a part of it.
+    /// Returns the index of the field's last byte.
     fn last_byte(self) -> usize {
         (self.offset + self.bits as usize - 1) / 8
     }
@@ -137,7 +137,7 @@ impl Field {
         if self.is_signed { (1 << (self.bits - 1)) - 1 } else { (1 << self.bits) - 1 }
     }
 
-    /// The bytes that have a part of it, as one number, and how far it stands from their end.
+    /// Returns the bytes that contain the field as one integer, and the field's shift within it.
     fn window(self, value: &[u8]) -> (u128, usize) {
         let bytes = self.offset / 8..=self.last_byte();
         let shift = 8 * (bytes.end() + 1) - self.offset - self.bits as usize;
@@ -150,7 +150,7 @@ impl Field {
         self.wrap((window >> shift).cast_signed())
     }
 
-    /// What is left of a number in the bits of the field.
+    /// Truncates a number to the field's width.
     fn wrap(self, number: i128) -> i64 {
         let unused = 128 - self.bits;
         let number = match self.is_signed {
@@ -160,7 +160,7 @@ impl Field {
         i64::try_from(number).expect("there are at most 64 bits with a sign, and 63 without")
     }
 
-    /// The bytes that have a part of it, with another number there.
+    /// Returns the bytes that contain the field, with the field set to `number`.
     fn with(self, value: &[u8], number: i64) -> Vec<u8> {
         let (window, shift) = self.window(value);
         let mask = (1_u128 << self.bits) - 1;
@@ -169,12 +169,12 @@ impl Field {
         window.to_be_bytes()[15 + self.offset / 8 - self.last_byte()..].to_vec()
     }
 
-    /// The number that a client means: one without a sign is never below 0, as in Redis.
+    /// Interprets a client's number. For an unsigned field it is cast to unsigned, as in Redis.
     fn named(self, number: i64) -> i128 {
         if self.is_signed { number.into() } else { number.cast_unsigned().into() }
     }
 
-    /// A number as it can be written; `None`: not at all.
+    /// Applies the overflow behaviour. Returns `None` if nothing is to be written.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (least, most) = (self.least(), self.most());
         if (least..=most).contains(&number) {
@@ -249,7 +249,7 @@ fn bitfield<'a>(
         if last >= VALUE_BYTES_MAX {
             return Err(CommandError::Words("ERR bit offset is not an integer or out of range"));
         }
-        // The value grows as far as any of them needs it, also if that does not write after all.
+        // Grow the value to fit every write, even one that then fails on overflow.
         if last >= value(key, keys).len() {
             keys.patch(key, last, &[0]);
             has_grown = true;

@@ -1,4 +1,4 @@
-//! Strings that are bits: number 0 is the highest one of the first byte.
+//! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -115,13 +115,13 @@ pub(super) const ROWS: &[Row] = &[
 const NO_OFFSET: CommandError<'static> =
     CommandError::Words("ERR bit offset is not an integer or out of range");
 
-/// Reads the number of a bit, which is in the longest value at most.
+/// Parses a bit offset, which must lie within the maximum value size.
 pub(super) fn offset(word: &[u8]) -> Result<usize, CommandError<'static>> {
     let offset = integer(word).ok().and_then(|offset| usize::try_from(offset).ok());
     offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or(NO_OFFSET)
 }
 
-/// Reads the number of a field of `bits`; answers that of its first bit.
+/// Parses the index of a field that is `bits` wide, and returns its bit offset.
 pub(super) fn offset_of_field(word: &[u8], bits: usize) -> Result<usize, CommandError<'static>> {
     let number = integer(word).ok().and_then(|number| usize::try_from(number).ok());
     let offset = number.and_then(|number| number.checked_mul(bits));
@@ -132,7 +132,7 @@ fn value<'k>(key: &[u8], keys: &'k dyn Keyspace) -> &'k [u8] {
     keys.find(key).map_or(&[], |found| found.value)
 }
 
-/// The bits behind the end are 0.
+/// Bits past the end are 0.
 fn bit(value: &[u8], offset: usize) -> bool {
     value.get(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
 }
@@ -170,7 +170,7 @@ fn getbit<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// Bits of a value, from `start` to before `end`.
+/// The bits of a value in the range `start..end`.
 #[derive(Clone, Copy, Debug)]
 struct Bits<'v> {
     value: &'v [u8],
@@ -179,8 +179,8 @@ struct Bits<'v> {
 }
 
 impl<'v> Bits<'v> {
-    /// The part that the words from `first` on name: a start, maybe an end, which is a part of it,
-    /// and whether they count bytes or bits. `None` when it is empty.
+    /// Parses a range from argument `first` on: a start, an optional inclusive end, and `BYTE` or
+    /// `BIT`. Returns `None` if the range is empty.
     fn read<'a>(
         value: &'v [u8],
         args: Arguments<'a>,
@@ -203,7 +203,7 @@ impl<'v> Bits<'v> {
         Ok((start <= end).then(|| Bits { value, start: start * unit, end: (end + 1) * unit }))
     }
 
-    /// The whole bytes among them, and where the bits before and behind these are.
+    /// Splits the range into leading bits, whole bytes and trailing bits.
     fn split(self) -> (std::ops::Range<usize>, &'v [u8], std::ops::Range<usize>) {
         let first = self.start.next_multiple_of(8).min(self.end);
         let last = (self.end / 8 * 8).max(first);
@@ -219,7 +219,7 @@ impl<'v> Bits<'v> {
         single + (whole + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()) as usize
     }
 
-    /// Where the first bit of this kind is.
+    /// Returns the position of the first bit that equals `wanted`.
     fn position(self, wanted: bool) -> Option<usize> {
         let (mut before, bytes, mut behind) = self.split();
         let is_wanted = |at: &usize| bit(self.value, *at) == wanted;
@@ -242,7 +242,7 @@ fn bitcount<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
         return Err(CommandError::Syntax);
     }
     let bits = Bits::read(found.value, args, 2)?;
-    // As GETRANGE, and unlike BITPOS: the two are compared before the start of the value ends them.
+    // As in GETRANGE, and unlike BITPOS, negative bounds are compared before they are clamped.
     let is_backwards = args.len() > 2 && {
         let (start, end) = (integer(args.get(2))?, integer(args.get(3))?);
         start < 0 && end < 0 && start > end
@@ -267,7 +267,7 @@ fn bitpos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     }
     let bits = Bits::read(found.value, args, 3)?;
     let position = bits.and_then(|bits| bits.position(wanted));
-    // A value goes on with zeros for ever, unless its end was given.
+    // Without an explicit end, the value counts as padded with zeros.
     let goes_on = !wanted && args.len() < 5 && bits.is_some();
     match position {
         Some(at) => reply.unsigned(at as u64),
@@ -299,7 +299,7 @@ fn bitop<'a>(
     if all > COMBINED_BYTES_MAX {
         return Err(CommandError::Words("ERR the values are over the limit of 1 GiB for BITOP"));
     }
-    // Shorter values go on with zeros.
+    // Shorter values are padded with zeros.
     let mut result = value(args.get(3), keys).to_vec();
     result.resize(length, 0);
     if args.len() == 4 && is(args.get(1), "NOT") {

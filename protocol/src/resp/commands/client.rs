@@ -1,4 +1,4 @@
-//! `CLIENT`: what connections say of themselves, and what the node knows of them.
+//! `CLIENT`: the subcommand table, and the subcommands that name and list connections.
 
 use std::fmt::Write;
 
@@ -195,13 +195,13 @@ fn list<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 
 /// Which connections are listed.
 enum Filter {
-    /// Everybody.
+    /// All connections.
     All,
-    /// Nobody: there are no connections of that type.
+    /// No connections, because the type does not exist in kvorum.
     None,
-    /// Those that have subscribed to something, or those that have not.
+    /// Connections with subscriptions, or those without.
     Subscribed(bool),
-    /// These.
+    /// Connections with these ids.
     Ids(Vec<u64>),
 }
 

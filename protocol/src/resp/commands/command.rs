@@ -1,4 +1,4 @@
-//! `COMMAND` and its subcommands: the table, printed.
+//! `COMMAND` and its subcommands, which describe the command table.
 
 use super::flag::Flag;
 use super::key_spec::{Find, KeySpec, KeyUse};

@@ -1,4 +1,4 @@
-//! Changes that depend on what is there: by its value, its digest or its version.
+//! Writes that are conditional on a key's value, digest or version.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};

@@ -1,6 +1,6 @@
-//! `CONFIG`: the settings that clients and tools ask for, under the names of Redis, and those that
-//! Redis does not have. `CONFIG SET` changes a node's own settings until its next start. Replicated
-//! settings go through the log, as a `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
+//! `CONFIG`: the Redis settings that clients and tools query, and kvorum's own. `CONFIG SET`
+//! changes a node's local settings until it restarts. Replicated settings go through the log as a
+//! `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
 
 use super::command::help;
 use super::flag::Flag;
@@ -113,7 +113,7 @@ fn get<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     });
     scene.reply.map(settings.len());
     for (name, value) in settings {
-        // As it was asked for, in whatever case.
+        // Echo the name in the client's letter case.
         let asked = args.from(2).find(|pattern| is(pattern, name));
         scene.reply.bulk(asked.unwrap_or(name.as_bytes()));
         scene.reply.bulk(value.as_bytes());
@@ -138,7 +138,7 @@ fn set<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
         let change = change(known, value, scene.facts);
         match change.map_err(|why| CommandError::NoSetting { name, why })? {
             Some(change) => changes.push(change),
-            // Tools set what is so already, most often `save` to nothing.
+            // Accept the current value of an immutable setting: tools often set `save` to "".
             None if value == present.as_bytes() => {}
             None => {
                 return Err(CommandError::NoSetting { name, why: "can't set immutable config" });
@@ -208,7 +208,7 @@ fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str
     Ok(None)
 }
 
-/// A setting with another value; `None` for one that only a start can change.
+/// Parses a new value. Returns `None` for a setting that requires a restart.
 fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>, &'static str> {
     let number = || integer(value).map_err(|_| "argument couldn't be parsed into an integer");
     let size = || usize::try_from(number()?).map_err(|_| "argument must not be negative");

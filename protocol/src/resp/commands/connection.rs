@@ -1,4 +1,4 @@
-//! The connection itself: version, name, end.
+//! Connection commands: `PING`, `ECHO`, `SELECT`, `HELLO`, `AUTH`, `QUIT` and `RESET`.
 
 use super::flag::Flag;
 use super::row::{
@@ -15,7 +15,7 @@ use crate::resp::encode::{Reply, Version};
 use crate::resp::facts::{Facts, NodeRole};
 use crate::resp::orders::Order;
 
-/// The version of Redis whose commands these are. Clients use newer commands when it is higher.
+/// The Redis version that kvorum reports. Clients choose their commands by it.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 pub(super) const CONNECTION: About = About {
@@ -25,7 +25,7 @@ pub(super) const CONNECTION: About = About {
     ..ABOUT
 };
 
-/// Also for those who have not said who they are.
+/// The metadata of commands that are allowed before authentication.
 const FOR_ALL: About = About {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
     ..CONNECTION
@@ -132,7 +132,7 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
-/// A subscriber in RESP2 gets something that looks like a message.
+/// A RESP2 subscriber receives the reply in the format of a pub/sub message.
 fn ping_subscriber<'a>(
     args: Arguments<'a>,
     session: &mut ConnectionState,
@@ -170,15 +170,15 @@ fn select<'a>(
     selected(args, reply)
 }
 
-/// Within a transaction the connection has chosen it when the command was queued.
+/// In a transaction, the database was already selected when the command was queued.
 fn selected<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     database(args.get(1))?;
     reply.simple("OK");
     Ok(())
 }
 
-/// The user and the password in a command that logs in: `AUTH`, or `HELLO` with `AUTH`. `None` for
-/// every other command, and for one that is refused for another reason.
+/// Returns the user and password of `AUTH`, or of `HELLO` with `AUTH`. Returns `None` for other
+/// commands and for invalid arguments.
 #[must_use]
 pub fn credentials<'a>(args: Arguments<'a>) -> Option<(&'a [u8], Password<'a>)> {
     let (user, password) = match args.get(0) {
@@ -206,7 +206,7 @@ fn auth<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// What `HELLO` asks for.
+/// The arguments of `HELLO`.
 struct Hello<'a> {
     version: Version,
     credentials: Option<(&'a [u8], &'a [u8])>,
@@ -238,7 +238,7 @@ fn read_hello(args: Arguments<'_>, mut version: Version) -> Result<Hello<'_>, Co
     Ok(Hello { version, credentials, name })
 }
 
-/// Nothing changes unless all of it is right.
+/// Changes nothing unless all arguments are valid and authentication succeeds.
 fn hello<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     let Hello { version, name, .. } = read_hello(args, scene.session.version())?;
     if scene.facts.users.login == Some(false) {

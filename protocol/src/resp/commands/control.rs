@@ -1,4 +1,4 @@
-//! `CLIENT` subcommands by which a connection stops others, or what it hears itself.
+//! `CLIENT` subcommands that kill or pause connections, or control replies.
 
 use super::client::{CLIENT, TYPES};
 use super::flag::Flag;
@@ -107,24 +107,24 @@ pub(super) const REPLY: Row = Row {
     },
 };
 
-/// A type of connections that none has here: nodes are no clients.
+/// Returns whether a client type denotes replication links. Peers are not clients in kvorum.
 pub(super) fn is_of_other_nodes(word: &[u8]) -> bool {
     ["master", "replica", "slave"].iter().any(|other| is(word, other))
 }
 
-/// Whom `CLIENT KILL` means: all that every part names.
+/// The filters of `CLIENT KILL`. A connection must match all of them.
 #[derive(Debug, Default)]
 struct Victims<'a> {
     id: Option<u64>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
-    /// Those that have subscribed to something, or those that have not.
+    /// Connections with subscriptions, or those without.
     is_subscribed: Option<bool>,
-    /// Those of this user.
+    /// Connections of this user.
     user: Option<&'a [u8]>,
-    /// Connections of a type that none has.
+    /// Whether the type matches no connection in kvorum.
     nobody: bool,
-    /// The connection that asks, too.
+    /// Whether the requesting connection may match too (`SKIPME no`).
     takes_own: bool,
 }
 

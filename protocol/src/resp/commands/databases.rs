@@ -1,4 +1,4 @@
-//! All keys of a database at once, and what moves between databases.
+//! Commands on whole databases, and commands that move keys between them.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -139,7 +139,7 @@ fn keys_like<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// Keys, whose number stands before them in a reply.
+/// Buffers encoded keys, because their count precedes them in the reply.
 #[derive(Default)]
 struct Found {
     count: usize,
@@ -157,7 +157,7 @@ impl Found {
     }
 }
 
-/// How many keys SCAN looks at unless it is told.
+/// The default `COUNT` of SCAN.
 const SCAN_COUNT: usize = 10;
 
 fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
@@ -194,7 +194,7 @@ fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// Reads what C's `strtoul` reads: the cursor of a client may be signed, or empty for 0.
+/// Parses a cursor like C's `strtoul`: it may have a sign, and an empty one is 0.
 fn cursor(word: &[u8]) -> Option<u64> {
     let (is_negative, digits) = match word {
         [b'-', digits @ ..] => (true, digits),
@@ -222,7 +222,7 @@ fn dbsize<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> A
     Ok(())
 }
 
-/// `ASYNC` and `SYNC` are the same: nobody waits for the memory to be given back.
+/// `ASYNC` and `SYNC` are equivalent: no flush waits for the memory to be freed.
 fn check_flush(args: Arguments<'_>) -> Result<(), CommandError<'_>> {
     match args.len() {
         1 => Ok(()),
@@ -286,7 +286,7 @@ fn swapdb<'a>(
     short_integer(args.get(1)).map_err(|_| CommandError::Words("ERR invalid first DB index"))?;
     short_integer(args.get(2)).map_err(|_| CommandError::Words("ERR invalid second DB index"))?;
     let (one, other) = (database(args.get(1))?, database(args.get(2))?);
-    // Locks stay in their database, and a script's draft of the state cannot show that.
+    // Locks stay in their database, which a script's write overlay cannot represent.
     let is_script = keys.leases().is_none();
     if is_script
         && keys.cluster_version() >= HARDENED
@@ -305,7 +305,7 @@ fn is_matched(pattern: &[u8], key: &[u8], reply: &mut Reply<'_>) -> bool {
     if pattern == b"*" {
         return true;
     }
-    // What stands behind the first star may be tried at each byte of the key.
+    // The pattern after the first star may be retried at each byte of the key.
     let tried = memchr::memchr(b'*', pattern).map_or(0, |star| pattern.len() - star);
     reply.affords(4 * (pattern.len() + tried * key.len())) && glob::matches(pattern, key)
 }

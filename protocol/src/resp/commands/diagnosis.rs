@@ -1,5 +1,4 @@
-//! What helps to find out why a node is slow or full: `SLOWLOG`, `LATENCY`, `MEMORY`; and `DEBUG`,
-//! which is refused.
+//! Diagnostic commands: `SLOWLOG`, `LATENCY` and `MEMORY`. `DEBUG` is always rejected.
 
 use super::command::help;
 use super::flag::Flag;
@@ -237,7 +236,7 @@ fn slowlog_reset<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// No delays are kept, as with Redis's `latency-monitor-threshold 0`.
+/// No latency samples are recorded, as with Redis's `latency-monitor-threshold 0`.
 fn nothing<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     reply.array(0);
     Ok(())
@@ -270,11 +269,11 @@ fn done<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// What a key takes beside its bytes and those of its value: the head of its item, and its place in
-/// the table, which is between half and nearly full.
+/// The per-key overhead: the item header and a slot in the hash table, which is between half and
+/// nearly full.
 const KEY_OVERHEAD_BYTES: usize = 32;
 
-/// What a deadline takes.
+/// The overhead of an expiry time.
 const DEADLINE_BYTES: usize = 32;
 
 /// `MEMORY USAGE key [SAMPLES count]`. There is nothing to sample in a string.
@@ -298,7 +297,7 @@ fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// Those of Redis's figures that there are here.
+/// Reports the subset of Redis's fields that applies to kvorum.
 fn memory_stats<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     let stats = &scene.facts.stats;
     let a_key = stats.used_memory.checked_div(stats.keys).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Keys that end.
+//! Key expiry commands: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -150,16 +150,16 @@ fn pexpireat<'a>(
     end("pexpireat", Unit::UnixMilliseconds, args, keys, reply)
 }
 
-/// When EXPIRE and its kin do something.
+/// The conditions of EXPIRE and its variants.
 #[derive(Clone, Copy, Debug, Default)]
 struct Conditions {
-    /// Only a key without a deadline.
+    /// Only if the key has no expiry time.
     nx: bool,
-    /// Only one that has one.
+    /// Only if the key has an expiry time.
     xx: bool,
-    /// Only a later one.
+    /// Only if the new time is later.
     gt: bool,
-    /// Only an earlier one.
+    /// Only if the new time is earlier.
     lt: bool,
 }
 
@@ -190,7 +190,7 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// A key without a deadline ends later than any.
+    /// A key without an expiry time counts as having an infinite TTL.
     fn hold(self, before: Option<LogTimeMs>, deadline: i64) -> bool {
         let before = before.map(|before| i64::try_from(before.0).unwrap_or(i64::MAX));
         !(self.nx && before.is_some()
@@ -224,7 +224,7 @@ fn end<'a>(
             keys.set_deadline(key, Some(LogTimeMs(deadline)));
             keys.notify(Class::Generic, "expire", key);
         }
-        // It is over: the key goes at once.
+        // The expiry time has passed, so delete the key now.
         _ => {
             delete_one(keys, key);
         }

@@ -1,4 +1,4 @@
-//! `EXPORT` and `BACKUP`, which copy all data of one moment.
+//! `EXPORT` and `BACKUP`, which make a point-in-time copy of all data.
 
 use super::flag::Flag;
 use super::row::{ABOUT, About, Kind, Row, Run, argument, optional, token};

@@ -1,14 +1,14 @@
-//! Libraries of functions in Lua, which clients call by their names.
+//! Redis functions: libraries of Lua functions that clients call by name.
 //!
-//! The state keeps them in a database of their own ([`FUNCTIONS`]):
+//! They are stored in an internal database ([`FUNCTIONS`]):
 //!
 //! | key | value |
 //! |---|---|
-//! | `n` | the names of all libraries, each behind a line end |
-//! | `c` and a library | its code |
-//! | `d` and a library | its functions as `FUNCTION LIST` tells them |
-//! | `m` and a library | the names of its functions, each behind a line end |
-//! | `f` and a function | `w` or `r`, whether it may write, and its library |
+//! | `n` | the names of all libraries, each preceded by a newline |
+//! | `c` + library | its code |
+//! | `d` + library | its functions, encoded for `FUNCTION LIST` |
+//! | `m` + library | the names of its functions, each preceded by a newline |
+//! | `f` + function | `w` if it may write or else `r`, followed by its library |
 
 use super::command::help;
 use super::flag::Flag;
@@ -170,7 +170,7 @@ fn kept(keys: &dyn Keyspace, key: &[u8]) -> Option<Vec<u8>> {
     keys.of(FUNCTIONS).find(key).map(|found| found.value.to_vec())
 }
 
-/// The names in a list, where each stands behind a line end.
+/// Returns the names in a stored list, where each is preceded by a newline.
 fn names_in(keys: &dyn Keyspace, list: &[u8]) -> Vec<Vec<u8>> {
     let names = kept(keys, list).unwrap_or_default();
     names.split(|byte| *byte == b'\n').skip(1).map(<[u8]>::to_vec).collect()
@@ -186,7 +186,7 @@ fn names(keys: &dyn Keyspace) -> Vec<Vec<u8>> {
     names_in(keys, b"n")
 }
 
-/// What is called, and whether it may write.
+/// A resolved `FCALL`.
 struct Called {
     code: Vec<u8>,
     may_write: bool,
@@ -254,7 +254,7 @@ pub(super) fn fcall_ro_as<'a>(
     Ok(())
 }
 
-/// Compares a library with those that are there, and keeps it.
+/// Stores a library. On a name conflict, appends an error and returns false.
 fn keep(
     keys: &mut dyn KeyspaceMut,
     library: &Library,
@@ -476,7 +476,7 @@ fn restore<'a>(
         _ => return Err(CommandError::WrongArity("function|restore")),
     };
     let Dump(codes) = Dump::read(args.get(2)).map_err(CommandError::Words)?;
-    // Either all of them or none.
+    // Validate all libraries against the state before storing any.
     let mut libraries = Vec::new();
     for code in &codes {
         let Some(library) = keys.library(code, reply.out) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Keys, whatever their values are.
+//! Generic key commands, independent of the value's type.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -135,7 +135,7 @@ const RENAME: About = About {
     ..DELETE
 };
 
-/// One entry of the log, which members of cluster version 1 can read.
+/// The fast path of DEL: one log entry that cluster version 1 supports.
 const QUICK_DELETE: Quick =
     Quick { fits: |count| count <= KEYS_PER_REQUEST_MAX, request: delete_request };
 
@@ -143,7 +143,7 @@ fn is_read(count: usize) -> bool {
     count <= KEYS_PER_READ_MAX
 }
 
-/// Removes a key, and says so; false when it does not exist.
+/// Deletes a key and emits its keyspace notification. Returns false if it does not exist.
 pub fn delete_one(keys: &mut dyn KeyspaceMut, key: &[u8]) -> bool {
     let existed = keys.remove(key);
     if existed {
@@ -174,7 +174,7 @@ fn kind<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// The value and the deadline of a key, to be put elsewhere.
+/// Returns a copy of a key's value, and its expiry time.
 pub(super) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(Vec<u8>, Option<LogTimeMs>)> {
     keys.find(key).map(|found| (found.value.to_vec(), found.deadline))
 }
@@ -214,7 +214,7 @@ fn copy<'a>(
     Ok(())
 }
 
-/// Redis removes a key before it puts another one in its place, so that one is new.
+/// Redis deletes the destination before replacing it, so an overwrite also emits `new`.
 fn note_other(keys: &mut dyn KeyspaceMut, was_free: bool, key: &[u8]) {
     if !was_free {
         keys.notify(Class::New, "new", key);

@@ -1,4 +1,4 @@
-//! `LCS`: what two strings have in common, in the same order.
+//! `LCS`: the longest common subsequence of two strings.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -35,16 +35,16 @@ pub(super) const ROWS: &[Row] = &[Row {
     },
 }];
 
-/// What the answer is to have.
+/// The options of `LCS`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {
-    /// Only the length.
+    /// `LEN`: return only the length.
     length: bool,
-    /// Where the common parts are.
+    /// `IDX`: return the matching ranges.
     ranges: bool,
-    /// Of those, only the ones that are at least so long.
+    /// `MINMATCHLEN`: omit shorter ranges.
     least: usize,
-    /// Each range with its length.
+    /// `WITHMATCHLEN`: include each range's length.
     with_lengths: bool,
 }
 
@@ -97,10 +97,10 @@ fn lcs<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> A
     Ok(())
 }
 
-/// For each pair of beginnings of two strings, how much they have in common.
+/// The dynamic programming table: the LCS length for each pair of prefixes.
 struct Table {
     cells: Vec<u32>,
-    /// How many cells a byte of the first string has.
+    /// The number of cells per row.
     width: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Leases, and locks that wait for their turn. Redis has neither.
+//! Leases and fair locks, which Redis does not have.
 
 pub(in crate::resp) mod owners;
 
@@ -138,7 +138,7 @@ fn leases(keys: &mut dyn KeyspaceMut) -> Result<&mut dyn Leases, CommandError<'s
     keys.leases().ok_or(CommandError::Words("ERR there are no leases here"))
 }
 
-/// Grants a lease for the time in `word`.
+/// Grants a lease with the TTL in `word`.
 fn granted(keys: &mut dyn KeyspaceMut, word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
     const _: () = assert!(LEASE_TTL_MIN_MS == 1000 && LEASE_TTL_MAX_MS == 31_536_000_000);
     const _: () = assert!(LEASES_MAX == 1_048_576);
@@ -280,7 +280,7 @@ fn lock<'a>(
     let is_taken = leases(keys)?.take(id, key, value);
     reply.array(2);
     reply.unsigned(id.0);
-    // The entry that has made the key is the one that has granted the lease.
+    // This entry both granted the lease and created the key, so the id is the fencing token.
     reply.unsigned(if is_taken { id.0 } else { 0 });
     Ok(())
 }

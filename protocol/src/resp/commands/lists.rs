@@ -1,4 +1,4 @@
-//! Keys in order.
+//! `LIST`: paginated, ordered listing of keys by prefix.
 
 use std::ops::ControlFlow;
 
@@ -32,14 +32,14 @@ pub(super) const ROWS: &[Row] = &[Row {
     },
 }];
 
-/// Whether a call lists keys, which takes long where they are not in order.
+/// Returns whether a call is a `LIST`, which is slow while the keys are unordered.
 #[must_use]
 pub fn lists_keys(call: Call<'_>) -> bool {
     call.iter().next().is_some_and(|name| is(name, "list"))
 }
 
-/// Whether there are more, the version that is shown, then the keys; each with its version and its
-/// value, if that is asked for.
+/// Replies with whether more keys follow, the version that was read, and the keys. `WITHVALUES`
+/// adds each key's version and value.
 fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
     let mut words = args.from(2);

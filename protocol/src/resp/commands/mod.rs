@@ -1,10 +1,11 @@
-//! The table of commands, by families: a command is one row and one function, which stand side by
-//! side in the file of its family. Nothing else lists commands: how names, subcommands and arity
-//! are recognised, and what `COMMAND`, `COMMAND DOCS` and `HELP` tell, follows from the rows.
+//! The command table. A command is one `Row` and one function, side by side in the file of its
+//! family. Name lookup, subcommands, arity checks, `COMMAND`, `COMMAND DOCS` and `HELP` are all
+//! derived from the table.
 //!
-//! A new command: its row and its function; a new family: its file, and its rows in `FAMILIES`.
-//! A row that no release has yet names the next cluster version in `About::cluster_version`.
-//! The words that need explaining stand in `row`; `requests` makes requests of arguments.
+//! To add a command, add its `Row` and its function. To add a family, add its file and list it in
+//! `FAMILIES`. An unreleased command must name the next cluster version in
+//! `About::cluster_version`. `row` defines the table's types, and `requests` builds requests from
+//! arguments.
 
 mod absent;
 mod acl;
@@ -91,7 +92,7 @@ const FAMILIES: [&[Row]; 26] = [
     export::ROWS,
 ];
 
-/// How many numbers commands have: each one and each subcommand has its own, from 1 on.
+/// One more than the highest command number. Commands and subcommands are numbered from 1.
 pub(super) const NUMBERS: usize = {
     let (mut count, mut family) = (1, 0);
     while family < FAMILIES.len() {
@@ -117,12 +118,11 @@ const COUNT: usize = {
 
 const HEAD_BYTES: usize = size_of::<u64>();
 
-/// At most half of the places are taken, so most names are found at the first one.
+/// The load factor is at most one half, so most lookups need one probe.
 const PLACES: usize = (2 * COUNT).next_power_of_two();
 
-/// Each row with the [`head`] of its name and its number, at the place that the head says, or at
-/// the next free one. Made by the compiler, so that a name is found in a few steps however many
-/// commands there are.
+/// A hash table with linear probing, built at compile time. Each slot holds the [`head`] of a
+/// command's name, its number and its `Row`.
 static INDEX: [Option<(u64, u16, &Row)>; PLACES] = INDEX_VALUE;
 const INDEX_VALUE: [Option<(u64, u16, &Row)>; PLACES] = {
     let mut index = [None; PLACES];
@@ -137,7 +137,7 @@ const INDEX_VALUE: [Option<(u64, u16, &Row)>; PLACES] = {
                 place = (place + 1) % PLACES;
             }
             index[place] = Some((head(name), number, &rows[at]));
-            // Those of its subcommands come behind its own.
+            // Subcommands are numbered after their parent.
             #[allow(clippy::cast_possible_truncation, reason = "there are some hundreds")]
             let numbers = 1 + rows[at].about.subcommands.len() as u16;
             number += numbers;
@@ -159,7 +159,7 @@ const fn head(name: &[u8]) -> u64 {
     head
 }
 
-/// Where the search for a name with this head begins: Fibonacci hashing.
+/// Returns the first slot to probe for this head, by Fibonacci hashing.
 #[inline]
 const fn place(head: u64) -> usize {
     (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % PLACES
@@ -175,8 +175,8 @@ fn all_in(cluster_version: u16) -> impl Iterator<Item = &'static Row> {
     by_number().filter(move |row| row.exists_in(cluster_version))
 }
 
-/// The commands that read or change the state, also by a subcommand, for those who ask for them
-/// outside of RESP: the name of each in lower case, and what it does.
+/// Returns the lowercase name and summary of each command that reads or writes the keyspace,
+/// directly or through a subcommand. For clients of the other protocols.
 pub fn data_commands() -> impl Iterator<Item = (&'static str, &'static str)> {
     let is_data = |row: &Row| matches!(row.run, Run::Look(_) | Run::Change(_) | Run::Quick(..));
     let has_data = move |row: &&Row| is_data(row) || row.about.subcommands.iter().any(is_data);
@@ -208,7 +208,7 @@ pub(super) const fn number_of(name: &str) -> CommandNumber {
     panic!("there is no such command")
 }
 
-/// The number of the command that a call is, whatever its arguments.
+/// Returns the number of a call's command, without checking its arguments.
 pub(super) fn number_of_call(call: Call<'_>) -> CommandNumber {
     let mut words = call.iter();
     let Some((number, row)) = words.next().and_then(numbered) else {
@@ -323,7 +323,7 @@ pub(super) fn named(
     Ok((CommandNumber(number), row))
 }
 
-/// The number of a command that was refused, for the counters; that of none if it is unknown.
+/// Returns the number of a rejected command for the statistics, or 0 if it is unknown.
 #[cold]
 pub(super) fn number_of_refused(args: Arguments<'_>) -> CommandNumber {
     named(args, NEWEST).map_or(CommandNumber::default(), |(number, _)| number)

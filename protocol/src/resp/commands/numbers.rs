@@ -1,4 +1,4 @@
-//! Strings that are numbers.
+//! Counter commands: `INCR`, `DECR` and their variants.
 
 use super::row::{About, Answered, KEY, Kind, Row, Run, argument};
 use super::strings::COUNTER;

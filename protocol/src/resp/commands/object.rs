@@ -1,4 +1,4 @@
-//! `OBJECT`: what Redis tells of how a value is kept.
+//! `OBJECT`: reports how Redis would store a value.
 
 use super::command::help;
 use super::flag::Flag;
@@ -81,10 +81,10 @@ const SUBCOMMANDS: &[Row] = &[
     },
 ];
 
-/// The longest string that Redis keeps beside its head.
+/// The longest string with Redis's `embstr` encoding.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-/// Answers null for an absent key, and what `tell` says for the value of another.
+/// Replies with null for a missing key, and otherwise calls `tell` with its value.
 fn about<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,

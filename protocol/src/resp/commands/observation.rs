@@ -1,4 +1,4 @@
-//! What shows operators what clients do: `MONITOR` and `HOTKEYS`.
+//! Commands that observe client traffic: `MONITOR` and `HOTKEYS`.
 
 use std::time::Duration;
 
@@ -41,11 +41,10 @@ fn monitor<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// How many keys are told unless something else is said.
+/// The default number of keys to return.
 const HOT_KEYS_DEFAULT: usize = 10;
 
-/// `HOTKEYS [count]`: for each its name, the number of its database, and how many requests a second
-/// name it, about.
+/// `HOTKEYS [count]`: replies with each key, its database and its estimated requests per second.
 fn hot_keys<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     let count = match args.len() {
         1 => HOT_KEYS_DEFAULT,

@@ -1,4 +1,4 @@
-//! The options of commands that write a value: on what condition, and until when.
+//! The condition and expiry options of commands that write a value.
 
 use super::row::{Argument, Kind, argument, optional, token};
 use super::words::{Unit, deadline, is};
@@ -7,12 +7,12 @@ use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::types::LogTimeMs;
 
-/// How COMMAND DOCS tells of a word without a value.
+/// Describes an option without a value, for COMMAND DOCS.
 pub(super) const fn word(name: &'static str, token_word: &'static str) -> Argument {
     token(token_word, name, Kind::PureToken)
 }
 
-/// How COMMAND DOCS tells of a lifetime: one of these.
+/// Describes a choice of expiry options, for COMMAND DOCS.
 pub(super) const fn lifetime(alternatives: &'static [Argument]) -> Argument {
     optional(argument("expiration", Kind::OneOf(alternatives)))
 }
@@ -29,7 +29,7 @@ pub(super) const IFNE: Argument = token("IFNE", "comparison-value", Kind::String
 pub(super) const IFDEQ: Argument = token("IFDEQ", "comparison-digest", Kind::String);
 pub(super) const IFDNE: Argument = token("IFDNE", "comparison-digest", Kind::String);
 
-/// When a command does something.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition<'a> {
     Always,
@@ -42,7 +42,7 @@ pub(super) enum Condition<'a> {
 }
 
 impl<'a> Condition<'a> {
-    /// The condition of this name that compares with the next word, if there is one.
+    /// Parses a comparison option and its operand. Returns `None` if `name` is not one.
     pub(super) fn comparison(
         name: &[u8],
         words: &mut impl Iterator<Item = &'a [u8]>,
@@ -72,7 +72,7 @@ impl<'a> Condition<'a> {
     }
 }
 
-/// What `DIGEST` tells of a value: 64 bits of XXH3.
+/// Returns the 64-bit XXH3 hash that `DIGEST` reports.
 pub(super) fn digest(value: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(value)
 }
@@ -84,26 +84,26 @@ fn digest_in(word: &[u8]) -> Result<u64, CommandError<'static>> {
     digest.ok_or(CommandError::Words("ERR a digest has exactly 16 hexadecimal characters"))
 }
 
-/// What becomes of a key's deadline.
+/// The effect of a write on a key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lifetime<'a> {
-    /// Nothing was said of it.
+    /// No expiry option was given.
     Unsaid,
-    /// It stays (`KEEPTTL`).
+    /// Keeps the expiry time (`KEEPTTL`).
     Kept,
-    /// There is none any more (`PERSIST`).
+    /// Removes the expiry time (`PERSIST`).
     Endless,
-    /// It is another one, which this number names.
+    /// Sets the expiry time from this unit and number.
     Until(Unit, &'a [u8]),
 }
 
 impl<'a> Lifetime<'a> {
-    /// Whether a deadline was named.
+    /// Returns whether a new expiry time was given.
     pub(super) fn is_given(self) -> bool {
         matches!(self, Lifetime::Until(..))
     }
 
-    /// The deadline of a value that is written over one that has the deadline `before`.
+    /// Returns the key's expiry time after the write, given the previous one.
     pub(super) fn deadline(
         self,
         command: &'static str,
@@ -118,16 +118,16 @@ impl<'a> Lifetime<'a> {
     }
 }
 
-/// What the words behind a value say.
+/// The options after the value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options<'a> {
     pub(super) condition: Condition<'a>,
     pub(super) lifetime: Lifetime<'a>,
-    /// The value before is the answer.
+    /// `GET`: reply with the previous value.
     pub(super) gets: bool,
 }
 
-/// Which options a command has beside `EX` and its kin.
+/// The options that a command accepts besides `EX`, `PX`, `EXAT` and `PXAT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
     /// All but `PERSIST`.
@@ -139,8 +139,8 @@ pub(super) enum Known {
 }
 
 impl<'a> Options<'a> {
-    /// Reads the words from `first` on. One kind of lifetime may be named twice; the last one
-    /// counts, as in Redis.
+    /// Parses the arguments from `first` on. An expiry option may be repeated, and the last one
+    /// wins, as in Redis.
     pub(super) fn read(
         args: Arguments<'a>,
         first: usize,
@@ -196,7 +196,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The lifetime that a word stands for; its number comes behind it.
+/// Parses the name of an expiry option. The caller reads its number.
 fn lifetime_in<'a>(word: &[u8], known: Known) -> Option<Lifetime<'a>> {
     if is(word, "KEEPTTL") && known != Known::Getex {
         return Some(Lifetime::Kept);

@@ -1,5 +1,5 @@
-//! Messages: who publishes them, and who listens. A message is an entry of the log, so that all
-//! nodes bring it to the connections that they have, in one order.
+//! Pub/sub commands. Each message is a log entry, so all nodes deliver messages to their
+//! subscribers in the same order.
 
 use std::collections::BTreeMap;
 
@@ -229,8 +229,8 @@ fn spublish<'a>(
     send(true, args, keys, reply)
 }
 
-/// Who gets the message differs between nodes, and what an entry answers must not: a node puts its
-/// own number in the place of the 0 when the message was all that the client has sent.
+/// The number of receivers differs between nodes, but an entry's reply must be deterministic. The
+/// node replaces the 0 with its own count if the client sent the command on its own.
 fn send<'a>(
     is_sharded: bool,
     args: Arguments<'a>,
@@ -322,7 +322,7 @@ fn each_session(scene: &Scene<'_>, each: &mut dyn FnMut(&ConnectionState)) {
     (scene.facts.other_clients)(&mut |_: ClientFacts<'_>, session: &ConnectionState| each(session));
 }
 
-/// What connections of this node listen to, and how many do.
+/// Returns this node's subscribed channels or patterns, with their subscriber counts.
 fn listeners(kind: SubscriptionKind, scene: &Scene<'_>) -> BTreeMap<Vec<u8>, u64> {
     let mut listeners = BTreeMap::new();
     each_session(scene, &mut |session| {

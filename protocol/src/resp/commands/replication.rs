@@ -1,4 +1,4 @@
-//! The connection's part in the cluster: copies of its writes, the age of its reads, the leader.
+//! Replication commands: `WAIT`, `WAITAOF`, `READONLY`, `READWRITE` and `ROLE`.
 
 use super::flag::Flag;
 use super::requests::number;
@@ -99,7 +99,7 @@ fn waitaof<'a>(
     wait_for(here, args.get(2), args.get(3), Shape::Waitaof)
 }
 
-/// Redis takes a negative number for "do not wait". Whoever sends one means something else.
+/// Rejects a negative count. Redis treats it as "do not wait", but it is probably a mistake.
 fn wait_for<'a>(
     here: bool,
     others: &[u8],
@@ -154,7 +154,7 @@ fn role<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// Splits `host:port`; the brackets of an IPv6 address stay outside.
+/// Splits `host:port`, and strips the brackets of an IPv6 address.
 pub(in crate::resp) fn host_and_port(address: &str) -> (&str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

@@ -1,4 +1,4 @@
-//! From arguments to requests, within all limits: what the functions of the data commands share.
+//! Helpers that build requests from arguments and check them against the limits.
 
 use crate::command::{Command, KeyList, Op, PairList, check_key};
 use crate::error::DecodeError;
@@ -59,8 +59,8 @@ pub(super) fn logged_pairs<'a>(
     Ok(list)
 }
 
-/// The log's own framing makes a list of many small pairs longer than RESP's limit on the bytes
-/// of a command can tell.
+/// Checks the encoded size, which for many small pairs can exceed the request limit even though the
+/// RESP command was within its own.
 fn check_request(list: &[u8], limits: &Limits) -> Result<(), CommandError<'static>> {
     let limit = limits.request_bytes_max();
     if list.len() <= limit {

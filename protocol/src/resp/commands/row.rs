@@ -1,4 +1,4 @@
-//! What a row of the table is: all that is known of one command.
+//! The types of the command table: a command's handler and metadata.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -12,46 +12,46 @@ use crate::resp::dispatch::{Action, After};
 use crate::resp::encode::Reply;
 use crate::resp::facts::Facts;
 
-/// One command or subcommand. What stands here itself, no row can leave out.
+/// One command or subcommand. `about` holds the fields that have defaults.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::resp) struct Row {
     /// In lower case; `client|id` for a subcommand.
     pub(in crate::resp) name: &'static str,
-    /// How many arguments with the name; a negative number is a minimum. Compared before `run`.
+    /// The argument count including the name, or a minimum if negative. Checked before `run`.
     pub(in crate::resp) arity: i8,
-    /// What carries the command out.
+    /// The handler.
     pub(in crate::resp) run: Run,
     pub(super) summary: &'static str,
     pub(in crate::resp) about: About,
 }
 
-/// What carries a command out, by what it needs.
+/// A command's handler, classified by the access that it needs.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::resp) enum Run {
-    /// It reads the state.
+    /// Reads the keyspace.
     Look(Look),
-    /// It changes the state: it becomes an entry of the log, and runs on every node where that is
-    /// applied. One that fails has changed nothing.
+    /// Writes the keyspace. The command becomes a log entry and runs on every node. A failed
+    /// command changes nothing.
     Change(Change),
-    /// The same, and only alone: neither in a transaction nor in a script.
+    /// Like `Change`, but not allowed in transactions or scripts.
     Alone(Change),
-    /// The same for a message: the answer is how many get it who are connected to this node.
+    /// Like `Change`, for a pub/sub message. The reply is the number of receivers on this node.
     Publish(Change),
-    /// It runs on the state, too, and what people send most often has a shorter way.
+    /// Runs on the keyspace, with a fast path for the most common form.
     Quick(Quick, State),
-    /// It becomes another request to the node.
+    /// Becomes another kind of request to the node.
     Request(MakeRequest),
-    /// It is answered at once, and needs nothing of the node and of the connection.
+    /// Replies immediately, without node or connection state.
     Answer(Answer),
-    /// It changes what the connection remembers, and nothing else.
-    /// Within a transaction the other function takes its place, if there is one.
+    /// Changes only the connection state. In a transaction the second handler, if any, runs
+    /// instead.
     Session(ChangeSession, Option<State>),
-    /// It becomes a request to the node that depends on what the connection remembers.
+    /// Becomes a request that depends on the connection state.
     SessionRequest(MakeSessionRequest, Option<State>),
-    /// It shows the node's state or changes the connection's, so it waits until everything before
-    /// it on its connection is answered.
+    /// Reads node state or changes connection state, so it waits until all earlier commands of the
+    /// connection are answered.
     Barrier(for<'a> fn(Arguments<'a>, &mut Scene<'_>) -> Answered<'a>),
-    /// It does nothing without a subcommand.
+    /// Requires a subcommand.
     Subcommand,
 }
 
@@ -77,7 +77,7 @@ pub(in crate::resp) type MakeSessionRequest = for<'a> fn(
     &'a mut Vec<u8>,
 ) -> Result<Action<'a>, CommandError<'a>>;
 
-/// What carries a command out on the state, also within a transaction.
+/// A handler that runs on the keyspace, including in transactions.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::resp) enum State {
     Look(Look),
@@ -85,17 +85,17 @@ pub(in crate::resp) enum State {
     Answer(Answer),
 }
 
-/// A request of its own, which reads and writes with fewer steps than a call does, and which
-/// members of cluster version 1 know. It is for database 0.
+/// A dedicated request for database 0, which is cheaper than a call and is supported by cluster
+/// version 1.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::resp) struct Quick {
-    /// Whether it can do what so many arguments ask for, the name included.
+    /// Whether the fast path applies to this argument count, including the name.
     pub(in crate::resp) fits: fn(usize) -> bool,
     pub(in crate::resp) request: MakeRequest,
 }
 
 impl Run {
-    /// What runs on the state, if the command is sent by itself.
+    /// Returns the keyspace handler for a command that is sent on its own.
     #[inline]
     pub(in crate::resp) fn state_alone(&self) -> Option<State> {
         match *self {
@@ -104,7 +104,7 @@ impl Run {
         }
     }
 
-    /// What runs on the state, if the command does.
+    /// Returns the keyspace handler, if the command has one for transactions and scripts.
     #[inline]
     pub(in crate::resp) fn state(&self) -> Option<State> {
         match *self {
@@ -118,32 +118,32 @@ impl Run {
     }
 }
 
-/// Whether the reply is written, or the command is refused and the reply as it was.
+/// `Ok` once the reply is written. On error, the reply is unchanged.
 pub(in crate::resp) type Answered<'a> = Result<(), CommandError<'a>>;
 
-/// What a command sees and changes behind a barrier.
+/// The context of a barrier command.
 pub(in crate::resp) struct Scene<'s> {
     pub(in crate::resp) session: &'s mut ConnectionState,
     pub(in crate::resp) facts: &'s Facts<'s>,
     pub(in crate::resp) reply: Reply<'s>,
-    /// What becomes of the connection: it goes on, unless the command says otherwise.
+    /// The follow-up action. The default keeps the connection open.
     pub(in crate::resp) after: After,
 }
 
-/// The further columns of Redis's COMMAND and COMMAND DOCS replies. The commands of a family share
+/// The remaining fields of Redis's COMMAND and COMMAND DOCS replies. The commands of a family share
 /// most of them.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::resp) struct About {
     pub(super) flags: &'static [Flag],
     pub(super) categories: &'static [&'static str],
     pub(super) keys: &'static [KeySpec],
-    /// The version of Redis that brought the command.
+    /// The Redis version that introduced the command.
     pub(super) since: &'static str,
     pub(super) group: &'static str,
     pub(super) complexity: &'static str,
     pub(super) arguments: &'static [Argument],
     pub(super) subcommands: &'static [Row],
-    /// Which arguments are passwords, that nobody else may see.
+    /// The arguments to redact as passwords.
     pub(in crate::resp) secrets: Option<Secrets>,
     /// The cluster version that adds the command. The leader admits it only from this version on,
     /// and an entry that is applied under an older version treats it as unknown.
@@ -161,7 +161,7 @@ pub(in crate::resp) enum Secrets {
     All,
     /// All from this one on.
     From(usize),
-    /// This number of arguments behind this word.
+    /// The `count` arguments after `word`.
     Behind { word: &'static [u8], count: usize },
 }
 
@@ -226,12 +226,12 @@ impl Row {
         })
     }
 
-    /// Whether the command may make the data larger, so that it needs memory to be left.
+    /// Returns whether the command may grow the data and so needs free memory.
     pub(in crate::resp) fn grows_data(&self) -> bool {
         self.has(Flag::DenyOom)
     }
 
-    /// Whether everybody may send it, also before a login.
+    /// Returns whether every client may send the command, even before authentication.
     pub(in crate::resp) fn is_for_all(&self) -> bool {
         self.has(Flag::NoAuth)
     }
@@ -251,7 +251,7 @@ impl Row {
         self.has(Flag::ReadOnly)
     }
 
-    /// Whether it is for those who run the node.
+    /// Returns whether this is an admin command.
     pub(in crate::resp) fn is_for_administrators(&self) -> bool {
         self.has(Flag::Admin)
     }
@@ -272,7 +272,7 @@ impl Row {
     }
 }
 
-/// What most commands have in common.
+/// The default metadata.
 pub(super) const ABOUT: About = About {
     flags: &[],
     categories: &[],
@@ -289,22 +289,22 @@ pub(super) const ABOUT: About = About {
 
 pub(super) const KEY: Argument = argument("key", Kind::Key);
 
-/// An argument that stands where it stands.
+/// A positional argument.
 pub(super) const fn argument(name: &'static str, kind: Kind) -> Argument {
     Argument { name, kind, token: None, optional: false, multiple: false }
 }
 
-/// An argument with a word in front.
+/// An argument preceded by a keyword.
 pub(super) const fn token(word: &'static str, name: &'static str, kind: Kind) -> Argument {
     Argument { token: Some(word), ..argument(name, kind) }
 }
 
-/// The argument, which may be left out.
+/// Makes an argument optional.
 pub(super) const fn optional(argument: Argument) -> Argument {
     Argument { optional: true, ..argument }
 }
 
-/// The argument, which may be repeated.
+/// Makes an argument repeatable.
 pub(super) const fn many(argument: Argument) -> Argument {
     Argument { multiple: true, ..argument }
 }

@@ -1,15 +1,15 @@
-//! Scripts in Lua. They are entries like all writes, and run on every node; those that may only
-//! read run as reads.
+//! Lua scripting commands. A script is a log entry like any write, and runs on every node.
+//! Read-only scripts run as reads.
 //!
-//! The state keeps their sources in a database of its own ([`LIBRARY`]), so they are in snapshots
-//! and there after a failover:
+//! Sources are stored in an internal database ([`LIBRARY`]), so they are part of snapshots and
+//! survive a failover:
 //!
 //! | key | value |
 //! |---|---|
-//! | `l` and the script's name | the source that `SCRIPT LOAD` has brought |
-//! | `e` and the name | the source that `EVAL` has brought |
-//! | `n` | how many of these there were |
-//! | `r` and a place | the name of the one that takes this place among them |
+//! | `l` + SHA-1 | a source from `SCRIPT LOAD` |
+//! | `e` + SHA-1 | a source cached by `EVAL` |
+//! | `n` | the number of sources that `EVAL` has ever cached |
+//! | `r` + slot | the SHA-1 in this slot of the `EVAL` cache, a ring buffer |
 
 use std::borrow::Cow;
 
@@ -188,12 +188,12 @@ fn name_in(word: &[u8]) -> Option<String> {
 const NO_SCRIPT: CommandError<'static> =
     CommandError::Words("NOSCRIPT No matching script. Please use EVAL.");
 
-/// How many keys stand behind `numkeys`.
+/// Parses and validates `numkeys`.
 pub(super) fn count_keys(args: Arguments<'_>) -> Result<usize, CommandError<'static>> {
     check_key_count(integer(args.get(2))?, args)
 }
 
-/// The same when `numkeys` was read.
+/// Validates a parsed `numkeys`.
 pub(super) fn check_key_count(
     count: i64,
     args: Arguments<'_>,
@@ -211,8 +211,8 @@ fn key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 
-/// What `look` makes of the source of a script, if it is kept. `kinds` are the two kinds of its
-/// key, the likelier one first.
+/// Calls `look` with a stored script's source. `kinds` are the two key prefixes, the likelier one
+/// first.
 fn look_at_source<R>(
     keys: &dyn Keyspace,
     name: &str,
@@ -241,13 +241,13 @@ struct Called<'a> {
 }
 
 impl<'a> Called<'a> {
-    /// The one that it sends.
+    /// Takes the script from the arguments.
     fn sent(args: Arguments<'a>) -> Result<Called<'a>, CommandError<'static>> {
         let (source, keys) = (args.get(1), count_keys(args)?);
         Ok(Called { name: name_of(source), source: source.into(), keys })
     }
 
-    /// The one that it names.
+    /// Looks the script up by its SHA-1.
     fn kept(args: Arguments<'_>, keys: &dyn Keyspace) -> Result<Called<'a>, CommandError<'static>> {
         let name = name_in(args.get(1)).ok_or(NO_SCRIPT)?;
         let count = count_keys(args)?;
@@ -289,7 +289,7 @@ fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
     !keys.is_memory_full() || source.len() <= SCRIPT_BYTES_MAX_WHEN_FULL
 }
 
-/// Keeps a script that nobody has loaded, in the place of the oldest such one if there are many.
+/// Adds a script to the `EVAL` cache, and evicts the oldest one if the cache is full.
 fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
     let before = library.find(b"n").map_or(0, |found| {
         u64::from_le_bytes(found.value.try_into().expect("it is only written here"))
@@ -350,7 +350,7 @@ fn evalsha_ro_as<'a>(
     Ok(())
 }
 
-/// Runs the script or function that `args` call, with the rights of a user.
+/// Runs the script or function in `args` with a user's permissions.
 pub(super) fn run_as<'a>(
     user: &User,
     args: Arguments<'a>,
@@ -365,7 +365,7 @@ pub(super) fn run_as<'a>(
     }
 }
 
-/// The same for one that only reads.
+/// Like `run_as`, for read-only scripts and functions.
 pub(super) fn look_as<'a>(
     user: &User,
     args: Arguments<'a>,
@@ -425,7 +425,8 @@ fn flush<'a>(
     flush_place(LIBRARY, refusal, args, keys, reply)
 }
 
-/// Empties a place that has scripts or functions; `refusal` is what other options get.
+/// Flushes the internal database of scripts or functions. `refusal` is the error for an invalid
+/// option.
 pub(super) fn flush_place<'a>(
     place: u8,
     refusal: &'static str,

@@ -1,4 +1,4 @@
-//! The node: its figures, its clock, its snapshots.
+//! Server commands: `INFO`, `BGSAVE`, `LASTSAVE` and `TIME`.
 
 use super::flag::Flag;
 use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument, many, optional, token};
@@ -60,7 +60,7 @@ fn info<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// `BGSAVE [SCHEDULE]`. There is nothing else that a snapshot would have to wait for.
+/// `BGSAVE [SCHEDULE]`. `SCHEDULE` has no effect, because no other job delays a snapshot.
 fn bgsave<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     if args.len() > 2 || args.from(1).any(|word| !word.eq_ignore_ascii_case(b"SCHEDULE")) {
         return Err(CommandError::Syntax);

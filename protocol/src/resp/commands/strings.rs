@@ -1,4 +1,4 @@
-//! Strings.
+//! String commands.
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -279,7 +279,7 @@ fn set_request<'a>(
     Ok(Action::Request { request: Request::Write(set), shape: Shape::Done })
 }
 
-/// Stores a value, and says so.
+/// Stores a value and emits its keyspace notification.
 pub(super) fn store(
     keys: &mut dyn KeyspaceMut,
     key: &[u8],
@@ -293,7 +293,7 @@ pub(super) fn store(
 fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
     let options = Options::read(args, 3, Known::Set)?;
     let (key, value) = (args.get(1), args.get(2));
-    // Without options nothing depends on what is there.
+    // A plain SET needs no lookup.
     let found = if args.len() > 3 { keys.find(key) } else { None };
     let before = found.and_then(|found| found.deadline);
     let deadline = options.lifetime.deadline("set", keys.time(), before)?;
@@ -391,7 +391,7 @@ fn getex<'a>(
     let had_deadline = found.deadline.is_some();
     reply.bulk(found.value);
     match deadline {
-        // It is over: the key goes at once.
+        // The expiry time has passed, so delete the key now.
         Some(deadline) if deadline <= keys.time() => {
             delete_one(keys, key);
         }
@@ -456,7 +456,7 @@ fn msetnx<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     check_pairs("msetnx", args)?;
-    // Each key is looked for, and then each is stored.
+    // The first half of the steps checks the keys, and the second half stores them.
     let pairs = args.len() / 2;
     let steps = reply.slice.take(2 * pairs);
     let mut looked_for = steps.start..steps.end.min(pairs);
@@ -487,7 +487,7 @@ fn length(keys: &dyn Keyspace, key: &[u8]) -> usize {
     keys.find(key).map_or(0, |found| found.value.len())
 }
 
-/// Refuses a value that would be longer than any.
+/// Rejects a length over the maximum value size.
 pub(super) fn check_length(length: Option<usize>) -> Result<usize, CommandError<'static>> {
     length
         .filter(|length| *length <= VALUE_BYTES_MAX)
@@ -515,7 +515,7 @@ fn getrange<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// The bytes from `start` to `end`, which is a part of them; negative numbers count from the end.
+/// Returns the bytes from `start` to `end`, inclusive. Negative offsets count from the end.
 pub(super) fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
     let length = i64::try_from(value.len()).expect("bounded by VALUE_BYTES_MAX");
     if start < 0 && end < 0 && start > end {

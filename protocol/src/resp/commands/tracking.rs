@@ -1,5 +1,4 @@
-//! `CLIENT` subcommands by which a client that keeps copies of values hears that they are out of
-//! date.
+//! The `CLIENT` subcommands for client-side caching.
 
 use std::collections::BTreeSet;
 
@@ -112,7 +111,7 @@ fn tracking<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// The number of a connection that is there.
+/// Parses the id of an existing connection.
 fn redirection<'a>(word: &'a [u8], scene: &Scene<'_>) -> Result<u64, CommandError<'a>> {
     let number = u64::try_from(integer(word)?).ok();
     number
@@ -158,7 +157,7 @@ fn mode(
     Err(CommandError::Words(words))
 }
 
-/// Those from before and the new ones; the words of an error when one begins as another does.
+/// Merges the new prefixes into the old ones. Returns an error text if two overlap.
 fn all_prefixes(
     mut before: BTreeSet<Box<[u8]>>,
     new: &[&[u8]],
@@ -212,7 +211,7 @@ fn caching<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Err(CommandError::Words(words))
 }
 
-/// The number of the connection that is told instead.
+/// Returns the redirect target's id: 0 without a redirect, and -1 if tracking is off.
 pub(super) fn redirected_to(session: &ConnectionState) -> i64 {
     let redirect = session.tracking().map(|tracking| tracking.redirect.unwrap_or(0));
     redirect.map_or(-1, |number| i64::try_from(number).expect("connections are counted"))

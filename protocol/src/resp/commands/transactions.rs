@@ -1,4 +1,4 @@
-//! Commands that take effect together, if the keys that were watched are as they were.
+//! Transaction commands: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 
 use super::connection::CONNECTION;
 use super::flag::Flag;
@@ -127,7 +127,7 @@ fn unwatch<'a>(
     done(args, reply)
 }
 
-/// Behind `MULTI`, where `EXEC` forgets what is watched anyway.
+/// A queued `UNWATCH` has nothing to do, because `EXEC` clears the watched keys.
 fn done<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     reply.simple("OK");
     Ok(())

@@ -1,11 +1,11 @@
-//! What the arguments of several commands have in common: numbers, options, deadlines.
+//! Argument parsing that commands share: integers, options and expiry times.
 
 use crate::limits::DATABASES;
 use crate::resp::command_error::CommandError;
 use crate::resp::decimal::parse_integer;
 use crate::types::LogTimeMs;
 
-/// Reads a whole number.
+/// Parses an integer.
 #[inline]
 pub(in crate::resp) fn integer(word: &[u8]) -> Result<i64, CommandError<'static>> {
     parse_integer(word).ok_or(CommandError::NotAnInteger)
@@ -30,12 +30,12 @@ pub(in crate::resp) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
-/// The digits of a byte, as Redis writes hashes.
+/// Returns a byte's lowercase hexadecimal digits, as Redis prints hashes.
 pub(super) fn hexadecimal(byte: u8) -> [u8; 2] {
     [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)])
 }
 
-/// How the time of a deadline is given.
+/// The unit of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     /// Seconds from now (`EX`).
@@ -60,8 +60,8 @@ impl Unit {
         units.into_iter().find_map(|(name, unit)| is(word, name).then_some(unit))
     }
 
-    /// The deadline that `number` names at log time `now`, in milliseconds since 1970; below 0 when
-    /// it is long past. `None` when no clock will ever show it.
+    /// Converts `number` at log time `now` to a Unix time in milliseconds, which may be negative.
+    /// Returns `None` on overflow.
     pub(super) fn deadline(self, number: i64, now: LogTimeMs) -> Option<i64> {
         let milliseconds = match self {
             Unit::Seconds | Unit::UnixSeconds => number.checked_mul(1000)?,
@@ -76,7 +76,7 @@ impl Unit {
     }
 }
 
-/// The deadline that `SET` or `GETEX` gives a key; it has to be a positive number.
+/// Parses the expiry argument of `SET` or `GETEX`, which must be positive.
 pub(super) fn deadline(
     command: &'static str,
     unit: Unit,
