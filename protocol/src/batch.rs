@@ -45,7 +45,7 @@ pub struct Batch {
 pub struct BatchHeader {
     /// Checksum of the batch; the next batch names it in `prev_crc`.
     pub crc: u32,
-    /// How many entries, at least 1.
+    /// The number of entries, at least 1.
     pub count: u32,
     /// Index of the first entry.
     pub first_index: LogIndex,
@@ -235,7 +235,7 @@ impl BatchBuilder {
         BatchBuilder { bytes: BytesMut::new(), chunk_bytes: 0, count: 0, first_index }
     }
 
-    /// How many entries it has.
+    /// Returns the number of entries.
     #[inline]
     #[must_use]
     pub fn count(&self) -> u32 {
@@ -281,7 +281,7 @@ impl BatchBuilder {
         self.count == 0
     }
 
-    /// How many bytes the batch has so far.
+    /// Returns the current size in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()

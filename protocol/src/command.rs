@@ -91,7 +91,7 @@ pub struct Command<'a> {
     pub op: Op<'a>,
 }
 
-/// What a command does to the state.
+/// The operation that a command applies to the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op<'a> {
     /// Nothing: commits the entries of earlier terms (Raft paper, section 8).
@@ -186,7 +186,7 @@ impl<'a> Command<'a> {
         Ok(Command { session, op })
     }
 
-    /// How many bytes [`encode`](Command::encode) appends.
+    /// Returns the number of bytes that [`encode`](Command::encode) appends.
     #[inline]
     #[must_use]
     pub fn encoded_len(&self) -> usize {

@@ -14,7 +14,7 @@ pub enum DecodeError {
     Checksum,
     /// A length is over its limit; `limit` is in bytes.
     TooLarge {
-        /// What was too large: `"key"`, `"value"`, `"request"`, ...
+        /// The item that was too large: `"key"`, `"value"`, `"request"`, ...
         what: &'static str,
         /// The most that is accepted, in bytes (or in keys for `"keys"`).
         limit: usize,

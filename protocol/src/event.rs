@@ -18,7 +18,7 @@ pub struct Event<'a> {
 pub struct KeyChange<'a> {
     /// The entry that did it.
     pub version: LogIndex,
-    /// What happened.
+    /// The kind of change.
     pub kind: ChangeKind,
     /// The key.
     pub key: &'a [u8],
@@ -28,12 +28,12 @@ pub struct KeyChange<'a> {
     pub is_last: bool,
 }
 
-/// What happened to a key.
+/// The kind of change to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
     /// The key was written, or its expiry time changed.
     Set,
-    /// It was removed.
+    /// The key was deleted.
     Deleted,
     /// The key expired.
     Expired,
@@ -57,7 +57,7 @@ impl<'a> KeyChange<'a> {
     }
 }
 
-/// What happened in a database.
+/// A change within a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What<'a> {
     /// A key was written, or its expiry time changed.

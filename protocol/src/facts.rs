@@ -104,9 +104,9 @@ pub struct ServerFacts<'a> {
     pub unix_time_us: u64,
     /// Seconds since the process started.
     pub uptime_s: u64,
-    /// When a write counts as durable.
+    /// The fsync policy.
     pub fsync: Fsync,
-    /// Where the log is.
+    /// The data directory.
     pub data_dir: &'a str,
     /// `--connections-max`.
     pub connections_max: usize,
@@ -120,7 +120,7 @@ pub struct ServerFacts<'a> {
     pub loading: bool,
 }
 
-/// When a write counts as durable.
+/// The fsync policy, which decides when a write counts as durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fsync {
     /// After fdatasync.
@@ -191,8 +191,8 @@ pub struct SnapshotFacts {
     pub index: LogIndex,
     /// Whether one is being made, or is about to be.
     pub in_progress: bool,
-    /// When the last one was finished, or the process began if none was since: in seconds since
-    /// 1970, by the wall clock.
+    /// The Unix time in seconds of the last snapshot, or of the process start if there has been
+    /// none since.
     pub saved_at_s: u64,
     /// Whether the last attempt failed.
     pub has_failed: bool,

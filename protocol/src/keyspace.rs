@@ -36,11 +36,11 @@ pub const PLACES: usize = SETTINGS as usize + 1;
 pub struct Script<'a> {
     /// The hexadecimal SHA-1 of the source, by which clients call the script.
     pub name: &'a str,
-    /// Its text.
+    /// The Lua source.
     pub source: &'a [u8],
     /// `KEYS`, followed by `ARGV`.
     pub arguments: Arguments<'a>,
-    /// How many of them are keys.
+    /// The number of arguments that are keys.
     pub keys: usize,
     /// The source is a library, and `name` one of its functions.
     pub is_function: bool,
@@ -93,7 +93,7 @@ pub struct Lease<'a> {
     /// The fencing token: the entry that created the lock's key. 0 if the lease is waiting or holds
     /// no lock.
     pub token: LogIndex,
-    /// How many keys belong to it.
+    /// The number of attached keys.
     pub keys: usize,
     /// The key that it waits for.
     pub waits_for: Option<&'a [u8]>,
@@ -108,7 +108,7 @@ pub enum LeaseOwner<'a> {
     Unknown,
 }
 
-/// How many keys a database has.
+/// The key counts of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
     /// All keys.
@@ -131,13 +131,13 @@ pub trait Keyspace {
     /// Returns the selected database.
     fn database(&self) -> u8;
 
-    /// The same state, seen from another database.
+    /// Returns a view of the same state with another database selected.
     fn of(&self, database: u8) -> Box<dyn Keyspace + '_>;
 
     /// A key, if it exists.
     fn find(&self, key: &[u8]) -> Option<Found<'_>>;
 
-    /// How many keys there are in a database.
+    /// Returns the key counts of a database.
     fn count(&self, database: u8) -> KeyCount;
 
     /// Calls `each` for about `count` keys from `cursor` on, and returns the next cursor. Cursor 0

@@ -174,7 +174,7 @@ pub const SUBSCRIPTION_BYTES_MAX: usize = 512 << 20;
 /// The longest pattern of channels: each message is compared with all of them.
 pub const CHANNEL_PATTERN_BYTES_MAX: usize = 1024;
 
-/// How many bytes of batches a leader puts into one Append, unless a single batch is larger.
+/// The most bytes of batches in one Append, unless a single batch is larger.
 pub const APPEND_BYTES_SOFT: usize = 1 << 20;
 
 /// The minimum log growth between two snapshots. A shorter log replays too quickly at startup to
@@ -197,7 +197,7 @@ pub const OLDER_SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// Beyond it, the snapshot is aborted and retried later.
 pub const STRAY_BYTES_MAX: usize = 256 << 20;
 
-/// How much of a snapshot one message carries.
+/// The most bytes of a snapshot in one message.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Exports in progress on one node. Each has a thread and keeps a snapshot open.

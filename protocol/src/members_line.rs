@@ -28,7 +28,7 @@ pub struct MembersLine {
     pub members: MemberList,
     /// The log index of the member list; `None` from an old server.
     pub index: Option<LogIndex>,
-    /// Which cluster it is; `None` from an old server.
+    /// The cluster id; `None` from an old server.
     pub cluster: Option<ClusterId>,
 }
 

@@ -39,7 +39,7 @@ const MEMBER_HEADER_BYTES: usize = 5;
 const ROLE_VOTER: u8 = 1;
 const ROLE_LEARNER: u8 = 2;
 
-/// What a member does in the cluster.
+/// A member's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Votes in elections, and its durable copies count for commit.

@@ -71,7 +71,7 @@ impl fmt::Debug for Password<'_> {
 pub struct Watch<'a> {
     /// The number of the database.
     pub database: u8,
-    /// What the keys begin with.
+    /// The key prefix.
     pub prefix: &'a [u8],
     /// Matches only the key that equals the prefix.
     pub is_whole_key: bool,
@@ -84,7 +84,7 @@ pub struct Watch<'a> {
 pub struct SnapshotRead {
     /// The last entry that the snapshot covers; 0 for the newest one.
     pub index: LogIndex,
-    /// Where in the file the part begins.
+    /// The offset in the file.
     pub offset: u64,
     /// The most bytes to return; at least 1. The node may return fewer.
     pub bytes_max: u32,
@@ -97,7 +97,7 @@ pub enum Read<'a> {
     Get(&'a [u8]),
     /// The values of several keys at one point of the log.
     GetMany(KeyList<'a>),
-    /// How many of these keys exist; one that comes twice counts twice.
+    /// The number of these keys that exist. A repeated key counts each time.
     Exists(KeyList<'a>),
     /// The length of a value in bytes; 0 when the key is absent.
     Length(&'a [u8]),

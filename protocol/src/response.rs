@@ -18,7 +18,7 @@ pub enum Response<'a> {
     Deleted {
         /// The index of the entry.
         version: LogIndex,
-        /// How many of the keys existed.
+        /// The number of keys that existed.
         count: u32,
     },
     /// The value of a key.
@@ -32,7 +32,7 @@ pub enum Response<'a> {
     NotFound,
     /// The values of several keys.
     Values(ValueList<'a>),
-    /// How many keys exist, how long a value is, or which is the last entry that a snapshot covers.
+    /// A key count, a value's length, or a snapshot's index.
     Number(u64),
     /// The reply of a command from the command table.
     Reply {
@@ -47,7 +47,7 @@ pub enum Response<'a> {
     Leader(Option<&'a str>),
     /// The node's state in one line of `name=value` pairs.
     Status(&'a str),
-    /// Who is in the cluster: a [`MembersLine`](crate::MembersLine).
+    /// The member list: a [`MembersLine`](crate::MembersLine).
     Members(&'a str),
     /// A part of a snapshot file.
     SnapshotPart {
@@ -90,12 +90,12 @@ pub enum Response<'a> {
     },
 }
 
-/// Which members hold an entry durably.
+/// The members that hold an entry durably.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
     /// Whether the node that was asked does.
     pub here: bool,
-    /// How many of the others do, voters and learners.
+    /// The number of other voters and learners that hold it.
     pub elsewhere: usize,
 }
 
@@ -112,7 +112,7 @@ impl<'a> ValueList<'a> {
     /// Checks that `bytes` is exactly one list.
     ///
     /// # Errors
-    /// Lengths that do not add up.
+    /// Inconsistent lengths.
     pub fn decode(bytes: &'a [u8]) -> Result<ValueList<'a>, DecodeError> {
         let (count, mut rest) = bytes.split_first_chunk::<4>().ok_or(DecodeError::Truncated)?;
         for _ in 0..u32::from_le_bytes(*count) {
@@ -124,7 +124,7 @@ impl<'a> ValueList<'a> {
         Ok(ValueList { bytes })
     }
 
-    /// How many values there are, absent ones included.
+    /// Returns the number of values, including absent ones.
     #[must_use]
     pub fn len(&self) -> usize {
         let count = self.bytes.first_chunk::<4>().expect("validated when it was made");

@@ -79,7 +79,7 @@ impl LineError<'_> {
     }
 }
 
-/// How much of an unknown verb an error repeats, in bytes before escaping.
+/// The most bytes of an unknown verb, before escaping, that an error quotes.
 const SHOWN_BYTES_MAX: usize = 32;
 
 impl fmt::Display for LineError<'_> {

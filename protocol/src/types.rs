@@ -60,7 +60,7 @@ impl Lsn {
     }
 }
 
-/// How many voters an operation involves: W for a write, R for a read.
+/// The number of voters that an operation involves: W for a write, R for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Quorum {
     /// More than half of the voters.
@@ -73,7 +73,7 @@ pub enum Quorum {
 }
 
 impl Quorum {
-    /// How many of `voters` this asks for; `None` when it asks for more than there are, or none.
+    /// Returns the quorum size among `voters`, or `None` if it is 0 or exceeds `voters`.
     #[must_use]
     pub fn size(self, voters: usize) -> Option<usize> {
         let size = match self {

@@ -5,12 +5,12 @@
 //! bits 0..2: action, 0 for no limit    bits 2..8: exponent    bits 8..32: mantissa
 //! ```
 
-/// Where the field is in the header of a batch.
+/// The field's offset in the batch header.
 pub(super) const OFFSET: usize = 44;
 
 const MANTISSA_BITS: u32 = 24;
 
-/// What happens to a command that needs memory when the data has reached the limit.
+/// The policy for a command that needs memory when the data has reached the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenFull {
     /// The command is refused.

@@ -19,7 +19,7 @@ pub mod opcode {
     pub const GET: u8 = 0x01;
     /// The values of several keys.
     pub const GET_MANY: u8 = 0x04;
-    /// How many of several keys exist.
+    /// The number of the given keys that exist.
     pub const EXISTS: u8 = 0x07;
     /// The length of a value.
     pub const LENGTH: u8 = 0x08;
@@ -37,7 +37,7 @@ pub mod opcode {
     pub const QUORUM: u8 = 0x13;
     /// Hands leadership over.
     pub const TRANSFER: u8 = 0x14;
-    /// Who is in the cluster.
+    /// The member list.
     pub const MEMBERS: u8 = 0x15;
     /// Takes a snapshot.
     pub const SNAPSHOT: u8 = 0x16;
@@ -53,7 +53,7 @@ pub mod opcode {
     pub const AUTH: u8 = 0x1b;
 }
 
-/// Set in the flags of a read when a `min_version` stands before the key.
+/// Set in the flags of a read when a `min_version` precedes the key.
 const FLAG_MIN_VERSION: u8 = 2;
 
 /// From the length field to the operation.
@@ -78,8 +78,7 @@ pub struct RequestHead {
     /// W for a write, R for a read (never [`Quorum::All`] there); `None` for what the connection
     /// or else the server has set. Without meaning for other requests.
     pub level: Option<Quorum>,
-    /// How long the request may wait for its quorum, in milliseconds; 0 for the server's own
-    /// timeout.
+    /// The quorum timeout in milliseconds, or 0 for the server's default.
     pub timeout_ms: u16,
     /// A read is to be answered from a state that has applied at least this index; 0 when any
     /// will do. Only reads carry it.

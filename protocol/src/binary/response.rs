@@ -7,9 +7,9 @@ use crate::limits::REPLY_BYTES_MAX;
 use crate::response::{Response, ValueList};
 use crate::types::LogIndex;
 
-/// How a request ended. From 0x10 on it is the number of an [`ErrorCode`].
+/// Response status codes. Values from 0x10 on are [`ErrorCode`] numbers.
 pub mod status {
-    /// As asked; `kind` says how the body is read.
+    /// Success; `kind` gives the format of the body.
     pub const OK: u8 = 0;
     /// The key of a GET is absent.
     pub const NOT_FOUND: u8 = 1;
@@ -17,7 +17,7 @@ pub mod status {
     pub const NOT_LEADER: u8 = 2;
 }
 
-/// What the body of an OK response is.
+/// The body formats of an OK response.
 pub mod kind {
     /// Empty (PING, QUORUM, TRANSFER).
     pub const NONE: u8 = 0;

@@ -25,7 +25,7 @@ impl<'a> Call<'a> {
     /// Checks that `bytes` is exactly one call.
     ///
     /// # Errors
-    /// Lengths that do not add up, a database that does not exist, or no name.
+    /// Inconsistent lengths, a database that does not exist, or no name.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Call<'a>, DecodeError> {
         let (&[database, c0, c1, c2, c3], mut rest) =
@@ -92,7 +92,7 @@ impl<'a> Call<'a> {
         self.bytes[0]
     }
 
-    /// How many arguments there are, the name included.
+    /// Returns the number of arguments, including the name.
     #[must_use]
     pub fn len(&self) -> usize {
         let count = self.bytes[1..].first_chunk().expect("validated when it was made");
@@ -139,7 +139,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Where each argument stands in [`as_bytes`](Call::as_bytes): start and length.
+    /// Returns each argument's offset and length in [`as_bytes`](Call::as_bytes).
     #[inline]
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (usize, usize)> + use<'a> {
         let mut at = HEAD_BYTES;

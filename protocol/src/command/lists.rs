@@ -14,7 +14,7 @@ impl<'a> KeyList<'a> {
     /// Checks that `bytes` is exactly one list.
     ///
     /// # Errors
-    /// A count over [`KEYS_PER_REQUEST_MAX`], or lengths that do not add up.
+    /// A count over [`KEYS_PER_REQUEST_MAX`], or inconsistent lengths.
     pub fn decode(bytes: &'a [u8]) -> Result<KeyList<'a>, DecodeError> {
         KeyList::decode_up_to(KEYS_PER_REQUEST_MAX, bytes)
     }
@@ -77,7 +77,7 @@ impl<'a> KeyList<'a> {
         Ok(KeyList { bytes: scratch })
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         list_len(self.bytes)
@@ -152,7 +152,7 @@ impl<'a> PairList<'a> {
         Ok(PairList { bytes: scratch })
     }
 
-    /// How many pairs there are.
+    /// Returns the number of pairs.
     #[must_use]
     pub fn len(&self) -> usize {
         list_len(self.bytes)

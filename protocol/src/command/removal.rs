@@ -61,7 +61,7 @@ impl<'a> Removal<'a> {
     /// Checks that `bytes` is exactly one list.
     ///
     /// # Errors
-    /// Lengths that do not add up, an unknown reason, or a database that does not exist.
+    /// Inconsistent lengths, an unknown reason, or a database that does not exist.
     pub fn decode(bytes: &'a [u8]) -> Result<Removal<'a>, DecodeError> {
         let (&[reason, c0, c1, c2, c3], mut rest) =
             bytes.split_first_chunk().ok_or(DecodeError::Truncated)?;

@@ -33,9 +33,9 @@ pub enum Expected<'a> {
     Version(LogIndex),
     /// This entry made it; 0: it is absent.
     CreatedBy(LogIndex),
-    /// It has this value.
+    /// The key has this value.
     Value(&'a [u8]),
-    /// It exists, or it does not.
+    /// The key exists, or is absent.
     Exists(bool),
 }
 
@@ -49,7 +49,7 @@ impl<'a> Transaction<'a> {
     /// Checks that `bytes` is exactly one transaction.
     ///
     /// # Errors
-    /// Lengths that do not add up, and more than the limits allow.
+    /// Inconsistent lengths, and more than the limits allow.
     pub fn decode(bytes: &'a [u8]) -> Result<Transaction<'a>, DecodeError> {
         let (checks, mut rest) = take_count(bytes)?;
         if checks > CHECKS_MAX {
@@ -228,13 +228,13 @@ impl TransactionBuilder {
         self.otherwise.call(database, arguments);
     }
 
-    /// How many commands there are for the case that all checks hold.
+    /// Returns the number of commands that run if all checks pass.
     #[must_use]
     pub fn calls(&self) -> usize {
         self.calls.count as usize
     }
 
-    /// How many bytes there are so far.
+    /// Returns the current size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.checks.bytes.len() + self.calls.bytes.len() + self.otherwise.bytes.len()

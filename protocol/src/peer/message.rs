@@ -101,9 +101,9 @@ pub enum Message {
     },
     /// Asks the leader for the index that a linearizable read must wait for.
     ReadIndexRequest {
-        /// The asker's term.
+        /// The sender's term.
         term: Term,
-        /// Chosen by the asker, never used twice in its life.
+        /// A request id, which the sender never reuses while it runs.
         id: u64,
     },
     /// The read index, sent after the leader has confirmed its leadership.
@@ -112,14 +112,14 @@ pub enum Message {
         term: Term,
         /// From the request.
         id: u64,
-        /// What was committed when the request came.
+        /// The commit index when the request arrived.
         index: LogIndex,
     },
     /// Asks for the receiver's last durable entry, for reads with an explicit R.
     DurableRequest {
-        /// The asker's term.
+        /// The sender's term.
         term: Term,
-        /// Chosen by the asker, never used twice in its life.
+        /// A request id, which the sender never reuses while it runs.
         id: u64,
     },
     /// The reply to a `DurableRequest`.
@@ -195,9 +195,9 @@ pub enum Message {
         term: Term,
         /// The last entry that the snapshot covers.
         index: LogIndex,
-        /// Which file, as [`SnapshotChunk::file`] says.
+        /// The file id from [`SnapshotChunk::file`].
         file: u64,
-        /// How many bytes of it, from its start, are on the member's disk.
+        /// The length of the file's prefix that is on the member's disk.
         offset: u64,
     },
 }
@@ -277,7 +277,7 @@ impl Message {
         }
     }
 
-    /// Which connection carries it.
+    /// Returns the lane that carries the message.
     #[must_use]
     pub fn lane(&self) -> Lane {
         match self {

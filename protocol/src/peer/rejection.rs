@@ -106,7 +106,7 @@ impl Rejection {
         )
     }
 
-    /// `own` speaks TLS only.
+    /// `own` requires TLS.
     #[must_use]
     pub fn needs_tls(own: NodeId) -> Rejection {
         Rejection::new(

@@ -140,11 +140,11 @@ fn put(out: &mut Vec<u8>, kind: u8, flag: bool, fields: &[u64], behind: usize) {
     frame::finish(out, start, behind);
 }
 
-/// Reads one whole frame of the [`Open`](frame::Phase::Open) phase. The batches of an Append share
-/// its bytes.
+/// Decodes one complete frame of the [`Open`](frame::Phase::Open) phase. The batches of an Append
+/// share its bytes.
 ///
 /// # Errors
-/// Anything that [`encode`] could not have written for a message that a correct node sends.
+/// The frame is not one that [`encode`] writes for a correct node's message.
 pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
     let (kind, flags, body) = frame::open(bytes)?;
     let has_flag = matches!(
@@ -303,7 +303,7 @@ fn decode_chunk(frame: &Bytes) -> Result<SnapshotChunk, DecodeError> {
     Ok(SnapshotChunk { term, index, index_term, total_bytes, file, offset, bytes })
 }
 
-/// How many bytes the batch at the start of `bytes` says it has; all of them are there.
+/// Returns the declared length of the batch at the start of `bytes`, if the batch is complete.
 fn batch_bytes(bytes: &[u8]) -> Result<usize, DecodeError> {
     let head = bytes.first_chunk::<BATCH_HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
     let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
@@ -314,8 +314,8 @@ fn batch_bytes(bytes: &[u8]) -> Result<usize, DecodeError> {
     }
 }
 
-/// A batch goes on where the one before, or `prev`, has ended: in index, in term, in log time, and
-/// in the chain of checksums.
+/// Checks that a batch continues the previous one, or `prev`, in index, term, log time and checksum
+/// chain.
 fn check_follows(append: &Append, batch: &Batch) -> Result<(), DecodeError> {
     let header = batch.header();
     let (end, end_term) = match append.batches.last().map(Batch::header) {
@@ -356,7 +356,7 @@ fn term(number: u64) -> Result<Term, DecodeError> {
     if number <= TERM_MAX { Ok(Term(number)) } else { Err(DecodeError::Invalid("term")) }
 }
 
-/// The term of a leader or candidate: nobody is one before the first election.
+/// Validates the term of a leader or candidate, which cannot be 0.
 #[inline]
 fn office(number: u64) -> Result<Term, DecodeError> {
     if number > 0 { term(number) } else { Err(DecodeError::Invalid("term")) }
@@ -371,7 +371,7 @@ fn index(number: u64) -> Result<LogIndex, DecodeError> {
     }
 }
 
-/// An entry of the log and its term, which whoever speaks in the term `speaker` can know of.
+/// Validates an index and its term, which cannot exceed the sender's term `speaker`.
 #[inline]
 fn position(at: u64, at_term: u64, speaker: u64) -> Result<(LogIndex, Term), DecodeError> {
     if at_term > speaker || at == 0 && at_term != 0 {

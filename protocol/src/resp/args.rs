@@ -108,7 +108,7 @@ pub struct Arguments<'a> {
 }
 
 impl<'a> Arguments<'a> {
-    /// How many there are, the command's name included.
+    /// Returns the number of arguments, including the name.
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {

@@ -13,7 +13,7 @@ use super::tracking::{Caching, Tracking};
 use crate::limits::{Limits, RESP_NAME_BYTES_MAX};
 use crate::response::Response;
 
-/// Which replies a connection gets (`CLIENT REPLY`).
+/// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Hearing {
     #[default]
@@ -31,7 +31,7 @@ pub struct ConnectionState {
     version: Version,
     hearing: Hearing,
     read_only: bool,
-    /// What `SELECT` has chosen.
+    /// The selected database.
     database: u8,
     names: Option<Box<Names>>,
     /// The queued commands and watched keys for the next `EXEC`.
@@ -55,7 +55,7 @@ struct Names {
     library_version: Box<str>,
 }
 
-/// Which of a session's names.
+/// Selects one of a connection's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Connection,
@@ -193,7 +193,7 @@ impl ConnectionState {
         subscriptions.is_some_and(|subscriptions| subscriptions.of(kind).contains(name))
     }
 
-    /// How many subscriptions there are, as Redis counts them for a kind.
+    /// Returns the subscription count that Redis reports for this kind.
     pub(super) fn subscription_count(&self, kind: SubscriptionKind) -> usize {
         self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(kind))
     }
@@ -249,7 +249,7 @@ impl ConnectionState {
         self.queue.as_ref().is_some_and(|queue| queue.is_open())
     }
 
-    /// How many commands wait for `EXEC`; `None`: there is no transaction.
+    /// Returns the number of queued commands, or `None` outside a transaction.
     pub(super) fn queued(&self) -> Option<usize> {
         self.queue.as_ref().and_then(|queue| queue.count())
     }

@@ -26,7 +26,7 @@ pub struct Decoder {
     /// Bytes that hold whole arguments, or an inline command's bytes without a line end;
     /// 0 at a command's start.
     scanned: usize,
-    /// How many arguments the command has in all.
+    /// The command's total number of arguments.
     args_total: usize,
     /// The number of arguments after `scanned`.
     args_left: usize,

@@ -23,14 +23,14 @@ pub enum Action<'a> {
     Request {
         /// The request, within all limits.
         request: Request<'a>,
-        /// How its response is printed.
+        /// The reply format.
         shape: Shape,
     },
     /// Reply with the replica count of the connection's last write, once it is high enough.
     Wait {
         /// For how many to wait, and how long.
         wait: Wait,
-        /// How the response is printed.
+        /// The reply format.
         shape: Shape,
     },
     /// The whole reply was appended to `out`; it needs nothing from the node.
@@ -43,7 +43,7 @@ pub enum Action<'a> {
     Barrier,
 }
 
-/// What WAIT and WAITAOF wait for.
+/// The condition of WAIT and WAITAOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
     /// This node has to hold the write durably.

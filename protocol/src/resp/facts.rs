@@ -31,15 +31,15 @@ pub struct Facts<'a> {
     pub server: ServerFacts<'a>,
     /// Counters and sizes.
     pub stats: StatsFacts,
-    /// How many keys each database has.
+    /// The key counts of each database.
     pub databases: &'a [KeyCount],
     /// User information, and the result of checking the command's password.
     pub users: UserFacts<'a>,
     /// The slow log.
     pub slow_log: &'a SlowLog,
-    /// How often each command was sent.
+    /// Per-command statistics.
     pub commands: &'a CommandStats,
-    /// Which keys are used most.
+    /// The most used keys.
     pub hot_keys: &'a HotKeys,
     /// The upper bound for `maxclients`: its value at startup.
     pub connections_room: usize,
@@ -80,7 +80,7 @@ pub type ClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(ClientFacts<'_>, &Connect
 /// One connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientFacts<'a> {
-    /// Its number, never used twice by one process.
+    /// The connection id, which the process never reuses.
     pub id: u64,
     /// The authenticated user.
     pub user: &'a str,

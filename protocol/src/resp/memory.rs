@@ -1,4 +1,4 @@
-//! Which writes need free memory.
+//! Classifies writes by their need for free memory.
 
 use super::args::{Args, Arguments};
 use super::command_error::CommandError;
@@ -13,11 +13,11 @@ pub(super) const OOM: CommandError<'static> = CommandError::Words(OUT_OF_MEMORY)
 /// How a write depends on free memory, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryNeed {
-    /// It does not grow the data.
+    /// The write does not grow the data.
     None,
-    /// It loads or runs a script, which decides for itself what it may do with full memory.
+    /// The write loads or runs a script, which applies its own rules when the memory is full.
     Script,
-    /// It is refused while the memory is full.
+    /// The write is rejected while the memory is full.
     Always,
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Queue {
     /// The commands since `MULTI`; `None` before it.
     commands: Option<Commands>,
     watched: Vec<Watched>,
-    /// How many keys each `WATCH` has that is not answered yet, in the order they were sent.
+    /// The key count of each pending `WATCH`, in the order sent.
     asked: VecDeque<usize>,
     /// The number of leading entries of `asked` whose replies are to be ignored.
     forgotten: usize,
@@ -39,9 +39,9 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct Commands {
     transaction: TransactionBuilder,
-    /// How many are queued, also when none of them will take effect.
+    /// The number of queued commands, even if the transaction is aborted.
     count: usize,
-    /// What the last `SELECT` among them has chosen.
+    /// The database that is selected after the queued commands.
     database: u8,
     /// One of them was refused: none will take effect.
     is_broken: bool,
@@ -79,7 +79,7 @@ impl Queue {
         self.commands.is_some()
     }
 
-    /// How many commands are queued; `None` before `MULTI`.
+    /// Returns the number of queued commands, or `None` before `MULTI`.
     pub(super) fn count(&self) -> Option<usize> {
         self.commands.as_ref().map(|commands| commands.count)
     }

@@ -15,13 +15,13 @@ use crate::types::LogTimeMs;
 
 /// A script's access to the keyspace.
 pub enum ScriptKeys<'k> {
-    /// It may only read, in this database.
+    /// Read-only access, with this database selected.
     Look(&'k dyn Keyspace, u8),
-    /// It runs in a log entry, and may make these writes.
+    /// Access from a log entry, which allows these writes.
     Change(&'k mut dyn KeyspaceMut, Writes),
 }
 
-/// Which write commands a script may call.
+/// The write commands that a script may call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writes {
     /// None: it has the flag `no-writes`.

@@ -1,12 +1,12 @@
 //! The reply format of a data command.
 
-/// How the [`Response`](crate::Response) to one data command is printed. A reactor keeps it beside
-/// the request until the answer comes.
+/// The reply format for the [`Response`](crate::Response) to one data command. The event loop
+/// stores it with the request until the response arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Shape {
     /// `OK` (SET, MSET).
     Done,
-    /// How many keys were removed (DEL, UNLINK).
+    /// The number of deleted keys (DEL, UNLINK).
     Deleted,
     /// A bulk string, or null (GET).
     Value,
@@ -14,7 +14,7 @@ pub enum Shape {
     Values,
     /// A number; an absent key counts 0 (EXISTS, STRLEN).
     Number,
-    /// How many other nodes hold the last write (WAIT).
+    /// The number of other nodes that hold the last write (WAIT).
     Wait,
     /// Whether this node does, as 0 or 1, and how many others do (WAITAOF).
     Waitaof,
@@ -22,7 +22,7 @@ pub enum Shape {
     Read,
     /// The neutral reply of a command that may write.
     Written,
-    /// How many connections of this node get the message that was published.
+    /// The number of this node's connections that receive the published message.
     Receivers(u32),
     /// The replies of a transaction's commands.
     Exec,

@@ -22,7 +22,7 @@ impl Slice {
         self.steps_max = keys.max(1);
     }
 
-    /// How many keys a slice has.
+    /// Returns the number of keys per slice.
     #[inline]
     #[must_use]
     pub fn keys_max(&self) -> usize {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::args::Arguments;
 use super::observed::Observed;
 
-/// How many arguments of a command are kept, and how much of each; as in Redis.
+/// The most arguments, and bytes per argument, that an entry keeps, as in Redis.
 const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 128;
 
@@ -16,7 +16,7 @@ pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Slow {
     pub(super) id: u64,
-    /// When it came, in seconds since 1970.
+    /// The Unix time of the command, in seconds.
     pub(super) unix_time_s: u64,
     pub(super) took_us: u64,
     pub(super) arguments: Vec<Vec<u8>>,
@@ -31,7 +31,7 @@ pub struct SlowLog {
     next_id: u64,
     /// The threshold in microseconds. `None` disables the slow log.
     pub threshold_us: Option<u64>,
-    /// How many are kept.
+    /// The maximum number of entries.
     pub length_max: usize,
 }
 

@@ -55,7 +55,7 @@ impl Named {
     }
 }
 
-/// Which command a request counts as.
+/// Returns the command that a request counts as.
 #[inline]
 #[must_use]
 pub fn command_of(request: &Request<'_>) -> CommandNumber {

@@ -37,7 +37,7 @@ pub enum Call<'a> {
     Increment {
         /// The key.
         key: &'a [u8],
-        /// What is added, as it was written.
+        /// The increment, unparsed.
         by: &'a [u8],
     },
     /// `VERSION key`
@@ -53,7 +53,7 @@ pub enum Call<'a> {
     },
     /// `LIST prefix [limit=N] [after=key]`
     List {
-        /// What the keys begin with, as it was written.
+        /// The key prefix, still escaped.
         prefix: &'a [u8],
         /// The most keys.
         limit: usize,
@@ -62,14 +62,14 @@ pub enum Call<'a> {
     },
     /// `WATCH [prefix [from=version]]`
     Watch {
-        /// What the keys begin with, as it was written.
+        /// The key prefix, still escaped.
         prefix: &'a [u8],
         /// Reports changes after this entry.
         from: Option<LogIndex>,
     },
 }
 
-/// How a verb is used.
+/// The syntax of a verb.
 struct Form {
     verb: &'static str,
     usage: &'static str,
@@ -172,7 +172,7 @@ impl<'a> Call<'a> {
         command::check_key(key, limits).and(check_value(value, limits)).map_err(too_large)
     }
 
-    /// How the answer is printed.
+    /// Returns the reply format.
     #[must_use]
     pub fn shape(&self) -> Shape {
         match self {
@@ -236,7 +236,8 @@ fn read<'s>(words: &[&[u8]], scratch: &'s mut Vec<u8>) -> Request<'s> {
     Request::Read(Read::Call(call(words, scratch)))
 }
 
-/// The command answers 0 for an absent key and for one without a deadline: hence the check.
+/// Adds an existence check, because PERSIST returns 0 both for a missing key and for one without a
+/// TTL.
 fn persist<'s>(key: &[u8], scratch: &'s mut Vec<u8>) -> Request<'s> {
     let mut transaction = TransactionBuilder::default();
     transaction.check(&Check { database: 0, key, expected: Expected::Exists(true) });

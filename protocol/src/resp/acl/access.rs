@@ -1,4 +1,4 @@
-//! Which channels and key prefixes a command names.
+//! Extracts the channels and key prefixes that a command accesses.
 
 use crate::resp::args::Arguments;
 use crate::resp::commands::flag::Flag;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::{Denial, Reason};
 use crate::resp::encode::Reply;
 
-/// How many denials are kept, as in Redis.
+/// The number of denials to keep, as in Redis.
 const KEPT: usize = 128;
 
 /// Identical denials within this time are merged into one entry.
@@ -14,7 +14,7 @@ const SAME_WITHIN_MS: u64 = 60_000;
 /// The longest key or channel that is kept whole.
 const OBJECT_BYTES_MAX: usize = 256;
 
-/// Where a command was denied.
+/// The context in which a command was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     /// Outside a transaction.

@@ -76,12 +76,12 @@ pub enum Refusal {
     Denied(Denial),
 }
 
-/// What was denied.
+/// A permission denial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     /// The kind of `object`.
     pub reason: Reason,
-    /// Which command (`get`, `client|id`), key or channel.
+    /// The denied command (`get`, `client|id`), key or channel.
     pub object: Box<[u8]>,
 }
 

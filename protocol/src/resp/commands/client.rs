@@ -193,7 +193,7 @@ fn list<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-/// Which connections are listed.
+/// The filter of `CLIENT LIST`.
 enum Filter {
     /// All connections.
     All,

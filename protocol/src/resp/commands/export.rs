@@ -63,7 +63,7 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
-/// What an export contains.
+/// The options of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExportOptions {
     /// `LEASED`: include the keys of leases and locks, with the expiry time of their lease.

@@ -133,7 +133,7 @@ impl Table {
         self.cells[self.cells.len() - 1]
     }
 
-    /// Where the common bytes are in both strings, the last one first.
+    /// Returns the positions of the common bytes in both strings, last first.
     fn matches(&self, one: &[u8], other: &[u8]) -> impl Iterator<Item = (usize, usize)> {
         let (mut row, mut column) = (one.len(), other.len());
         std::iter::from_fn(move || {

@@ -106,7 +106,7 @@ pub(super) const NUMBERS: usize = {
     count
 };
 
-/// How many commands there are, without their subcommands.
+/// The number of commands, without subcommands.
 const COUNT: usize = {
     let (mut count, mut family) = (0, 0);
     while family < FAMILIES.len() {
@@ -259,7 +259,7 @@ fn numbered(name: &[u8]) -> Option<(u16, &'static Row)> {
     }
 }
 
-/// Which of the subcommands of a command has this name.
+/// Returns the position of the subcommand with this name.
 fn subcommand(row: &Row, name: &[u8]) -> Option<usize> {
     let is_named = |sub: &Row| sub.last_word().as_bytes().eq_ignore_ascii_case(name);
     row.about.subcommands.iter().position(is_named)

@@ -168,7 +168,7 @@ const SCRIPT: &[Row] = &[
     },
 ];
 
-/// How long a name is: SHA-1 in hexadecimal.
+/// The length of a script's name, a hexadecimal SHA-1.
 const NAME_BYTES: usize = 40;
 
 fn name_of(source: &[u8]) -> String {
