@@ -16,7 +16,7 @@
 //! OPEN_SESSION 0x09 0                u32 window; its index is the new session's name
 //! CALL       0x0a  0                 any other command, see `call`
 //! TRANSACTION 0x0b 0                 checks and commands, see `transaction`
-//! REMOVE     0x0c  0                 keys that ended or were evicted, see `removal`
+//! REMOVE     0x0c  0                 expired or evicted keys, see `removal`
 //! MEMBERSHIP 0x20  0                 the member list, see `crate::membership`
 //! RAISE      0x21  0                 u16 cluster version, u128 secret of the hash of keys
 //! ```

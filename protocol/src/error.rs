@@ -59,8 +59,8 @@ impl std::error::Error for DecodeError {}
 
 /// Why a request failed, as every protocol reports it. The text protocol prints [`word`].
 ///
-/// Only [`QuorumTimeout`] and [`LeaderChanged`] leave the outcome of a write open; every other
-/// code promises that this sending of it changes nothing, now or later.
+/// Only [`QuorumTimeout`] and [`LeaderChanged`] leave the outcome of a write unknown. Every other
+/// code guarantees that this attempt is never applied.
 ///
 /// [`word`]: ErrorCode::word
 /// [`QuorumTimeout`]: ErrorCode::QuorumTimeout

@@ -11,8 +11,8 @@
 //! +------+-------+------------+----------+--------+------+
 //! role: 1 voter, 2 learner
 //!
-//! format 1: that is all. Format 2: behind the members, which ids must never be used again
-//!           u16 floor (all up to here that are no members), u16 count, count times u16 id
+//! format 1: nothing follows. Format 2: the retired ids follow the members
+//!           u16 floor (retires all non-members up to this id), u16 count, count times u16 id
 //! ```
 //!
 //! The encoding is canonical, so nodes that agree on the members agree on the bytes. Format 1 is

@@ -36,7 +36,7 @@ number!(
     Lsn(u64)
 );
 number!(
-    /// A cluster's id: a digest of its initial member list.
+    /// A cluster's id, fixed at bootstrap: a digest of the initial member list, or a random number.
     ClusterId(u64)
 );
 number!(

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //! dialer                                     acceptor
-//!   HELLO  who I am, whom I call, nonce   ->
-//!                                        <-  WELCOME  the same of itself, its nonce
+//!   HELLO  own id, peer id, nonce         ->
+//!                                        <-  WELCOME  own id, peer id, nonce
 //!                                        <-  PROOF    over both
-//!   (judges the acceptor)
+//!   (authorizes the acceptor)
 //!   PROOF  over both                      ->
-//!                                            (judges the dialer)
+//!                                            (authorizes the dialer)
 //!                                        <-  READY
 //! ```
 //!
