@@ -1,13 +1,13 @@
-//! JSON as `cjson` reads it: token by token, with its words for what is wrong.
+//! A JSON tokenizer that matches `cjson`, including its error messages.
 
-/// A part of a text.
+/// A JSON token.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Token<'a> {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    /// What stands between the quotes; its escapes are valid.
+    /// The bytes between the quotes. Escapes are validated but not decoded.
     String(&'a [u8]),
     Number(f64),
     Boolean(bool),
@@ -15,12 +15,12 @@ pub enum Token<'a> {
     Colon,
     Comma,
     End,
-    /// What else was found.
+    /// Invalid input, with the error message.
     Wrong(&'static str),
 }
 
 impl Token<'_> {
-    /// What errors call it.
+    /// Returns the token's name in error messages.
     pub fn name(&self) -> &'static str {
         match self {
             Token::ObjectBegin => "T_OBJ_BEGIN",
@@ -39,18 +39,18 @@ impl Token<'_> {
     }
 }
 
-/// A text on its way.
+/// A cursor over a JSON document.
 #[derive(Clone, Copy)]
 pub struct Reader<'a> {
     pub text: &'a [u8],
-    /// How far it is read.
+    /// Offset of the next unread byte.
     pub at: usize,
-    /// Infinity, numbers in hexadecimal and the like are read, too.
+    /// Whether to accept non-standard numbers, such as infinity and hexadecimal.
     pub takes_odd_numbers: bool,
 }
 
 impl<'a> Reader<'a> {
-    /// The next token, and where it begins.
+    /// Returns the next token and its offset.
     pub fn next(&mut self) -> (Token<'a>, usize) {
         let rest = &self.text[self.at..];
         let spaces = rest.iter().take_while(|byte| b" \t\n\r".contains(byte)).count();
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What stands before the closing quote; or what is wrong, and where.
+/// Returns the bytes before the closing quote, or an error message and its offset.
 fn string(rest: &[u8]) -> Result<&[u8], (&'static str, usize)> {
     let mut at = 0;
     loop {
@@ -103,7 +103,7 @@ fn string(rest: &[u8]) -> Result<&[u8], (&'static str, usize)> {
     }
 }
 
-/// The character that an escape stands for, and how long the escape is.
+/// Decodes an escape sequence into its character and its length.
 fn escaped(rest: &[u8]) -> Option<(char, usize)> {
     let character = match rest.get(1)? {
         byte @ (b'"' | b'\\' | b'/') => char::from(*byte),
@@ -127,7 +127,7 @@ fn unicode(rest: &[u8]) -> Option<(char, usize)> {
     if !(0xd800..0xe000).contains(&first) {
         return Some((char::from_u32(first)?, 6));
     }
-    // Two units make one character.
+    // A UTF-16 surrogate pair.
     let second = unit(8).filter(|_| rest[6..].starts_with(b"\\u"))?;
     if first >= 0xdc00 || !(0xdc00..0xe000).contains(&second) {
         return None;
@@ -135,7 +135,7 @@ fn unicode(rest: &[u8]) -> Option<(char, usize)> {
     Some((char::from_u32(0x1_0000 + ((first & 0x3ff) << 10 | second & 0x3ff))?, 12))
 }
 
-/// Appends what a string of the reader means.
+/// Appends a string token with its escapes decoded.
 pub fn unescape(mut string: &[u8], out: &mut Vec<u8>) {
     while let Some(at) = memchr::memchr(b'\\', string) {
         out.extend_from_slice(&string[..at]);
@@ -146,7 +146,7 @@ pub fn unescape(mut string: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(string);
 }
 
-/// Whether something is a number to C, and none in JSON.
+/// Returns whether the input starts with a number that C accepts and JSON does not.
 fn is_odd(rest: &[u8]) -> bool {
     if rest[0] == b'+' {
         return true;
@@ -160,7 +160,7 @@ fn is_odd(rest: &[u8]) -> bool {
     }
 }
 
-/// Reads a number as C does, as far as it goes.
+/// Parses the longest numeric prefix, like `strtod`.
 fn number(rest: &[u8]) -> (Token<'static>, usize) {
     let sign = usize::from(matches!(rest[0], b'-' | b'+'));
     let (magnitude, length) = magnitude(&rest[sign..]);

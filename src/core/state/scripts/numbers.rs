@@ -1,18 +1,18 @@
-//! Numbers as C prints them, for what is not printed by Lua itself.
+//! C-compatible number formatting and conversion, for use outside the Lua interpreter.
 
-/// `%.17g`: enough digits that no two numbers look alike.
+/// Formats like `%.17g`, which is enough to distinguish any two doubles.
 pub fn digits_17(number: f64) -> String {
     digits(number, 17)
 }
 
-/// `%.*g`: at most `precision` digits.
+/// Formats like `%.*g`, with at most `precision` significant digits.
 pub fn digits(number: f64, precision: usize) -> String {
     if !number.is_finite() {
         let sign = if number.is_sign_negative() { "-" } else { "" };
         return format!("{sign}{}", if number.is_nan() { "nan" } else { "inf" });
     }
     let whole = to_integer(number);
-    // By the bits, for -0 has a sign.
+    // Compare the bits, so that -0 keeps its sign.
     if (whole as f64).to_bits() == number.to_bits() {
         let digits = itoa::Buffer::new().format(whole).to_owned();
         if digits.len() <= precision {
@@ -38,7 +38,7 @@ fn without_zeros(number: &str) -> &str {
     }
 }
 
-/// What C makes of a number that is assigned to a `long long`, on x86.
+/// Converts like a C cast to `long long` on x86.
 #[expect(clippy::cast_possible_truncation, reason = "that is meant")]
 pub fn to_integer(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;

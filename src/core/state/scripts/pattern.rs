@@ -1,50 +1,50 @@
-//! The patterns of Lua 5.1: `string.find`, `match`, `gmatch` and `gsub`, with every step counted.
+//! Lua 5.1 pattern matching for `string.find`, `match`, `gmatch` and `gsub`, with step counting.
 //!
-//! Lua's own matcher takes time that grows with a power of the subject, within one instruction.
+//! Lua's own matcher can take time polynomial in the subject's length within one instruction.
 
-/// The most captures of a pattern.
+/// Maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
 
-/// How deep a pattern may nest: what follows a repetition or a bracket is matched within it.
+/// Maximum recursion depth. The matcher recurses after each repetition or parenthesis.
 const DEPTH_MAX: u32 = 500;
 
-/// What a part of the subject is to a pattern.
+/// A capture, as offsets into the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capture {
-    /// From here to there.
+    /// A substring's start and end.
     Part(usize, usize),
-    /// `()`: a place.
+    /// A position capture, `()`.
     Place(usize),
-    /// It was opened here, and never closed.
+    /// The start of a capture that is still open.
     Open(usize),
 }
 
-/// Why there is no answer.
+/// The reason that matching was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatternError {
-    /// The pattern makes no sense.
+    /// The pattern is invalid.
     Malformed(&'static str),
-    /// It takes more steps than are left.
+    /// The step limit was reached.
     TooLong,
 }
 
 type Matched = Result<Option<usize>, PatternError>;
 
-/// A pattern on its way through a subject.
+/// The state of matching one pattern against one subject.
 pub struct Matcher<'a> {
     subject: &'a [u8],
-    /// Up to the first zero: there a pattern ends in Lua 5.1.
+    /// Truncated at the first NUL byte, which ends a pattern in Lua 5.1.
     pattern: &'a [u8],
     captures: [Capture; CAPTURES_MAX],
     level: usize,
     depth: u32,
-    /// How many steps may still be taken.
+    /// Remaining steps.
     pub steps: i64,
-    /// Whether a long `[set]` takes more of them than a short one: from cluster version 3 on.
+    /// Whether a `[set]` costs steps in proportion to its length, as from cluster version 3 on.
     pub counts_sets: bool,
 }
 
-/// Whether a text, up to its first zero, has anything that means more than itself in a pattern.
+/// Returns whether a pattern has no special characters before its first NUL byte.
 pub fn is_plain(pattern: &[u8]) -> bool {
     !up_to_zero(pattern).iter().any(|byte| b"^$*+?.([%-".contains(byte))
 }
@@ -54,25 +54,25 @@ fn up_to_zero(pattern: &[u8]) -> &[u8] {
 }
 
 impl<'a> Matcher<'a> {
-    /// `steps` is how many may be taken.
+    /// Creates a matcher with a budget of `steps`.
     pub fn new(subject: &'a [u8], pattern: &'a [u8], steps: i64) -> Matcher<'a> {
         let (pattern, captures) = (up_to_zero(pattern), [Capture::Open(0); CAPTURES_MAX]);
         Matcher { subject, pattern, captures, level: 0, depth: 0, steps, counts_sets: false }
     }
 
-    /// Whether it begins with `^`, and only matches where it is tried first.
+    /// Returns whether the pattern starts with `^`, and so matches only at the start position.
     pub fn is_anchored(&self) -> bool {
         self.pattern.first() == Some(&b'^')
     }
 
-    /// Matches the pattern from its byte `first` on at one place of the subject; answers where the
-    /// match ends.
+    /// Matches the pattern, from its byte `first`, at offset `place` of the subject. Returns the
+    /// end of the match.
     pub fn match_at(&mut self, place: usize, first: usize) -> Matched {
         (self.level, self.depth) = (0, 0);
         self.go(place, first)
     }
 
-    /// What was captured.
+    /// Returns the captures of the last match.
     pub fn captures(&self) -> &[Capture] {
         &self.captures[..self.level]
     }
@@ -81,7 +81,7 @@ impl<'a> Matcher<'a> {
         self.pattern.get(at).copied().unwrap_or(0)
     }
 
-    /// Matches what follows, and undoes nothing.
+    /// Matches the rest of the pattern recursively. The caller undoes its captures on failure.
     fn nested(&mut self, s: usize, p: usize) -> Matched {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -92,7 +92,7 @@ impl<'a> Matcher<'a> {
         matched
     }
 
-    /// A step of a pattern takes longer than one of Lua.
+    /// Charges two steps, because a matching step is slower than a Lua instruction.
     fn count(&mut self) -> Result<(), PatternError> {
         self.steps -= 2;
         if self.steps < 0 { Err(PatternError::TooLong) } else { Ok(()) }
@@ -163,7 +163,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// As many as there are, then fewer, until the rest matches.
+    /// Matches a greedy repetition, backtracking until the rest of the pattern matches.
     fn most(&mut self, s: usize, p: usize, end: usize) -> Matched {
         let mut count = 0;
         while self.is_single(s + count, p, end) {
@@ -218,7 +218,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// The part that `%1` to `%9` mean. Nothing is like a place.
+    /// Resolves a back-reference, `%1` to `%9`. A position capture never matches.
     fn closed(&self, digit: u8) -> Result<Option<(usize, usize)>, PatternError> {
         let number = usize::from(digit).wrapping_sub(usize::from(b'1'));
         match self.captures().get(number) {
@@ -252,7 +252,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where a single character, `%x` or `[set]` ends.
+    /// Returns the end of the single character, `%x` or `[set]` at `p`.
     fn end_of_class(&self, p: usize) -> Result<usize, PatternError> {
         let mut end = p + 1;
         match self.at(p) {
@@ -289,7 +289,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// `p` is the bracket that opens a set, `end` the one that closes it.
+    /// `p` and `end` are the offsets of the set's opening and closing brackets.
     fn is_in_set(&self, byte: u8, mut p: usize, end: usize) -> bool {
         let is_negated = self.at(p + 1) == b'^';
         p += usize::from(is_negated) + 1;

@@ -1,27 +1,27 @@
-//! The first line of a script, which may say how it is to be run: `#!lua flags=no-writes`; and that
-//! of a library, which must name it: `#!lua name=mylib`.
+//! Parses the shebang line. It is optional in a script (`#!lua flags=no-writes`) and required in a
+//! function library (`#!lua name=mylib`).
 
 use kvorum_protocol::resp::Writes;
 
-/// What a script says of itself.
+/// A script's source and the flags from its shebang.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shebang<'a> {
-    /// The source without that line, but with its end: errors count lines from there.
+    /// The source after the shebang. The newline is kept, so that line numbers in errors are right.
     pub source: &'a [u8],
-    /// False: the script has promised not to write.
+    /// False if the script has the `no-writes` flag.
     pub may_write: bool,
-    /// Which writes it may make when the memory is full; `None`: it does not run then.
+    /// The writes allowed at the memory limit. `None` if the script is rejected there.
     pub when_full: Option<Writes>,
 }
 
-/// What else may be said. None of it makes a difference here.
+/// Flags that are accepted and have no effect.
 const OTHER_FLAGS: [&[u8]; 3] = [b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
 impl Shebang<'_> {
-    /// Reads the first line, if it is one.
+    /// Parses the shebang, if the script has one.
     ///
     /// # Errors
-    /// Words that Redis does not know either, in its words.
+    /// Returns Redis's error message for an invalid shebang.
     pub fn read(source: &[u8]) -> Result<Shebang<'_>, Vec<u8>> {
         let mut shebang = Shebang { source, may_write: true, when_full: None };
         if !source.starts_with(b"#!") {
@@ -66,19 +66,19 @@ impl Shebang<'_> {
     }
 }
 
-/// A library of functions with its name.
+/// A function library's name and source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LibraryHead<'a> {
     pub name: &'a str,
-    /// As that of a [`Shebang`].
+    /// The source after the shebang, as in [`Shebang`].
     pub source: &'a [u8],
 }
 
 impl LibraryHead<'_> {
-    /// Reads the first line.
+    /// Parses the library's shebang.
     ///
     /// # Errors
-    /// It says too little, or too much; in the words of Redis.
+    /// Returns Redis's error message for missing or invalid metadata.
     pub fn read(code: &[u8]) -> Result<LibraryHead<'_>, Vec<u8>> {
         let rest = code.strip_prefix(b"#!").ok_or(&b"Missing library metadata"[..])?;
         let end = memchr::memchr(b'\n', rest).ok_or(&b"Invalid library metadata"[..])?;

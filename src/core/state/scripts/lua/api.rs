@@ -1,14 +1,14 @@
-//! What the functions that scripts call may do with the interpreter: its C interface, in Rust.
+//! A Rust wrapper of Lua's C API, for the functions that scripts call.
 //!
 //! # Rules
-//! The type system does not know them; whoever writes a function for Lua keeps them.
+//! The type system does not enforce these rules. Every function that Lua calls must follow them.
 //!
-//! 1. A [`Lua`] exists only inside of a function that Lua has called, below a protected call.
-//! 2. An error of Lua jumps over the frames between where it is raised and the protected call.
-//!    Nothing in them is dropped. So while any method but [`run`](Lua::run) is called, no value
-//!    with a destructor may live in the frame: buffers stand in [`Run`], and what needs others does
-//!    its work inside the closure of `run`, which cannot reach Lua.
-//! 3. A slice of [`text`](Lua::text) is valid while its string stands on the stack.
+//! 1. A [`Lua`] exists only inside a function that Lua has called, within a protected call.
+//! 2. A Lua error jumps to the protected call without dropping the frames in between. So no value
+//!    with a destructor may be live during a call to any method except [`run`](Lua::run). Buffers
+//!    belong in [`Run`], and code that needs other such values runs in the closure of `run`, which
+//!    cannot access Lua.
+//! 3. A slice returned by [`text`](Lua::text) is valid while its string is on the stack.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
@@ -21,18 +21,18 @@ use super::arena::{Header, allocate, header_of, offset_of};
 
 pub use sys::{LUA_GLOBALSINDEX as GLOBALS, LUA_REGISTRYINDEX as REGISTRY};
 
-/// A thread of the interpreter, as C has it.
+/// A Lua thread: a pointer to a `lua_State`.
 #[repr(transparent)]
 #[derive(Clone, Copy)]
 pub struct Lua(*mut sys::lua_State);
 
-/// A function that Lua can call: it answers how many values it leaves on the stack.
+/// A function that Lua can call. It returns the number of results on the stack.
 pub type Function = extern "C-unwind" fn(Lua) -> c_int;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing, not even nil: there is no such argument.
+    /// An absent argument, which is distinct from nil.
     None,
     Nil,
     Boolean,
@@ -40,22 +40,22 @@ pub enum Kind {
     String,
     Table,
     Function,
-    /// What scripts cannot make: userdata and threads.
+    /// Userdata and threads.
     Other,
 }
 
-/// How many instructions a script runs between two looks at its steps, at most.
+/// Maximum number of instructions between two checks of the step limit.
 pub const LOOK_EVERY: usize = 1000;
 
-/// The same where loops are counted, and the steps of these instructions: the loop that runs them
-/// adds a third of a step to each.
+/// The check interval when loops are counted, and the steps charged per interval. The interpreter
+/// loop itself adds a third of a step per instruction.
 const LOOK_OFTEN: (usize, usize) = (100, 67);
 
-/// `f` of the C interface, with the pointer and what else it is given.
+/// Calls a function of the C API.
 macro_rules! call {
     ($function:ident($($argument:expr),*)) => {
-        // SAFETY: rules 1 and 2. The arguments are of the right kind: indices of the stack, which
-        // Lua has made large enough, or pointers to what outlives the call.
+        // SAFETY: rules 1 and 2. The arguments are stack indexes within the space that Lua has
+        // reserved, or pointers to data that outlives the call.
         unsafe { sys::$function($($argument),*) }
     };
 }
@@ -81,51 +81,51 @@ impl Lua {
         unsafe { kvorum_lua_protect(self, function) }
     }
 
-    /// What stands at the start of the arena.
+    /// Returns the arena's header.
     pub fn header(&mut self) -> &mut Header {
-        // SAFETY: every thread of an interpreter stands in its arena, and the reference lives no
-        // longer than the next call of a method.
+        // SAFETY: every Lua thread is allocated in its interpreter's arena, and the reference ends
+        // before the next method call.
         unsafe { header_of(self.0) }
     }
 
-    /// Gives `work` the script that goes on.
+    /// Calls `work` with the context of the running script.
     pub fn run<R>(mut self, work: impl FnOnce(&mut Run<'_, '_>) -> R) -> R {
-        // SAFETY: `Machine::run` keeps it there while it waits for the interpreter, and does not
-        // use it. `work` cannot reach Lua, so it is not called within itself.
+        // SAFETY: `Machine::run` keeps the context alive and does not use it while the interpreter
+        // runs. `work` cannot access Lua, so it cannot re-enter this method.
         work(unsafe { &mut *self.header().run.cast::<Run<'_, '_>>() })
     }
 
-    /// The reply of the last command: it stays until the next one is called.
+    /// Returns the last command's reply, which is valid until the next command.
     pub fn reply<'a>(self) -> &'a [u8] {
-        // SAFETY: only `redis.call` changes the buffer, and whoever reads it calls no function that
-        // could.
+        // SAFETY: only `redis.call` changes the buffer, and readers call no function that could
+        // reach it.
         self.run(|run| unsafe { &*std::ptr::from_ref(run.reply.as_slice()) })
     }
 
-    /// The script that goes on, and its source.
+    /// Returns the running script and its source.
     pub fn script<'a>(self) -> (&'a Script<'a>, &'a [u8]) {
         self.run(|run| {
             let script = std::ptr::from_ref(run.script).cast::<Script<'a>>();
-            // SAFETY: both outlive the run, and so every function that Lua calls; nobody changes
-            // them.
+            // SAFETY: both are immutable, and outlive the run and thus every function that Lua
+            // calls.
             unsafe { (&*script, &*std::ptr::from_ref(run.source)) }
         })
     }
 
-    /// Pushes a part of the text that functions put together, and forgets it with all behind it.
+    /// Pushes a range of the shared string buffer, then truncates the buffer to `start`.
     pub fn push_built(self, start: usize, end: usize) {
-        // SAFETY: nobody changes the text before it is pushed.
+        // SAFETY: the buffer does not change before the string is pushed.
         self.push_text(self.run(|run| unsafe { &*std::ptr::from_ref(&run.text[start..end]) }));
         self.run(|run| run.text.truncate(start));
     }
 
-    /// Counts steps, and ends the script when it has none left.
+    /// Charges steps, and aborts the script if none remain.
     pub fn charge(mut self, steps: usize) {
         self.header().charge(i64::try_from(steps).unwrap_or(i64::MAX / 2));
         self.end_if_over();
     }
 
-    /// The same for steps that cluster version 2 leaves out.
+    /// Like `charge`, for steps that cluster version 2 does not count.
     pub fn surcharge(mut self, steps: usize) {
         self.header().surcharge(steps);
         self.end_if_over();
@@ -145,13 +145,13 @@ impl Lua {
         self.end_if_over();
     }
 
-    /// From now on the steps of this thread, and of those that it makes, are counted.
+    /// Starts counting steps for this thread and the threads that it creates.
     pub fn count_steps(self) {
         let every = c_int::try_from(self.looks().0).expect("it is small");
         call!(lua_sethook(self.0, Some(look_at_steps), sys::LUA_MASKCOUNT, every));
     }
 
-    /// Instructions between two looks at the steps, and what they count.
+    /// Returns the number of instructions between two checks, and the steps charged for them.
     fn looks(mut self) -> (usize, usize) {
         if self.header().counts_loops { LOOK_OFTEN } else { (LOOK_EVERY, LOOK_EVERY) }
     }
@@ -170,13 +170,13 @@ impl Lua {
         self.set_top(-count - 1);
     }
 
-    /// Makes room for `count` more values, or raises an error. A function has it for 20 beside its
-    /// arguments.
+    /// Reserves stack space for `count` more values, or raises an error. A function starts with 20
+    /// slots beyond its arguments.
     pub fn make_room(self, count: c_int) {
         call!(luaL_checkstack_(self.0, count, c"too many values".as_ptr()));
     }
 
-    /// The same, or answers false.
+    /// Like `make_room`, but returns false on failure.
     pub fn has_room(self, count: c_int) -> bool {
         call!(lua_checkstack(self.0, count)) != 0
     }
@@ -193,7 +193,7 @@ impl Lua {
         call!(lua_replace(self.0, at));
     }
 
-    // Looking at values
+    // Reading values
 
     pub fn kind(self, at: c_int) -> Kind {
         match call!(lua_type(self.0, at)) {
@@ -208,11 +208,11 @@ impl Lua {
         }
     }
 
-    /// The name of the type of a value, as `type` has it.
+    /// Returns the name of a value's type, like Lua's `type`.
     pub fn name_of_kind<'a>(self, at: c_int) -> &'a [u8] {
         let kind = call!(lua_type(self.0, at));
         let name = call!(lua_typename(self.0, kind));
-        // SAFETY: it is a constant of Lua.
+        // SAFETY: the name is a static string in Lua.
         unsafe { CStr::from_ptr(name) }.to_bytes()
     }
 
@@ -224,29 +224,29 @@ impl Lua {
         call!(lua_toboolean(self.0, at)) != 0
     }
 
-    /// The bytes of a string. A number becomes one on the stack.
+    /// Returns the bytes of a string. A number is converted to a string in place.
     pub fn text<'a>(self, at: c_int) -> &'a [u8] {
         let mut length = 0;
         let start = call!(lua_tolstring(self.0, at, &raw mut length));
         text(start, length)
     }
 
-    /// The length of a string, and about that of a table.
+    /// Returns the length of a string, or of a table as `#` defines it.
     pub fn length(self, at: c_int) -> usize {
         call!(lua_objlen(self.0, at))
     }
 
-    /// Where a table, function or thread stands in the arena: the same on every node.
+    /// Returns the arena offset of a table, function or thread, which is the same on every node.
     pub fn place(self, at: c_int) -> u32 {
         offset_of(self.pointer(at))
     }
 
-    /// Whether a value is what scripts have for their table of globals.
+    /// Returns whether a value is the proxy table for the globals.
     pub fn is_globals(mut self, at: c_int) -> bool {
         std::ptr::eq(call!(lua_topointer(self.0, at)), self.header().globals)
     }
 
-    /// Whether it is what stands for null in JSON: a pointer to nothing.
+    /// Returns whether a value is `cjson.null`, a null light userdata.
     pub fn is_null(self, at: c_int) -> bool {
         self.kind(at) == Kind::Other && self.pointer(at).is_null()
     }
@@ -255,12 +255,12 @@ impl Lua {
         call!(lua_topointer(self.0, at))
     }
 
-    /// `one < other`, as scripts have it.
+    /// Evaluates `one < other` with Lua's semantics.
     pub fn is_less(self, one: c_int, other: c_int) -> bool {
         call!(lua_lessthan(self.0, one, other)) != 0
     }
 
-    // Making values
+    // Pushing values
 
     pub fn push(self, at: c_int) {
         call!(lua_pushvalue(self.0, at));
@@ -274,7 +274,7 @@ impl Lua {
         call!(lua_pushnumber(self.0, number));
     }
 
-    /// Larger ones lose digits, as in Redis.
+    /// Pushes an integer as a double. Large integers lose precision, as in Redis.
     pub fn push_integer(self, number: i64) {
         self.push_number(number as f64);
     }
@@ -295,59 +295,59 @@ impl Lua {
         call!(lua_pushlstring_(self.0, text.as_ptr().cast(), text.len()));
     }
 
-    /// A function with the upper `values` of the stack, which it finds at [`upvalue`].
+    /// Pops `values` values and pushes a closure, which accesses them through [`upvalue`].
     pub fn push_function(self, function: Function, values: c_int) {
         call!(lua_pushcclosure(self.0, as_c(function), values));
     }
 
-    /// A table with room for a list and for other keys.
+    /// Pushes a table with the given capacities for its array part and its hash part.
     pub fn push_table(self, list: usize, others: usize) {
         let size = |count: usize| c_int::try_from(count).unwrap_or(c_int::MAX);
         call!(lua_createtable(self.0, size(list), size(others)));
     }
 
-    // Tables, without their metatables
+    // Raw table access, which bypasses metatables
 
     /// Replaces the key on top of the stack by its value.
     pub fn get(self, table: c_int) {
         call!(lua_rawget_(self.0, table));
     }
 
-    /// Pushes the value of a name.
+    /// Pushes `table[name]`.
     pub fn get_name(self, table: c_int, name: &[u8]) {
         self.push_text(name);
         self.get(if table < 0 && table > REGISTRY { table - 1 } else { table });
     }
 
-    /// Pushes an element of a list.
+    /// Pushes `table[number]`.
     pub fn get_at(self, table: c_int, number: c_int) {
         call!(lua_rawgeti_(self.0, table, number));
     }
 
-    /// Takes a key and its value from the stack, and puts them into a table.
+    /// Pops a key and a value, and stores them in a table.
     pub fn set(self, table: c_int) {
         call!(lua_rawset(self.0, table));
     }
 
-    /// Takes a value from the stack, and puts it into a table under a name.
+    /// Pops a value into `table[name]`.
     pub fn set_name(self, table: c_int, name: &[u8]) {
         self.push_text(name);
         self.insert(-2);
         self.set(if table < 0 && table > REGISTRY { table - 1 } else { table });
     }
 
-    /// Takes a value from the stack, and makes it an element of a list.
+    /// Pops a value into `table[number]`.
     pub fn set_at(self, table: c_int, number: c_int) {
         call!(lua_rawseti_(self.0, table, number));
     }
 
-    /// Replaces the key on top of the stack by the next one and its value. At the end it answers
-    /// false, and the key is gone.
+    /// Pops a key, and pushes the next key and its value. At the end of the table, pushes nothing
+    /// and returns false.
     pub fn next(self, table: c_int) -> bool {
         call!(lua_next(self.0, table)) != 0
     }
 
-    /// Takes a table from the stack, and makes it the metatable of a value.
+    /// Pops a table and sets it as the metatable of a value.
     pub fn set_metatable(self, at: c_int) {
         call!(lua_setmetatable(self.0, at));
     }
@@ -357,7 +357,7 @@ impl Lua {
         call!(lua_getmetatable(self.0, at)) != 0
     }
 
-    /// Pushes the field of a value's metatable, if it has both.
+    /// Pushes a field of a value's metatable, or returns false if there is no such field.
     pub fn push_metafield(self, at: c_int, name: &CStr) -> bool {
         call!(luaL_getmetafield_(self.0, at, name.as_ptr())) != 0
     }
@@ -369,30 +369,32 @@ impl Lua {
 
     // Calls and errors
 
-    /// Calls the function that stands below its `arguments`. -1 results: as many as there are.
+    /// Calls the function below its `arguments` on the stack. If `results` is -1, keeps all
+    /// results.
     pub fn call(self, arguments: c_int, results: c_int) {
         call!(lua_call(self.0, arguments, results));
     }
 
-    /// The same, and an error ends here: true, and it stands on top. `handler` is the place of a
-    /// function that sees it first, or 0.
+    /// Like `call`, in protected mode. On an error, returns true and leaves the error on top of the
+    /// stack. `handler` is the stack index of an error handler, or 0.
     pub fn fails(self, arguments: c_int, results: c_int, handler: c_int) -> bool {
         call!(lua_pcall(self.0, arguments, results, handler)) != 0
     }
 
-    /// Calls the C function at `at` in the place of the one that runs, with the same arguments.
+    /// Calls the C function at `at` in the current stack frame, with the same arguments.
     pub fn become_function(self, at: c_int) -> c_int {
         let function = call!(lua_tocfunction(self.0, at)).expect("a function of Lua's libraries");
         // SAFETY: rules 1 and 2.
         unsafe { function(self.0) }
     }
 
-    /// Compiles a text, whose name is on top of the stack. Replaces that by the function and
-    /// answers true, or by an error and false. Bytecode is parsed as text, and fails. The
-    /// parser alone would ensure that, but released cluster versions count the copy made here.
+    /// Compiles `source`, whose chunk name is on top of the stack. Replaces the name with the
+    /// function and returns true, or with an error and returns false. Bytecode is parsed as text,
+    /// and fails. The parser alone would ensure that, but released cluster versions count the copy
+    /// made here.
     pub fn compile(self, source: &[u8]) -> bool {
         self.charge(source.len());
-        // Lua's strings end with a zero, as those of C.
+        // Lua strings are NUL-terminated.
         let name = self.text(-1).as_ptr().cast::<c_char>();
         let mut source = source;
         if source.first() == Some(&MARK_OF_COMPILED) {
@@ -408,25 +410,25 @@ impl Lua {
         is_compiled
     }
 
-    /// Pushes where a function was called from, as errors have it: `user_script:1: `. Level 1 is
-    /// the function that has called the one that runs.
+    /// Pushes a source position as an error prefix, such as `user_script:1: `. Level 1 is the
+    /// caller of the running function.
     pub fn push_position(self, level: c_int) {
-        // For the words of the error, too: it may be raised where the stack is nearly full.
+        // Reserve space for the error message too, because the stack may be nearly full.
         self.make_room(10);
         call!(luaL_where(self.0, level));
     }
 
-    /// The source and the line of a function that runs, if it is no C function; level 0 is the one
-    /// that asks. `None` when there is none so deep.
+    /// Returns the source position of the function at `level` of the call stack, where 0 is the
+    /// running function. Returns `None` if the stack is not that deep.
     pub fn position<'a>(self, level: c_int) -> Option<Position<'a>> {
-        // SAFETY: a structure of numbers and pointers, which Lua fills.
+        // SAFETY: the structure has only integers and raw pointers, and Lua fills it.
         let mut about: sys::lua_Debug = unsafe { std::mem::zeroed() };
         let about = &raw mut about;
         if call!(lua_getstack(self.0, level, about)) == 0 {
             return None;
         }
         call!(lua_getinfo(self.0, c"Sl".as_ptr(), about));
-        // SAFETY: `getinfo` has filled these, with constants and a string of the function.
+        // SAFETY: `getinfo` has set these to static strings or to a string that the function owns.
         let (what, source, line) = unsafe {
             let about = &*about;
             (CStr::from_ptr(about.what), CStr::from_ptr(about.source), about.currentline)
@@ -439,7 +441,7 @@ impl Lua {
         call!(lua_error(self.0))
     }
 
-    /// Raises an error in these words, with the position of the caller in front.
+    /// Raises an error message, prefixed with the caller's position.
     pub fn fail(self, words: &[u8]) -> ! {
         self.push_position(1);
         self.push_text(words);
@@ -453,18 +455,18 @@ impl Lua {
         unreachable!("it does not return")
     }
 
-    /// The same with the text on top of the stack for the reason.
+    /// Like `refuse_argument`, with the string on top of the stack as the reason.
     pub fn refuse_argument_as_on_top(self, number: c_int) -> ! {
-        // SAFETY: Lua's strings end with a zero, and it stands on the stack until it is copied.
+        // SAFETY: the string is NUL-terminated, and stays on the stack until it is copied.
         self.refuse_argument(number, unsafe { CStr::from_ptr(self.text(-1).as_ptr().cast()) })
     }
 
-    /// Joins the upper values of the stack, strings or numbers.
+    /// Concatenates the top `count` values, which must be strings or numbers.
     pub fn concatenate(self, count: c_int) {
         call!(lua_concat(self.0, count));
     }
 
-    // Arguments: whatever is of another kind is an error
+    // Argument checks, which raise an error on a type mismatch
 
     pub fn check_text<'a>(self, number: c_int) -> &'a [u8] {
         let mut length = 0;
@@ -498,18 +500,18 @@ impl Lua {
 
     // Memory and libraries
 
-    /// Frees what nobody can reach.
+    /// Runs a full garbage collection.
     pub fn collect(self) {
         call!(lua_gc(self.0, sys::LUA_GCCOLLECT, 0));
     }
 
-    /// How many bytes are in use.
+    /// Returns the number of bytes in use.
     pub fn bytes(self) -> usize {
         let count = |what| usize::try_from(call!(lua_gc(self.0, what, 0))).unwrap_or(0);
         (count(sys::LUA_GCCOUNT) << 10) + count(sys::LUA_GCCOUNTB)
     }
 
-    /// Opens those libraries of Lua that do not reach outside.
+    /// Opens the standard libraries that the sandbox builds on: base, table, string and math.
     pub fn open_libraries(self) {
         let open = [sys::luaopen_base, sys::luaopen_table, sys::luaopen_string, sys::luaopen_math];
         for library in open {
@@ -519,18 +521,18 @@ impl Lua {
     }
 }
 
-/// Compiled code begins with it.
+/// The first byte of Lua bytecode.
 const MARK_OF_COMPILED: u8 = 0x1b;
 
-/// Where a function stands.
+/// The source position of a running function.
 pub struct Position<'a> {
     pub is_c: bool,
-    /// As it was named when it was compiled, `@user_script`.
+    /// The chunk name, such as `@user_script`.
     pub source: &'a [u8],
     pub line: c_int,
 }
 
-/// The place of a value that a function was pushed with, from 1.
+/// Returns the pseudo-index of an upvalue, counted from 1.
 pub fn upvalue(number: c_int) -> c_int {
     sys::lua_upvalueindex(number)
 }
@@ -539,13 +541,13 @@ fn text<'a>(start: *const c_char, length: usize) -> &'a [u8] {
     if start.is_null() {
         return &[];
     }
-    // SAFETY: Lua has said so; strings never change and never move. Rule 3.
+    // SAFETY: Lua returned this pointer and length, and its strings never change or move. Rule 3.
     unsafe { std::slice::from_raw_parts(start.cast(), length) }
 }
 
 fn as_c(function: Function) -> sys::lua_CFunction {
-    // SAFETY: a `Lua` is a pointer to a state and nothing else. Only Lua calls the result, with the
-    // thread that it runs on.
+    // SAFETY: `Lua` is a transparent wrapper of the state pointer. Only Lua calls the result, and
+    // passes the running thread.
     unsafe { std::mem::transmute::<Function, sys::lua_CFunction>(function) }
 }
 

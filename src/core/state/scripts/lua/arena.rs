@@ -25,11 +25,11 @@ use super::json::Settings;
 use super::libc::kvorum_lua_take_steps;
 use super::poison;
 
-/// The size and the alignment of an arena. Pages that are never touched cost nothing.
+/// The size and alignment of an arena. Untouched pages use no memory.
 const BYTES: usize = SCRIPT_MEMORY_BYTES_MAX;
 const _: () = assert!(BYTES == 128 << 20, "replaced.h has the same number");
 
-/// So much stays in memory between two scripts.
+/// Bytes that stay resident between scripts.
 const KEPT_BYTES: usize = 1 << 20;
 
 /// Block sizes: multiples of `UNIT` up to `SMALL_MAX`, then four for each doubling.
@@ -38,22 +38,22 @@ const SMALL_MAX: usize = 1024;
 const SMALL_SIZES: usize = SMALL_MAX / UNIT;
 const SIZES: usize = SMALL_SIZES + 1 + 4 * 18;
 
-/// How many bytes are allocated, copied or compared in one step.
+/// Bytes allocated, copied or compared per step.
 pub const BYTES_PER_STEP: usize = 16;
 
-/// What an allocation costs besides.
+/// The fixed cost of an allocation.
 const ALLOCATION_STEPS: usize = 3;
 
-/// What stands at the start of an arena.
+/// Allocator and script state, stored at the start of an arena.
 #[repr(C, align(16))]
 pub struct Header {
-    /// The first byte that was never used, from the start of the arena.
+    /// Offset of the first byte that was never allocated.
     top: usize,
-    /// The first free block of each size, from the start of the arena; 0: there is none.
+    /// Offset of the first free block of each size class, or 0 if there is none.
     free: [u32; SIZES],
-    /// How many steps the script may still take.
+    /// The script's remaining steps.
     pub steps: i64,
-    /// It has taken too many, or wanted too much memory: all that it does fails from now on.
+    /// Whether the script has exceeded its step or memory limit. All further operations fail.
     pub is_over: bool,
     /// Whether the rules of cluster version 3 apply: Lua's own loops count as steps.
     pub counts_loops: bool,
@@ -62,13 +62,14 @@ pub struct Header {
     pub is_hardened: bool,
     /// The state of `math.random`.
     pub random: u64,
-    /// What `next` has answered last, for some tables: see [`Lua::is_next_key`](super::api::Lua).
+    /// Hashes of the last key that `next` returned, for a few tables. See
+    /// [`Lua::is_next_key`](super::api::Lua).
     pub next_keys: [u64; 16],
-    /// What the script has said of JSON.
+    /// The script's `cjson` settings.
     pub json: Settings,
-    /// What stands for the table of globals in scripts.
+    /// The proxy table for the globals.
     pub globals: *const c_void,
-    /// The [`Run`](super::Run) that goes on.
+    /// The current [`Run`](super::Run).
     pub run: *mut c_void,
 }
 
@@ -76,34 +77,35 @@ pub struct Header {
 const _: () = assert!(size_of::<Header>() == 752);
 
 impl Header {
-    /// Counts steps, and the loops of Lua since the last call; a script that has none left is over.
+    /// Charges `steps` plus Lua's loop iterations since the last call. Sets `is_over` if that
+    /// exceeds the limit.
     pub fn charge(&mut self, steps: i64) {
         let loops = kvorum_lua_take_steps() * u64::from(self.counts_loops);
         self.steps = self.steps.saturating_sub(steps).saturating_sub_unsigned(loops);
         self.is_over |= self.steps < 0;
     }
 
-    /// Counts steps that cluster version 2 leaves out.
+    /// Charges steps that cluster version 2 does not count.
     pub fn surcharge(&mut self, steps: usize) {
         if self.counts_loops {
             self.charge(i64::try_from(steps).unwrap_or(i64::MAX / 2));
         }
     }
 
-    /// Counts what is done with `bytes`.
+    /// Charges the steps for processing `bytes`.
     pub fn charge_bytes(&mut self, bytes: usize) {
         self.charge(i64::try_from(bytes / BYTES_PER_STEP).unwrap_or(i64::MAX / 2));
     }
 }
 
-/// The number of the smallest block size that holds `bytes`, and that size.
+/// Returns the index and size of the smallest size class that holds `bytes`.
 fn size_of_block(bytes: usize) -> (usize, usize) {
     if bytes <= SMALL_MAX {
         let units = bytes.div_ceil(UNIT);
         return (units, units * UNIT);
     }
     let last = bytes - 1;
-    // The upper three bits say which of the four sizes between two powers of 2 is meant.
+    // The top three bits select one of the four classes between two powers of 2.
     let shift = last.ilog2() as usize - 2;
     let quarters = (last >> shift) + 1;
     let first_shift = SMALL_MAX.ilog2() as usize - 2;
@@ -112,12 +114,12 @@ fn size_of_block(bytes: usize) -> (usize, usize) {
 
 /// A mapped arena.
 pub struct Arena {
-    /// Invariant: `BYTES` mapped bytes at a multiple of `BYTES`, which nobody else has; a `Header`
-    /// stands at their start.
+    /// Invariant: points to an exclusively owned mapping of `BYTES` bytes, aligned to `BYTES`, that
+    /// starts with a `Header`.
     base: NonNull<u8>,
 }
 
-// SAFETY: an arena is memory of its own, and bound to no thread.
+// SAFETY: an arena owns its memory and is not tied to a thread.
 unsafe impl Send for Arena {}
 
 impl Arena {
@@ -159,24 +161,24 @@ impl Arena {
         };
     }
 
-    /// What [`allocate`] is to be given.
+    /// Returns the base address, which is the first argument of [`allocate`].
     pub fn as_ptr(&self) -> *mut c_void {
         self.base.as_ptr().cast()
     }
 
-    /// What the allocator and its interpreter have in common.
+    /// Returns the state that the allocator shares with the interpreter.
     pub fn header(&mut self) -> &mut Header {
-        // SAFETY: it stands there (invariant of `base`). Lua does not run while somebody has the
-        // arena, so nobody else reads or writes it.
+        // SAFETY: the mapping starts with a header (invariant of `base`). Lua does not run while
+        // the arena is borrowed, so the access is exclusive.
         unsafe { self.base.cast().as_mut() }
     }
 
-    /// Up to where it is in use.
+    /// Returns the length of the used part.
     pub fn used_bytes(&mut self) -> usize {
         self.header().top
     }
 
-    /// A copy of all that is in use.
+    /// Returns a copy of the used part.
     pub fn image(&mut self) -> Box<[u8]> {
         let used = self.header().top;
         poison::lift(self.as_ptr(), used);
@@ -186,13 +188,13 @@ impl Arena {
         image
     }
 
-    /// Makes the arena what it was when `image` was taken from it.
+    /// Restores the arena from an image that was taken from it.
     pub fn restore(&mut self, image: &[u8]) {
         let used = self.header().top;
         assert!(image.len() >= size_of::<Header>() && image.len() <= BYTES);
         if used > KEPT_BYTES {
-            // SAFETY: the range is within the mapping, and page-aligned. Nothing in it is in use:
-            // an image is smaller than what is kept, or copied below.
+            // SAFETY: the range is page-aligned and within the mapping. Its contents are not
+            // needed: any part of the image that overlaps it is copied below.
             let _ = unsafe {
                 let behind = self.base.as_ptr().add(KEPT_BYTES).cast();
                 madvise(behind, BYTES - KEPT_BYTES, Advice::LinuxDontNeed)
@@ -208,7 +210,7 @@ impl Arena {
 impl Drop for Arena {
     fn drop(&mut self) {
         poison::lift(self.as_ptr(), self.used_bytes());
-        // SAFETY: nobody else has the mapping (invariant of `base`).
+        // SAFETY: the arena owns the mapping (invariant of `base`).
         let _ = unsafe { munmap(self.as_ptr(), BYTES) };
     }
 }
@@ -222,7 +224,7 @@ pub fn are_in_one_arena(one: *const c_void, other: *const c_void) -> bool {
     one.addr() / BYTES == other.addr() / BYTES
 }
 
-/// The header of the arena that an address is in.
+/// Returns the header of the arena that contains an address.
 ///
 /// # Safety
 /// `inside` must point into an arena, and no other reference to its header may be in use.
@@ -232,18 +234,18 @@ pub unsafe fn header_of<'a, T>(inside: *const T) -> &'a mut Header {
     unsafe { &mut *header }
 }
 
-/// The allocator that Lua is given (`lua_Alloc`). When it fails, the script is aborted.
+/// Lua's allocator (`lua_Alloc`). A failed allocation aborts the script.
 ///
 /// # Safety
-/// `arena` is what [`Arena::as_ptr`] has answered, and `block` null or a block of `old` bytes from
-/// here.
+/// `arena` must come from [`Arena::as_ptr`], and `block` must be null or a block of `old` bytes
+/// from this allocator.
 pub unsafe extern "C" fn allocate(
     arena: *mut c_void,
     block: *mut c_void,
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    // SAFETY: the arena is its own first address.
+    // SAFETY: `arena` is the base address of an arena.
     let header = unsafe { header_of(arena) };
     let old = if block.is_null() { 0 } else { old };
     if new > BYTES {
@@ -287,7 +289,7 @@ fn take(
     let first = header.free[number] as usize;
     if first > 0 {
         let block = arena.wrapping_byte_add(first);
-        // SAFETY: a free block begins with the place of the next one.
+        // SAFETY: a free block starts with the offset of the next free block.
         header.free[number] = unsafe { block.cast::<u32>().read() };
         return Some(block);
     }
@@ -299,7 +301,7 @@ fn take(
     Some(arena.wrapping_byte_add(header.top - bytes))
 }
 
-/// `strcoll`, `memcmp` and the like say so.
+/// Compares two bytes with the result convention of `strcoll` and `memcmp`.
 pub fn order(one: u8, other: u8) -> c_int {
     c_int::from(one) - c_int::from(other)
 }

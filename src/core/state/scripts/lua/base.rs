@@ -1,4 +1,4 @@
-//! The basic functions, where scripts have others than Lua, and the table of globals.
+//! Replacements for Lua's base functions, and protection of the globals.
 
 use std::ffi::c_int;
 
@@ -6,10 +6,10 @@ use super::api::{Function, GLOBALS, Kind, LOOK_EVERY, Lua, REGISTRY, upvalue};
 use super::built::Built;
 use super::{BYTES_PER_STEP, GLOBALS_PLACE};
 
-/// What a script must not have: it reaches outside, or shows what differs between nodes.
+/// Functions removed because they escape the sandbox or expose differences between nodes.
 const REMOVED: &[&[u8]] = &[b"dofile", b"loadfile", b"print", b"getfenv", b"setfenv", b"newproxy"];
 
-/// Scripts cannot add to them.
+/// Library tables that scripts cannot extend.
 const LIBRARIES: &[&[u8]] = &[
     b"string",
     b"table",
@@ -35,7 +35,7 @@ const FUNCTIONS: &[(&[u8], Function)] = &[
     (b"tostring", tostring),
 ];
 
-/// Puts functions into the table on top of the stack.
+/// Adds functions to the table on top of the stack.
 pub fn put_functions(lua: Lua, functions: &[(&[u8], Function)]) {
     for (name, function) in functions {
         lua.push_function(*function, 0);
@@ -43,8 +43,8 @@ pub fn put_functions(lua: Lua, functions: &[(&[u8], Function)]) {
     }
 }
 
-/// For functions of Lua whose time grows with their first argument: they are called through
-/// `counted`, which has them as its first value.
+/// Wraps Lua functions whose running time grows with their first argument in `counted`, which holds
+/// the original as its upvalue.
 pub fn count_by_length(lua: Lua, names: &[&[u8]]) {
     for name in names {
         lua.get_name(-1, name);
@@ -65,7 +65,7 @@ extern "C-unwind" fn counted(lua: Lua) -> c_int {
     lua.become_function(upvalue(1))
 }
 
-/// A new thread may run so many instructions before its steps are counted.
+/// Charges each new coroutine for the instructions that it can run before its first step check.
 pub fn open_coroutines(lua: Lua) {
     lua.get_name(GLOBALS, b"coroutine");
     for name in [&b"create"[..], b"wrap"] {
@@ -81,7 +81,7 @@ extern "C-unwind" fn begin_thread(lua: Lua) -> c_int {
     lua.become_function(upvalue(1))
 }
 
-/// Puts the basic functions into the table of globals.
+/// Installs the base functions in the globals.
 pub fn open(lua: Lua) {
     lua.push(GLOBALS);
     for name in REMOVED {
@@ -96,8 +96,8 @@ pub fn open(lua: Lua) {
     lua.pop(1);
 }
 
-/// Gives scripts an empty table of globals in the place of the real one. They read through it, and
-/// cannot write: a global that one forgot to make local is an error, as in Redis.
+/// Replaces the globals with an empty, read-only proxy table. Assigning to a global is then an
+/// error, as in Redis.
 pub fn seal(lua: Lua) {
     lua.push(GLOBALS);
     lua.push_table(0, 1);
@@ -119,7 +119,7 @@ pub fn seal(lua: Lua) {
     lua.set_at(REGISTRY, GLOBALS_PLACE);
 }
 
-/// Pushes an empty table through which the one on top of the stack is read, and never written.
+/// Pushes an empty, read-only proxy for the table on top of the stack.
 fn push_read_only(lua: Lua) {
     lua.push_table(0, 0);
     lua.push_table(0, 2);
@@ -130,7 +130,7 @@ fn push_read_only(lua: Lua) {
     lua.set_metatable(-2);
 }
 
-/// What the table on top of the stack does not have is an error.
+/// Makes reading or assigning a missing key an error for the table on top of the stack.
 pub fn refuse_others(lua: Lua) {
     lua.push_table(0, 2);
     lua.push_function(refuse_unknown, 0);
@@ -183,7 +183,8 @@ pub fn check_is_writable(lua: Lua) {
     }
 }
 
-/// The same for `rawset` and `setmetatable`, which protect the globals under every cluster version.
+/// Like `check_is_writable`, for `rawset` and `setmetatable`, which protect the globals under every
+/// cluster version.
 fn check_is_open(lua: Lua) {
     if lua.is_globals(1) {
         refuse_raw_change(lua);
@@ -196,7 +197,7 @@ fn refuse_raw_change(lua: Lua) -> ! {
     lua.raise()
 }
 
-/// Puts the real table of globals in the place of the first argument, if it is the other.
+/// Replaces the first argument with the real globals table if it is the proxy.
 fn see_through(lua: Lua) {
     if lua.is_globals(1) {
         lua.get_at(REGISTRY, GLOBALS_PLACE);
@@ -208,8 +209,8 @@ extern "C-unwind" fn next(lua: Lua) -> c_int {
     lua.check_table(1);
     lua.set_top(2);
     see_through(lua);
-    // Whoever goes on from one key to the next passes over the table once. Whoever begins, or jumps
-    // into it, may pass over as many empty places each time.
+    // A sequential traversal scans the table once in total. A call that starts or jumps may scan
+    // all empty slots, so it is charged for the table's capacity.
     if lua.kind(2) == Kind::Nil || !lua.is_next_key() {
         lua.surcharge(lua.places(1) / 8);
         lua.charge(lua.places(1) / 8);
@@ -263,7 +264,7 @@ extern "C-unwind" fn setmetatable(lua: Lua) -> c_int {
     1
 }
 
-/// No address is shown: it would be the same on every node, but of no use either.
+/// Prints arena offsets instead of addresses, so that the result is the same on every node.
 extern "C-unwind" fn tostring(lua: Lua) -> c_int {
     lua.check_any(1);
     if lua.push_metafield(1, c"__tostring") {
@@ -296,10 +297,10 @@ fn write_hexadecimal(mut number: u32, digits: &mut [u8]) {
     }
 }
 
-/// As in Redis: who catches the error of a command gets its text.
+/// Returns a command's error as a string rather than a table, as in Redis.
 extern "C-unwind" fn pcall(lua: Lua) -> c_int {
     lua.check_any(1);
-    // Its place is taken before the results fill the stack.
+    // Push the status before the results fill the stack.
     lua.push_boolean(true);
     lua.insert(1);
     let built = lua.run(|run| run.text.len());
@@ -321,8 +322,8 @@ extern "C-unwind" fn pcall(lua: Lua) -> c_int {
     2
 }
 
-/// What a script can say of the collector has no effect, but for `collect` and `count`: it would
-/// make it slow.
+/// Supports `collect`, `step` and `count`. Tuning options are ignored, because they could make the
+/// collector slow.
 extern "C-unwind" fn collectgarbage(lua: Lua) -> c_int {
     let what: &[u8] = if lua.top() == 0 { b"collect" } else { lua.check_text(1) };
     match what {
@@ -358,7 +359,7 @@ extern "C-unwind" fn loadstring(lua: Lua) -> c_int {
     compile(lua, source, name)
 }
 
-/// Answers a function, or nil and why there is none.
+/// Returns the compiled function to Lua, or nil and an error message.
 fn compile(lua: Lua, source: &[u8], name: &[u8]) -> c_int {
     lua.push_text(name);
     if lua.compile(source) {
@@ -393,8 +394,7 @@ extern "C-unwind" fn load(lua: Lua) -> c_int {
     compile(lua, lua.text(-1), name)
 }
 
-/// Looks at an error before it is thrown, and notes where: it becomes a table with `err`, `source`
-/// and `line`.
+/// The error handler. Converts an error to a table with `err`, `source` and `line`.
 pub extern "C-unwind" fn explain(lua: Lua) -> c_int {
     if lua.kind(1) != Kind::Table {
         lua.push_function(tostring, 0);
@@ -407,7 +407,7 @@ pub extern "C-unwind" fn explain(lua: Lua) -> c_int {
         lua.insert(1);
         lua.set_name(1, b"err");
     }
-    // A C function stands nowhere: who has called it does.
+    // A C function has no source position, so use its caller's.
     let position = lua.position(1).filter(|position| !position.is_c).or_else(|| lua.position(2));
     if let Some(position) = position {
         lua.push_text(position.source);

@@ -1,4 +1,4 @@
-//! The library `bit`: numbers as 32 bits.
+//! The `bit` library: bitwise operations on 32-bit integers.
 
 use std::ffi::c_int;
 
@@ -20,15 +20,15 @@ const FUNCTIONS: &[(&[u8], Function)] = &[
     (b"tohex", tohex),
 ];
 
-/// Puts it among the globals.
+/// Registers the library as a global.
 pub fn open(lua: Lua) {
     lua.push_table(0, FUNCTIONS.len());
     put_functions(lua, FUNCTIONS);
     lua.set_name(GLOBALS, b"bit");
 }
 
-/// The lower 32 bits of an argument. Added to this number, the last of them has the value 1, and
-/// what is behind it is rounded.
+/// Returns the low 32 bits of an argument. Adding 2^52 + 2^51 rounds it to an integer in the low
+/// bits of the mantissa.
 #[expect(clippy::cast_possible_truncation, reason = "the lower half is meant")]
 fn bits(lua: Lua, number: c_int) -> u32 {
     const ROUNDS_TO_ONE: f64 = 6_755_399_441_055_744.0;
@@ -93,7 +93,7 @@ extern "C-unwind" fn bswap(lua: Lua) -> c_int {
     answer(lua, bits(lua, 1).swap_bytes())
 }
 
-/// The last digits in hexadecimal; a negative number of them is for capital letters.
+/// Formats the low digits in hexadecimal. A negative digit count selects upper case.
 extern "C-unwind" fn tohex(lua: Lua) -> c_int {
     let number = bits(lua, 1);
     let count = if lua.kind(2) == Kind::None { 8 } else { bits(lua, 2).cast_signed() };

@@ -1,10 +1,10 @@
-//! Texts that are put together piece by piece.
+//! A string builder that needs no destructor.
 
 use super::BYTES_PER_STEP;
 use super::api::Lua;
 
-/// A text that grows at the end of [`Run::text`](super::Run), also while functions of the script
-/// are called in between, which may put texts of their own together.
+/// A string under construction at the end of [`Run::text`](super::Run). Script functions may run
+/// between two appends, and build their own strings after it.
 pub struct Built {
     start: usize,
     end: usize,
@@ -21,11 +21,11 @@ impl Built {
         self.write(lua, text.len(), |out| out.extend_from_slice(text));
     }
 
-    /// Lets `write` append at most `bytes`.
+    /// Calls `write`, which may append at most `bytes`.
     pub fn write(&mut self, lua: Lua, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
         lua.check_buffer(self.end.saturating_add(bytes));
         self.end = lua.run(|run| {
-            // What was left behind by a function that has failed.
+            // Discard any partial string from a function that raised an error.
             run.text.truncate(self.end);
             write(&mut run.text);
             run.text.len()
@@ -36,7 +36,7 @@ impl Built {
         self.end - self.start
     }
 
-    /// Pushes the text, and forgets it.
+    /// Pushes the string and removes it from the buffer.
     pub fn push(self, lua: Lua) {
         lua.push_built(self.start, self.end);
     }

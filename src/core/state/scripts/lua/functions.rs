@@ -1,5 +1,5 @@
-//! Libraries of functions. The code of a library runs each time before one of its functions does,
-//! or rather its image is taken from where that has been done; so nothing lasts from call to call.
+//! Function libraries. Before each call, the library's code runs again or its cached image is
+//! restored, so no state persists between calls.
 
 use std::ffi::c_int;
 
@@ -12,8 +12,8 @@ use super::{FUNCTIONS_PLACE, GLOBALS_PLACE, LOADING_PLACE};
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// Puts what a library finds while it is loaded into the registry: little more than a way to name
-/// its functions.
+/// Stores the globals that a library sees while it loads in the registry. They have little more
+/// than `redis.register_function`.
 pub fn open(lua: Lua) {
     lua.push_table(0, 1);
     lua.push_table(0, 8);
@@ -33,8 +33,8 @@ pub fn open(lua: Lua) {
     lua.set_at(REGISTRY, LOADING_PLACE);
 }
 
-/// Runs the code of a library, which stands on top of the stack. True: an error has taken its
-/// place.
+/// Runs the library code on top of the stack. Returns true if it failed, and leaves the error
+/// there.
 pub fn load(lua: Lua) -> bool {
     lua.push_table(0, 0);
     lua.set_at(REGISTRY, FUNCTIONS_PLACE);
@@ -44,7 +44,7 @@ pub fn load(lua: Lua) -> bool {
     has_failed
 }
 
-/// Lets scripts find their globals in another table of the registry.
+/// Points the proxy for the globals at another table in the registry.
 fn see(lua: Lua, place: c_int) {
     lua.push(GLOBALS);
     lua.push_metatable(-1);
@@ -53,7 +53,7 @@ fn see(lua: Lua, place: c_int) {
     lua.pop(2);
 }
 
-/// Pushes the function of this name.
+/// Pushes the registered function `name`.
 pub fn push(lua: Lua, name: &[u8]) {
     lua.get_at(REGISTRY, FUNCTIONS_PLACE);
     lua.get_name(-1, name);
@@ -76,7 +76,7 @@ extern "C-unwind" fn register(lua: Lua) -> c_int {
         1 => read_arguments(lua),
         2 => {
             if !matches!(lua.kind(1), Kind::String | Kind::Number) {
-                // Redis looks at the second one first.
+                // Redis checks the second argument first.
                 check_callback(
                     lua,
                     b"second argument to redis.register_function must be a function",

@@ -1,4 +1,4 @@
-//! The library `cjson`.
+//! The `cjson` library.
 
 use std::ffi::c_int;
 
@@ -21,7 +21,7 @@ const FUNCTIONS: &[(&[u8], Function)] = &[
     (b"decode_invalid_numbers", decode_invalid_numbers),
 ];
 
-/// Puts it among the globals.
+/// Registers the library as a global.
 pub fn open(lua: Lua) {
     lua.push_table(0, FUNCTIONS.len() + 4);
     put_functions(lua, FUNCTIONS);
@@ -37,20 +37,20 @@ pub fn open(lua: Lua) {
     lua.set_name(GLOBALS, b"cjson");
 }
 
-/// What scripts may change, for as long as they run.
+/// The `cjson` settings. A change lasts until the script ends.
 #[derive(Clone, Copy)]
 pub struct Settings {
-    /// A list with many gaps becomes an object, and is no error.
+    /// Whether an excessively sparse array is encoded as an object instead of raising an error.
     converts_sparse: bool,
-    /// It has that many when there are so many places for each element, and more than
-    /// `sparse_safe`.
+    /// An array is excessively sparse if its highest index exceeds both `sparse_safe` and this
+    /// multiple of its element count.
     sparse_ratio: i32,
     sparse_safe: i32,
     encode_depth: i32,
     decode_depth: i32,
     precision: i32,
     keeps_buffer: bool,
-    /// What becomes of numbers that JSON does not have.
+    /// How NaN and infinity are encoded.
     odd_numbers: OddNumbers,
     takes_odd_numbers: bool,
 }
@@ -81,11 +81,11 @@ impl Default for Settings {
 /// An upper bound for the length of a printed number.
 const NUMBER_BYTES_MAX: usize = 32;
 
-/// However deep a script wants to go, the stack of the node ends somewhere.
+/// Caps the depth settings, to prevent a native stack overflow.
 const DEPTH_MAX: i32 = 1000;
 
 extern "C-unwind" fn new(lua: Lua) -> c_int {
-    // Settings end with the script, so there is no need for others.
+    // Settings last for one script only, so a separate instance is not needed.
     lua.push(upvalue(1));
     1
 }
@@ -104,7 +104,7 @@ extern "C-unwind" fn encode(lua: Lua) -> c_int {
     1
 }
 
-/// Appends the value on top of the stack, which stays there.
+/// Encodes the value on top of the stack without popping it.
 fn put(mut lua: Lua, built: &mut Built, depth: i32) {
     lua.surcharge(4);
     lua.charge(2);
@@ -150,7 +150,7 @@ fn refuse_value(lua: Lua, why: &[u8]) -> ! {
     lua.raise()
 }
 
-/// The highest key of the table on top of the stack, if all are whole numbers from 1 on.
+/// Returns the highest key of the table on top of the stack, if all keys are positive integers.
 #[expect(clippy::cast_possible_truncation, reason = "it is compared before")]
 fn length_of_list(lua: Lua, settings: &Settings) -> Option<i32> {
     let (mut highest, mut count) = (0.0, 0.0);
@@ -370,9 +370,9 @@ fn push_list(lua: Lua, reader: &mut Reader<'_>, depth: i32) {
     }
 }
 
-// Settings: each function changes one, if it has an argument, and answers it.
+// Settings: each function sets one if given an argument, and returns the current value.
 
-/// An argument from 1 (or 0) to `most`, or what was there before.
+/// Returns an integer argument within `least..=most`, or `before` if the argument is absent.
 fn number_setting(lua: Lua, at: c_int, before: i32, (least, most): (i32, i32)) -> i32 {
     if matches!(lua.kind(at), Kind::None | Kind::Nil) {
         return before;
@@ -427,7 +427,7 @@ extern "C-unwind" fn encode_sparse_array(mut lua: Lua) -> c_int {
     3
 }
 
-/// Changes one number, and answers it.
+/// Updates a numeric setting and returns it to Lua.
 fn change_number(mut lua: Lua, most: i32, setting: impl Fn(&mut Settings) -> &mut i32) -> c_int {
     check_count(lua, 1);
     let before = *setting(&mut lua.header().json);

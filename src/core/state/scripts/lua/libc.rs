@@ -52,18 +52,18 @@ extern "C-unwind" fn kvorum_lua_check_steps(lua: Lua) {
     lua.charge(0);
 }
 
-/// Compares two strings up to a zero, by their bytes: no locale has a say.
+/// Compares two strings bytewise up to a NUL, regardless of the locale.
 ///
 /// # Safety
-/// Both are strings of Lua, which end with a zero and stand in its arena.
+/// Both must be Lua strings, which are NUL-terminated and in the arena.
 // SAFETY: no other symbol has this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn kvorum_lua_strcoll(one: *const c_char, other: *const c_char) -> c_int {
     let (one, other) = (one.cast::<u8>(), other.cast::<u8>());
-    // SAFETY: the caller holds no reference into the arena: it is Lua.
+    // SAFETY: the caller is Lua, which holds no Rust reference into the arena.
     let header = unsafe { header_of(one) };
     if header.is_over {
-        // Behind equal parts Lua would go on.
+        // Report a difference, because Lua would continue after an equal segment.
         return 1;
     }
     let mut at = 0;
@@ -80,23 +80,23 @@ unsafe extern "C" fn kvorum_lua_strcoll(one: *const c_char, other: *const c_char
     difference
 }
 
-/// What it costs to read a number that is not a short integer, beside its digits.
+/// The fixed cost of parsing a number that is not a short integer.
 const READ_STEPS: usize = 64;
 
-/// Reads a number, as C does.
+/// Parses a number, like `strtod`.
 ///
 /// # Safety
-/// As of C's. `text` stands in the arena.
+/// The requirements of `strtod` apply, and `text` must be in the arena.
 // SAFETY: no other symbol has this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn kvorum_lua_strtod(text: *const c_char, end: *mut *mut c_char) -> f64 {
-    // SAFETY: as the caller says.
+    // SAFETY: the caller guarantees that `text` is NUL-terminated.
     if let Some((number, length)) = unsafe { short_integer(text.cast()) } {
-        // SAFETY: the text has so many digits. They are too few to count as a step.
+        // SAFETY: the string has `length` digits. They are too few to count as a step.
         unsafe { *end = text.add(length).cast_mut() };
         return number;
     }
-    // SAFETY: as the caller says, which holds no reference into the arena.
+    // SAFETY: guaranteed by the caller, which holds no reference into the arena.
     unsafe {
         let header = header_of(text);
         header.surcharge(READ_STEPS + CStr::from_ptr(text).count_bytes() / 4);
@@ -110,11 +110,11 @@ unsafe extern "C" fn kvorum_lua_strtod(text: *const c_char, end: *mut *mut c_cha
     }
 }
 
-/// The number and the length of a text that is nothing but a few digits, as most are. C takes ten
-/// times as long for them.
+/// Returns the value and length of a string of only a few digits. This common case is ten times
+/// faster here than in `strtod`.
 ///
 /// # Safety
-/// `text` ends with a zero.
+/// `text` must be NUL-terminated.
 unsafe fn short_integer(text: *const u8) -> Option<(f64, usize)> {
     const { assert!((f64::DIGITS as usize) < BYTES_PER_STEP) };
     let mut number = 0_u64;
@@ -129,31 +129,31 @@ unsafe fn short_integer(text: *const u8) -> Option<(f64, usize)> {
     None
 }
 
-/// What it costs to print a number: some, and more for each digit.
+/// Returns the steps for formatting a number with `length` digits.
 pub fn print_steps(length: usize) -> usize {
     40 + 2 * length
 }
 
-/// Counts what Lua has printed, and answers how long that is.
+/// Charges for a number that Lua has formatted, and returns `length`.
 ///
 /// # Safety
-/// `lua` stands in its arena.
+/// `lua` must point into its arena.
 // SAFETY: no other symbol has this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn kvorum_lua_printed(lua: *const c_void, length: c_int) -> c_int {
     let steps = i64::try_from(print_steps(usize::try_from(length).unwrap_or(0)));
-    // SAFETY: as the caller says, which holds no reference into the arena: it is Lua.
+    // SAFETY: guaranteed by the caller, Lua, which holds no reference into the arena.
     let header = unsafe { header_of(lua) };
     header.charge(steps.expect("a few"));
-    // Hundreds of digits take longer each.
+    // Very long numbers cost more per digit.
     header.surcharge(usize::try_from(length - 32).unwrap_or(0));
     length
 }
 
-/// Compares bytes, as C does. Lua looks for a string among all of the same hash with it.
+/// Compares bytes, like `memcmp`. Lua uses it to search a hash bucket when it interns a string.
 ///
 /// # Safety
-/// As of C's. `other` stands in the arena.
+/// The requirements of `memcmp` apply, and `other` must be in the arena.
 // SAFETY: no other symbol has this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn kvorum_lua_memcmp(
@@ -161,7 +161,7 @@ unsafe extern "C" fn kvorum_lua_memcmp(
     other: *const c_void,
     bytes: usize,
 ) -> c_int {
-    // SAFETY: as the caller says, which holds no reference into the arena.
+    // SAFETY: guaranteed by the caller, which holds no reference into the arena.
     unsafe {
         let header = header_of(other);
         header.charge_bytes(BYTES_PER_STEP + bytes);

@@ -1,12 +1,12 @@
-//! The interpreter: Lua 5.1, each time as if it had just begun.
+//! The Lua 5.1 interpreter, reset to the same state before every script.
 //!
-//! [`Machine::new`] opens the libraries, and keeps an image of the memory that they take. Every
-//! script begins with that image: it finds nothing of those before it, and on every node it finds
-//! the same ([`arena`] says why). So how a script ends follows from its source, its arguments and
-//! the state alone.
+//! [`Machine::new`] opens the libraries and saves an image of the interpreter's memory. Every
+//! script starts from that image, so it sees nothing of earlier scripts, and sees the same memory
+//! on every node (see [`arena`]). A script's result therefore depends only on its source, its
+//! arguments and the state.
 //!
-//! Only this folder has unsafe code. [`api`] has the rules for the functions that Lua calls; they
-//! stand by libraries in the other files.
+//! All unsafe scripting code is in this folder. [`api`] states the rules for functions that Lua
+//! calls. The other files implement those functions, grouped by library.
 
 mod api;
 mod arena;
@@ -37,85 +37,85 @@ use api::{GLOBALS, Lua, REGISTRY};
 use arena::{Arena, BYTES_PER_STEP};
 pub use values::put_error;
 
-/// Buffers of the functions that Lua calls, kept from script to script.
+/// Buffers for the library functions, reused across scripts.
 #[derive(Default)]
 struct Room {
     /// The arguments of a command.
     args: Args,
-    /// Its reply.
+    /// The command's reply.
     reply: Vec<u8>,
-    /// Texts that are put together; each function has a part of its own at the end.
+    /// A stack of strings under construction. Each function appends its own at the end.
     text: Vec<u8>,
 }
 
-/// A script on its way.
+/// The context of a running script.
 pub struct Run<'a, 'k> {
     keys: Option<ScriptKeys<'k>>,
-    /// What commands have done beyond their arguments and replies, in bytes.
+    /// Work done by commands beyond their arguments and replies, in bytes.
     effort: &'a Cell<usize>,
     script: &'a Script<'a>,
-    /// The source without its first line, if that says how to run it.
+    /// The source without its shebang.
     source: &'a [u8],
     args: Args,
     reply: Vec<u8>,
     text: Vec<u8>,
-    /// `redis.setresp(3)`.
+    /// Set by `redis.setresp(3)`.
     is_resp3: bool,
-    /// How deep the value is that is being written.
+    /// Nesting depth of the reply being encoded.
     depth: u32,
-    /// What a library has registered.
+    /// The functions that a library has registered.
     functions: Vec<Function>,
-    /// The length of their names and descriptions.
+    /// Total length of their names and descriptions.
     function_bytes: usize,
     out: &'a mut Vec<u8>,
 }
 
-/// What differs between two runs of a script on the same state.
+/// The inputs of a run other than the script and the state.
 pub struct Start {
     /// The cluster version in force.
     pub cluster_version: u16,
-    /// How many steps it may take.
+    /// The step budget.
     pub steps: i64,
-    /// Where `math.random` begins.
+    /// The seed of `math.random`.
     pub random: u64,
 }
 
-/// How a script has ended.
+/// The outcome of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// Its reply is written; that may be an error.
+    /// The script produced a reply, which may be an error.
     Answered,
-    /// Its source is no Lua, as the reply says.
+    /// The source did not compile. The reply has the error.
     NotCompiled,
-    /// It wanted more than it may have: what it did must not count.
+    /// The script exceeded a limit, and its writes must be discarded.
     Over,
 }
 
-/// An interpreter, and its memory as it is before a script.
+/// An interpreter and the memory image that each script starts from.
 pub struct Machine {
     arena: Arena,
     /// The cluster version that `lua` and the images were made for.
     cluster_version: u16,
     lua: Lua,
     image: Box<[u8]>,
-    /// Scripts that ran lately, the last one first.
+    /// Cache of compiled scripts, most recently used first.
     compiled: Vec<Compiled>,
     room: Room,
-    /// What the library that was compiled last has registered.
+    /// The functions registered by the last compiled library.
     pub functions: Vec<Function>,
 }
 
-/// The memory of an interpreter that has just compiled a script: whoever begins with it need not
-/// compile it again, and finds the same.
+/// A memory image taken right after compiling a script. Restoring it is equivalent to compiling the
+/// script again.
 struct Compiled {
     /// The name of a script, or the code of a library.
     key: Box<[u8]>,
     image: Box<[u8]>,
-    /// How many steps that has taken.
+    /// The steps that compilation took.
     steps: i64,
 }
 
-/// How many are kept, and how large each may be.
+/// Maximum number of cached images, and maximum size of each.
 const COMPILED_MAX: usize = 64;
 const COMPILED_BYTES_MAX: usize = 256 << 10;
 
@@ -138,8 +138,8 @@ impl Machine {
         })
     }
 
-    /// Runs a script, and appends its reply. Answers how it has ended, and how many steps are left.
-    /// Without keys it is only compiled.
+    /// Runs a script and appends its reply. Returns the outcome and the remaining steps. Without
+    /// `keys`, only compiles the script.
     pub fn run(
         &mut self,
         script: &Script<'_>,
@@ -195,7 +195,7 @@ impl Machine {
         (ended, self.arena.header().steps.max(0))
     }
 
-    /// Brings the memory to where the script is compiled, or writes why it cannot be.
+    /// Compiles the script or restores its cached image. Writes an error reply on failure.
     fn compile(&mut self, run: &mut Run<'_, '_>, steps: i64) -> Ended {
         let Script { name, is_function, .. } = *run.script;
         let key = if is_function { run.source } else { name.as_bytes() };
@@ -224,7 +224,7 @@ impl Machine {
         ended
     }
 
-    /// Calls a function that answers nothing, or fails with `failed`.
+    /// Calls `function` in protected mode. Returns `failed` if it raises an error.
     fn call(&mut self, function: api::Function, failed: Ended) -> Ended {
         let status = self.lua.protect(function);
         let header = self.arena.header();
@@ -249,23 +249,22 @@ fn create(arena: &mut Arena, cluster_version: u16) -> Lua {
     lua
 }
 
-/// A buffer that was larger gives the rest back.
+/// Buffers shrink to this capacity after each script.
 const ROOM_KEPT_BYTES: usize = 64 << 10;
 
-/// The globals of a script are an empty table. What it reads comes from another one, which the
-/// registry has here.
+/// Registry index of the real globals table. Scripts read it through an empty proxy table.
 const GLOBALS_PLACE: c_int = 1;
 
-/// And here the script.
+/// Registry index of the compiled script.
 const SCRIPT_PLACE: c_int = 2;
 
-/// And here what libraries find in the place of the globals while they are loaded, and the
-/// functions of the one that was.
+/// Registry indexes of the globals that a library sees while it loads, and of the functions that it
+/// registered.
 const LOADING_PLACE: c_int = 3;
 const FUNCTIONS_PLACE: c_int = 4;
 
-/// Opens all libraries, and leaves nothing on the stack. All members of a cluster must find the
-/// same memory behind it: whatever changes here belongs to a new cluster version.
+/// Opens all libraries and leaves nothing on the stack. The resulting memory must be identical on
+/// all members, so any change here needs a new cluster version.
 extern "C-unwind" fn open(mut lua: Lua) -> c_int {
     lua.set_top(0);
     lua.open_libraries();
@@ -293,8 +292,7 @@ extern "C-unwind" fn open(mut lua: Lua) -> c_int {
     0
 }
 
-/// Compiles the script that goes on, and puts it into the registry; or writes why it cannot, and
-/// fails.
+/// Compiles the current script into the registry, or writes an error reply and raises an error.
 extern "C-unwind" fn prepare(mut lua: Lua) -> c_int {
     lua.set_top(0);
     let (script, source) = lua.script();
@@ -319,7 +317,7 @@ extern "C-unwind" fn prepare(mut lua: Lua) -> c_int {
     0
 }
 
-/// Writes an error reply for the error on top of the stack, and raises that.
+/// Writes an error reply for the error on top of the stack, then raises that error.
 fn refuse(lua: Lua, words: &[u8]) -> ! {
     let why = if lua.kind(-1) == api::Kind::String { lua.text(-1) } else { b"unknown error" };
     lua.run(|run| values::put_error(run.out, &[words, why]));

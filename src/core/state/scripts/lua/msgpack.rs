@@ -1,4 +1,4 @@
-//! The library `cmsgpack`.
+//! The `cmsgpack` library.
 
 use std::ffi::c_int;
 
@@ -16,13 +16,13 @@ const FUNCTIONS: &[(&[u8], Function)] = &[
 
 const TEXTS: &[(&[u8], &[u8])] = &[(b"_NAME", b"cmsgpack"), (b"_VERSION", b"lua-cmsgpack 0.4.0")];
 
-/// What is nested deeper becomes nil.
+/// Tables nested deeper than this are encoded as nil.
 const DEPTH_MAX: u32 = 16;
 
-/// How deep a text may be nested: the stack of the node ends somewhere.
+/// Maximum nesting depth when decoding, which prevents a native stack overflow.
 const READ_DEPTH_MAX: u32 = 1000;
 
-/// Puts it among the globals.
+/// Registers the library as a global.
 pub fn open(lua: Lua) {
     lua.push_table(0, FUNCTIONS.len() + TEXTS.len());
     put_functions(lua, FUNCTIONS);
@@ -48,7 +48,7 @@ extern "C-unwind" fn pack(lua: Lua) -> c_int {
     1
 }
 
-/// Appends the value on top of the stack, which stays there.
+/// Encodes the value on top of the stack without popping it.
 fn put(lua: Lua, built: &mut Built, depth: u32) {
     lua.surcharge(3);
     lua.charge(2);
@@ -65,8 +65,8 @@ fn put(lua: Lua, built: &mut Built, depth: u32) {
     }
 }
 
-/// A kind with a length: within the kind itself below the first bound, then in as many bytes as it
-/// takes.
+/// Encodes a type tag and a length. A length below the first bound is part of the tag; a longer one
+/// follows it in as few bytes as possible.
 fn put_head(lua: Lua, built: &mut Built, length: usize, bounds: &[(usize, u8)], longest: u8) {
     let (within, _) = bounds[0];
     let found = bounds.iter().find(|(bound, _)| length < *bound);
@@ -79,7 +79,7 @@ fn put_head(lua: Lua, built: &mut Built, length: usize, bounds: &[(usize, u8)], 
     }
 }
 
-/// The shortest form that says the same.
+/// Encodes a number in its shortest lossless form.
 fn put_number(lua: Lua, built: &mut Built, number: f64) {
     let integer = to_integer(number);
     let is_integer = integer as f64 == number;
@@ -122,7 +122,7 @@ fn float(number: f64, room: &mut [u8; 9]) -> usize {
     9
 }
 
-/// A table whose keys are 1, 2, 3 and so on is a list.
+/// Encodes a table as an array if its keys are consecutive from 1, and otherwise as a map.
 fn put_table(lua: Lua, built: &mut Built, depth: u32) {
     let (mut count, mut highest) = (0_usize, 0.0_f64);
     let mut is_list = true;
@@ -171,8 +171,8 @@ extern "C-unwind" fn unpack_limit(lua: Lua) -> c_int {
     push_some(lua, limit, start)
 }
 
-/// Pushes as many values as there are, or at most `limit`, and before them where the next one
-/// begins; -1 behind the last.
+/// Pushes all decoded values if `limit` and `start` are 0. Otherwise pushes the next offset (-1 at
+/// the end), followed by at most `limit` values.
 fn push_some(lua: Lua, limit: i64, start: i64) -> c_int {
     let text = lua.check_text(1);
     let length = i64::try_from(text.len()).expect("below the arena");
@@ -213,7 +213,7 @@ fn fail_with(lua: Lua, parts: [&[u8]; 2], numbers: [i64; 2]) -> ! {
     lua.raise()
 }
 
-/// Values on their way.
+/// A MessagePack decoder.
 struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
         taken
     }
 
-    /// An unsigned number that takes `bytes`.
+    /// Reads a big-endian unsigned integer of `bytes` bytes.
     fn number(&mut self, lua: Lua, bytes: usize) -> u64 {
         self.take(lua, bytes).iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }

@@ -8,10 +8,10 @@ use super::arena::{are_in_one_arena, offset_of};
 use crate::core::state::digest::mix;
 
 impl Lua {
-    /// How many places a table has, in use or not.
+    /// Returns a table's number of slots, including empty ones.
     pub fn places(self, table: c_int) -> usize {
         let table = self.pointer(table).cast::<TableHead>();
-        // SAFETY: the caller has checked that it is a table, and this is what one begins with.
+        // SAFETY: the caller has checked that it is a table, which starts with a `TableHead`.
         let TableHead { nodes_log2, list, .. } = unsafe { &*table };
         (1 << nodes_log2) + usize::try_from(*list).expect("a size")
     }
@@ -39,8 +39,7 @@ impl Lua {
         unsafe { (*self.pointer(table).cast::<TableHead>().cast_mut()).is_read_only = true };
     }
 
-    /// Where the place of `next`'s last key is kept for the table at 1, and what stands for the key
-    /// at `key` there.
+    /// Returns the slot in `next_keys` for the table at index 1, and the hash of the key at `key`.
     fn next_key(self, key: c_int) -> (usize, u64) {
         let table = u64::from(self.place(1));
         let key = match self.kind(key) {
@@ -55,21 +54,22 @@ impl Lua {
         )
     }
 
-    /// Whether the second argument is the key that `next` has answered last for the table in the
-    /// first.
+    /// Returns whether the second argument is the key that `next` last returned for the table in
+    /// the first argument.
     pub fn is_next_key(mut self) -> bool {
         let (at, key) = self.next_key(2);
         self.header().next_keys[at] == key
     }
 
-    /// `next` answers the key below the top.
+    /// Records the key at index -2 as the last one that `next` returned.
     pub fn note_next_key(mut self) {
         let (at, key) = self.next_key(-2);
         self.header().next_keys[at] = key;
     }
 }
 
-/// What a table of Lua 5.1 begins with (`struct Table` in `lobject.h`). No function tells its size.
+/// The layout of Lua 5.1's `struct Table` in `lobject.h`. The API does not expose a table's
+/// capacity.
 #[repr(C)]
 struct TableHead {
     next: *const c_void,

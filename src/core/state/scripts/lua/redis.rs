@@ -1,5 +1,4 @@
-//! The table `redis`: how a script calls commands, and `math.random`, which has to give the same
-//! numbers everywhere.
+//! The `redis` library, through which scripts call commands, and a deterministic `math.random`.
 
 use std::ffi::c_int;
 
@@ -43,10 +42,10 @@ const NUMBERS: &[(&[u8], i64)] = &[
 
 const REPL_ALL: i64 = 3;
 
-/// What a command costs beside its bytes.
+/// The fixed cost of a command, in addition to its bytes.
 const CALL_STEPS: usize = 40;
 
-/// Puts the table among the globals.
+/// Registers the library as a global, and replaces the random functions of `math`.
 pub fn open(lua: Lua) {
     lua.push_table(0, FUNCTIONS.len() + NUMBERS.len() + 2);
     put_functions(lua, FUNCTIONS);
@@ -100,8 +99,8 @@ fn call_command(mut lua: Lua) {
     push(lua, lua.reply(), is_resp3);
 }
 
-/// Makes the arguments those of the next command. If they are none, pushes the error reply and
-/// answers false.
+/// Copies the Lua arguments into the command buffer. If they are invalid, pushes an error reply and
+/// returns false.
 fn take_command(lua: Lua) -> bool {
     let count = lua.top();
     let is_word = |at| matches!(lua.kind(at), Kind::String | Kind::Number);
@@ -143,8 +142,8 @@ fn take_command(lua: Lua) -> bool {
     true
 }
 
-/// Pushes the only argument, a text, as a field of a table; what else there is makes an error reply
-/// of it.
+/// Pushes a table with the single string argument in `field`, or an error reply if the arguments
+/// are invalid.
 fn reply_of_text(mut lua: Lua, field: &[u8]) -> c_int {
     if lua.top() != 1 || lua.kind(1) != Kind::String {
         lua.push_table(0, 1);
@@ -169,8 +168,8 @@ fn reply_of_text(mut lua: Lua, field: &[u8]) -> c_int {
     1
 }
 
-/// Pushes an error's code and its message without line ends around it. The code is the first of
-/// several words, or else `ERR`.
+/// Pushes an error's code and its message, trimmed of line breaks. The code is the first of several
+/// words, or else `ERR`.
 fn push_error_text(lua: Lua, text: &[u8]) {
     let (code, mut message) = match memchr::memchr(b' ', text) {
         Some(at) => (&text[..at], &text[at + 1..]),
@@ -218,7 +217,7 @@ extern "C-unwind" fn sha1hex(lua: Lua) -> c_int {
     1
 }
 
-/// Checks its arguments. Nothing is logged: every node would do so, also when it starts again.
+/// Only validates the arguments. Logging would repeat on every node and on every log replay.
 extern "C-unwind" fn log(lua: Lua) -> c_int {
     if lua.top() < 2 {
         refuse(lua, b"ERR redis.log() requires two arguments or more.");
@@ -244,7 +243,7 @@ extern "C-unwind" fn setresp(lua: Lua) -> c_int {
     0
 }
 
-/// The effects of a script are always one thing.
+/// Does nothing, because a script is always replicated atomically.
 extern "C-unwind" fn replicate_commands(lua: Lua) -> c_int {
     lua.push_boolean(true);
     1
@@ -273,7 +272,7 @@ extern "C-unwind" fn debug(_: Lua) -> c_int {
     0
 }
 
-/// Whether the user may call a command. Before cluster version 3 the answer is always yes.
+/// Returns whether the user may call a command. Always true before cluster version 3.
 extern "C-unwind" fn acl_check_cmd(mut lua: Lua) -> c_int {
     if !lua.header().counts_loops {
         if lua.top() == 0 {
@@ -299,7 +298,7 @@ extern "C-unwind" fn acl_check_cmd(mut lua: Lua) -> c_int {
     1
 }
 
-/// The generator of C's `lrand48`, which Redis has for scripts, with the same start.
+/// The `lrand48` generator, which Redis uses for scripts.
 fn next_random(mut lua: Lua) -> f64 {
     const MASK: u64 = (1 << 48) - 1;
     let header = lua.header();
@@ -310,7 +309,7 @@ fn next_random(mut lua: Lua) -> f64 {
 
 const I32_MAX: u32 = i32::MAX.unsigned_abs();
 
-/// What `srand48` makes of a seed.
+/// Returns the generator state that `srand48` derives from a seed.
 fn seeded(seed: u32) -> u64 {
     u64::from(seed) << 16 | 0x330e
 }

@@ -1,4 +1,4 @@
-//! The functions of `string` that could take long within one instruction of Lua.
+//! Step-counting versions of the `string` functions that can run long within one Lua instruction.
 
 use std::ffi::c_int;
 
@@ -11,7 +11,7 @@ use crate::core::state::scripts::pattern::{Capture, Matcher, PatternError, is_pl
 const FUNCTIONS: &[(&[u8], Function)] =
     &[(b"find", find), (b"match", match_once), (b"gmatch", gmatch), (b"gsub", gsub), (b"rep", rep)];
 
-/// Puts them into `string`.
+/// Installs the functions in `string`.
 pub fn open(mut lua: Lua) {
     lua.get_name(GLOBALS, b"string");
     put_functions(lua, FUNCTIONS);
@@ -24,7 +24,7 @@ pub fn open(mut lua: Lua) {
     lua.pop(1);
 }
 
-/// A place as scripts name it, from 1 or from the end, as the number of bytes before it.
+/// Converts a Lua position (from 1, or negative from the end) to a byte offset.
 fn offset(place: i64, length: usize) -> usize {
     let length = i64::try_from(length).expect("below the arena");
     let place = if place < 0 { place + length + 1 } else { place };
@@ -59,7 +59,7 @@ fn matcher<'a>(mut lua: Lua, subject: &'a [u8], pattern: &'a [u8]) -> Matcher<'a
     matcher
 }
 
-/// Matches at one place, and counts the steps of that.
+/// Matches at one offset, and charges the steps.
 fn match_at(mut lua: Lua, matcher: &mut Matcher<'_>, place: usize, first: usize) -> Option<usize> {
     matcher.steps = lua.header().steps;
     let found = matcher.match_at(place, first);
@@ -85,7 +85,7 @@ fn push_capture(lua: Lua, matcher: &Matcher<'_>, number: usize, whole: &[u8], su
     }
 }
 
-/// Pushes all captures; the whole match when there is none, and `with_whole`.
+/// Pushes all captures. If there are none and `with_whole` is set, pushes the whole match.
 fn push_captures(
     lua: Lua,
     matcher: &Matcher<'_>,
@@ -138,7 +138,7 @@ fn look_for(lua: Lua, is_find: bool) -> c_int {
     1
 }
 
-/// Answers a function that has the subject, the pattern and a place, and goes on from there.
+/// Returns an iterator closure over the subject, the pattern and the current offset.
 extern "C-unwind" fn gmatch(lua: Lua) -> c_int {
     lua.check_text(1);
     lua.check_text(2);
@@ -154,7 +154,7 @@ extern "C-unwind" fn next_match(lua: Lua) -> c_int {
     let mut matcher = matcher(lua, subject, pattern);
     for place in start..=subject.len() {
         if let Some(end) = match_at(lua, &mut matcher, place, 0) {
-            // Behind an empty match the next one is looked for one byte further.
+            // Advance by one byte after an empty match.
             lua.push_count(end + usize::from(end == place));
             lua.replace(upvalue(3));
             return push_captures(lua, &matcher, &subject[place..end], subject, true);
@@ -234,7 +234,7 @@ fn add_replacement(
     lua.pop(1);
 }
 
-/// A text in which `%1` stands for a capture, and `%0` for the whole match.
+/// Expands a replacement string, in which `%1` is a capture and `%0` is the whole match.
 fn add_text(lua: Lua, built: &mut Built, matcher: &Matcher<'_>, whole: &[u8], subject: &[u8]) {
     let mut rest = lua.text(3);
     while let Some(at) = memchr::memchr(b'%', rest) {

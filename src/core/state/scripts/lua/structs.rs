@@ -1,5 +1,4 @@
-//! The library `struct`: numbers and texts as the bytes of a structure of C, on a machine of 64
-//! bits.
+//! The `struct` library, which packs numbers and strings as C structures on a 64-bit machine.
 
 use std::ffi::c_int;
 
@@ -10,7 +9,7 @@ use crate::core::state::scripts::numbers::to_integer;
 
 const FUNCTIONS: &[(&[u8], Function)] = &[(b"pack", pack), (b"unpack", unpack), (b"size", size)];
 
-/// Puts it among the globals.
+/// Registers the library as a global.
 pub fn open(lua: Lua) {
     lua.push_table(0, FUNCTIONS.len());
     put_functions(lua, FUNCTIONS);
@@ -20,14 +19,14 @@ pub fn open(lua: Lua) {
 /// The widest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// A format on its way: letters, some with a number behind them.
+/// A parser for a format string: letters, some followed by a number.
 struct Format<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     align: usize,
 }
 
-/// One element, and how many bytes it has.
+/// The type of a format element.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Element {
     Integer {
@@ -36,9 +35,10 @@ enum Element {
     Float,
     Double,
     Padding,
-    /// 0 bytes: as many as are said otherwise.
+    /// A fixed-length string. With size 0, the length comes from the argument or the previous
+    /// value.
     Characters,
-    /// Up to a zero.
+    /// A NUL-terminated string.
     Text,
 }
 
@@ -64,8 +64,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// The next element with its size, and how many bytes of padding stand before it when so many
-    /// are there already.
+    /// Returns the next element, its size, and the padding that aligns it at offset `before`.
     fn next(&mut self, lua: Lua, before: usize) -> Option<(Element, usize, usize)> {
         loop {
             let (&letter, rest) = self.rest.split_first()?;
@@ -93,14 +92,14 @@ impl<'a> Format<'a> {
                 }
             };
             let is_aligned = size > 0 && element != Element::Characters;
-            // Sizes that are no power of 2 are aligned as in C's code, by their bits.
+            // Align with a bit mask, like the C library, even if the size is not a power of 2.
             let unit = if is_aligned { size.min(self.align) } else { 1 };
             let padding = (unit - (before & (unit - 1))) & (unit - 1);
             return Some((element, size, padding));
         }
     }
 
-    /// What is no element says how the next ones are written.
+    /// Applies an option that sets the byte order or alignment of the following elements.
     fn obey(&mut self, lua: Lua, letter: u8) {
         match letter {
             b' ' => {}
@@ -123,7 +122,7 @@ impl<'a> Format<'a> {
     }
 }
 
-/// Raises an error with a number between two parts.
+/// Raises an error whose message has a number between two strings.
 fn fail_with(lua: Lua, [before, behind]: &[&[u8]; 2], number: usize) -> ! {
     lua.push_position(1);
     lua.push_text(before);
@@ -134,7 +133,7 @@ fn fail_with(lua: Lua, [before, behind]: &[&[u8]; 2], number: usize) -> ! {
 }
 
 extern "C-unwind" fn pack(lua: Lua) -> c_int {
-    // As in Redis, an argument that is missing is nil.
+    // A missing argument is nil, as in Redis.
     lua.push_nil();
     let (mut format, mut built, mut argument) = (Format::of(lua), Built::begin(lua), 2);
     while let Some((element, size, padding)) = format.next(lua, built.len()) {
@@ -176,7 +175,7 @@ extern "C-unwind" fn pack(lua: Lua) -> c_int {
     1
 }
 
-/// What C makes of a number that is assigned to an `unsigned long long`, on x86.
+/// Converts like a C cast to `unsigned long long` on x86.
 #[expect(clippy::cast_possible_truncation, reason = "that is meant")]
 fn to_bits(number: f64) -> u64 {
     if number < 9_223_372_036_854_775_808.0 {
@@ -245,7 +244,7 @@ extern "C-unwind" fn unpack(lua: Lua) -> c_int {
     count + 1
 }
 
-/// The lower 64 bits of an integer of any width.
+/// Decodes the low 64 bits of an integer of any width.
 fn integer(bytes: &[u8], is_signed: bool, is_big_endian: bool) -> f64 {
     let join = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
     let number = match is_big_endian {

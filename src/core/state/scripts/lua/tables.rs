@@ -1,4 +1,4 @@
-//! The functions of `table` that could take long within one instruction of Lua.
+//! Step-counting versions of the `table` functions that can run long within one Lua instruction.
 
 use std::cmp::Ordering;
 use std::ffi::c_int;
@@ -6,7 +6,7 @@ use std::ffi::c_int;
 use super::api::{Function, GLOBALS, Kind, Lua, upvalue};
 use super::base::{check_is_writable, count_by_length, put_functions};
 
-/// Puts them into `table`.
+/// Installs the functions in `table`.
 pub fn open(lua: Lua) {
     lua.get_name(GLOBALS, b"table");
     count_by_length(lua, &[b"concat", b"foreach", b"foreachi", b"maxn"]);
@@ -27,7 +27,7 @@ extern "C-unwind" fn remove(lua: Lua) -> c_int {
     shift(lua, lua.top() >= 2 && lua.kind(2) != Kind::Nil)
 }
 
-/// `insert` and `remove` with a place move all that is behind it.
+/// Charges `insert` or `remove` for shifting the elements after the given position, then calls it.
 fn shift(mut lua: Lua, has_place: bool) -> c_int {
     check_is_writable(lua);
     if lua.header().counts_loops {
@@ -43,8 +43,8 @@ fn shift(mut lua: Lua, has_place: bool) -> c_int {
     lua.become_function(upvalue(1))
 }
 
-/// Sorts a list in place, in the order of the steps of Lua's own `sort`: which of two equal
-/// elements comes first is the same.
+/// Sorts an array in place with the same algorithm as Lua's `sort`, so that equal elements end up
+/// in the same order.
 extern "C-unwind" fn sort(lua: Lua) -> c_int {
     lua.check_table(1);
     check_is_writable(lua);
@@ -58,7 +58,7 @@ extern "C-unwind" fn sort(lua: Lua) -> c_int {
     0
 }
 
-/// Whether the value at `one` comes before that at `other`; both are counted from the top.
+/// Returns whether the value at `one` sorts before the value at `other`. Both indexes are negative.
 fn is_before(lua: Lua, one: c_int, other: c_int) -> bool {
     lua.charge(3);
     if lua.kind(2) == Kind::Nil {
@@ -73,7 +73,7 @@ fn is_before(lua: Lua, one: c_int, other: c_int) -> bool {
     is_before
 }
 
-/// Takes two values from the stack: the upper one goes to `one`, the lower one to `other`.
+/// Pops the top value into element `one`, and the next into element `other`.
 fn put_both(lua: Lua, one: c_int, other: c_int) {
     lua.set_at(1, one);
     lua.set_at(1, other);
@@ -100,7 +100,7 @@ fn sort_part(lua: Lua, mut low: c_int, mut high: c_int) {
         if high - low == 2 {
             return;
         }
-        // The middle one parts the others. It waits in front of the last.
+        // The median is the pivot. Move it to the second-to-last position.
         lua.get_at(1, middle);
         lua.push(-1);
         lua.get_at(1, high - 1);
@@ -109,7 +109,7 @@ fn sort_part(lua: Lua, mut low: c_int, mut high: c_int) {
         lua.get_at(1, high - 1);
         lua.get_at(1, border);
         put_both(lua, high - 1, border);
-        // The smaller half first, so that it never goes deep.
+        // Recurse into the smaller partition only, to bound the depth.
         match (border - low).cmp(&(high - border)) {
             Ordering::Less => {
                 sort_part(lua, low, border - 1);
@@ -123,8 +123,7 @@ fn sort_part(lua: Lua, mut low: c_int, mut high: c_int) {
     }
 }
 
-/// Exchanges the elements at two places, which stand on top of the stack, if the upper is before
-/// the lower; takes them from the stack.
+/// Pops the values of two elements, and swaps the elements if `upper` sorts before `lower`.
 fn order_two(lua: Lua, upper: c_int, lower: c_int, (one, other): (c_int, c_int)) {
     if is_before(lua, upper, lower) {
         put_both(lua, one, other);
@@ -133,8 +132,8 @@ fn order_two(lua: Lua, upper: c_int, lower: c_int, (one, other): (c_int, c_int))
     }
 }
 
-/// Brings what is before the value on top of the stack to the left, and takes that value away.
-/// Answers where the right part begins.
+/// Partitions around the pivot on top of the stack, and pops it. Returns the start of the right
+/// partition.
 fn part(lua: Lua, low: c_int, high: c_int) -> c_int {
     let (mut left, mut right) = (low, high - 1);
     loop {

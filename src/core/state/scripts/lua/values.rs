@@ -1,4 +1,4 @@
-//! Replies as values of Lua, and values as replies, with the conversions of Redis.
+//! Conversions between RESP replies and Lua values, following Redis's rules.
 
 use std::ffi::c_int;
 
@@ -8,7 +8,7 @@ use kvorum_protocol::resp::{encode_bulk, encode_number, parse_integer};
 use super::api::{Kind, Lua};
 use crate::core::state::scripts::numbers::{digits_17, to_integer};
 
-/// Appends an error reply. Line ends at its ends go, those within it become spaces.
+/// Appends an error reply. Leading and trailing line breaks are removed, and others become spaces.
 pub fn put_error(out: &mut Vec<u8>, parts: &[&[u8]]) {
     let text = parts.concat();
     let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
@@ -48,10 +48,10 @@ pub fn put_failure(lua: Lua, name: &str) {
     });
 }
 
-/// A table that is nested deeper is an error, because the stack of the node ends somewhere.
+/// Maximum nesting depth of a reply, which prevents a native stack overflow.
 const DEPTH_MAX: u32 = 1000;
 
-/// Appends the reply for the value on top of the stack, and takes the value away.
+/// Pops a value and appends it as a reply.
 pub fn put(mut lua: Lua) {
     lua.charge(2);
     match lua.kind(-1) {
@@ -97,7 +97,7 @@ pub fn put(mut lua: Lua) {
     lua.pop(1);
 }
 
-/// A table with one of these fields is that kind of reply, and otherwise a list.
+/// Encodes a table. A special field such as `err` selects the reply type; the default is an array.
 fn put_table(mut lua: Lua) {
     if lua.header().is_hardened && !lua.has_hash_part(-1) {
         return put_list(lua);
@@ -125,8 +125,8 @@ fn put_table(mut lua: Lua) {
     lua.pop(1);
 }
 
-/// Pushes a field of the table on top of the stack, if it is of this kind, and answers its text, if
-/// it is one.
+/// Pushes a field of the table on top of the stack if it has type `kind`. Returns its bytes, which
+/// are empty unless it is a string.
 fn field<'a>(lua: Lua, name: &[u8], kind: Kind) -> Option<&'a [u8]> {
     lua.get_name(-1, name);
     if lua.kind(-1) != kind {
@@ -153,7 +153,7 @@ fn put_list(lua: Lua) {
     put_head(lua, b'*', start, count);
 }
 
-/// Puts the head of an aggregate in front of its elements, whose number was not known before.
+/// Inserts an aggregate's header before its elements, once their count is known.
 fn put_head(lua: Lua, kind: u8, start: usize, count: c_int) {
     let moved = lua.run(|run| {
         let end = run.out.len();
@@ -164,7 +164,7 @@ fn put_head(lua: Lua, kind: u8, start: usize, count: c_int) {
     lua.charge(moved / super::BYTES_PER_STEP);
 }
 
-/// The keys of the table on top of the stack, with their values if it is a map.
+/// Encodes the table on top of the stack as a map, or its keys as a set.
 fn put_members(lua: Lua, kind: u8) {
     let start = lua.run(|run| run.out.len());
     let mut count = 0;
@@ -205,8 +205,8 @@ fn put_verbatim(lua: Lua) {
     lua.pop(if format.is_some() { 4 } else { 3 });
 }
 
-/// Pushes the value for the neutral reply at the start of `reply`, and answers what stands behind
-/// it.
+/// Pushes the first version-neutral reply in `reply` as a Lua value, and returns the remaining
+/// bytes.
 pub fn push(lua: Lua, reply: &[u8], is_resp3: bool) -> &[u8] {
     lua.make_room(6);
     let end = reply.iter().position(|byte| *byte == b'\r').expect("a reply has whole lines");
@@ -277,7 +277,7 @@ fn push_list(lua: Lua, mut rest: &[u8], count: usize, is_resp3: bool) -> &[u8] {
     rest
 }
 
-/// `{map = {key = value}}` or `{set = {member = true}}`.
+/// Pushes `{map = {key = value}}` or `{set = {member = true}}`.
 fn push_members(lua: Lua, mut rest: &[u8], count: usize, is_map: bool) -> &[u8] {
     lua.push_table(0, 1);
     lua.push_table(0, count);
@@ -294,7 +294,7 @@ fn push_members(lua: Lua, mut rest: &[u8], count: usize, is_map: bool) -> &[u8] 
     rest
 }
 
-/// `text` begins with its format, as `txt:`.
+/// `text` starts with its format, such as `txt:`.
 fn push_verbatim(lua: Lua, text: &[u8], is_resp3: bool) {
     let (format, text) = (&text[..3], &text[4..]);
     if !is_resp3 {
