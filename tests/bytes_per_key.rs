@@ -1,5 +1,5 @@
-//! What a key costs in memory, with the server's allocator: the figure of `docs/benchmarks.md` for
-//! ten million keys, at one million. `cargo bench --bench core -- --grow` measures the former.
+//! Memory per key with the server's allocator, at one million keys. `docs/benchmarks.md` gives the
+//! figure for ten million, which `cargo bench --bench core -- --grow` measures.
 
 use kvorum::core::state::store::Store;
 use kvorum_protocol::LogIndex;

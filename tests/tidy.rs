@@ -1,5 +1,5 @@
-//! The rules of the house that no compiler knows. A rule that stands in the way is changed here,
-//! with its reason, never worked around.
+//! Source rules that the compiler does not check. If a rule gets in the way, change it here and
+//! give the reason; do not work around it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What must hold for every request, every response and every sequence of bytes.
+//! Property tests over arbitrary requests, responses and bytes.
 
 #[path = "properties/generators.rs"]
 mod generators;

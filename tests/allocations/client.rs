@@ -1,7 +1,6 @@
-//! How often a call of the client library allocates, from the program to the socket and back, by
-//! the thread that makes it. Counted, not timed, so it may be asserted: nothing for a SET or a
-//! DELETE, the value that is returned for a GET, and nothing more when threads share a connection.
-//! A pipeline lends its values, and allocates nothing.
+//! Allocations per client library call, on the calling thread. Counts are deterministic, so they
+//! are asserted: none for SET or DELETE, only the returned value for GET, and no more on a shared
+//! connection. A pipeline returns borrowed values and does not allocate.
 
 use std::time::Duration;
 

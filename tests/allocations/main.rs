@@ -1,5 +1,5 @@
-//! How often the server and the client library allocate. Counted, not timed, so it may be asserted;
-//! each thread counts for itself, so tests do not disturb each other.
+//! Allocation counts of the server and the client library. Counts are deterministic, so they are
+//! asserted. They are per thread, so tests do not interfere with each other.
 
 #[path = "../support/counting.rs"]
 mod counting;

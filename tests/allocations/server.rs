@@ -1,7 +1,6 @@
-//! How often the heart of the server allocates, from the bytes of a request to the bytes of its
-//! reply: decoder, core, encoder, without sockets and disk. Counted, not timed, so it may be
-//! asserted: nothing for a GET, nothing for a SET that overwrites a value of the same length, one
-//! item for any other SET. Batches cost two allocations each, however many requests they hold.
+//! Allocations per request in the decoder, core and encoder, without sockets or disk: none for a
+//! GET or a SET that overwrites a value of the same length, and one item for any other SET. Each
+//! batch costs two allocations, regardless of its size.
 
 use std::collections::VecDeque;
 

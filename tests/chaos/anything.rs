@@ -1,5 +1,4 @@
-//! Whatever may happen, in any order, several things at a time; and a proof that the verdict would
-//! notice.
+//! Random, overlapping faults of all kinds, and a test that the final checks detect violations.
 
 use std::panic::catch_unwind;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Nodes that die or stand still.
+//! Killed and paused nodes.
 
 use crate::trial::Plan;
 

@@ -1,4 +1,4 @@
-//! Networks that are cut, wholly, in part, and in one direction.
+//! Full, partial and one-way network partitions.
 
 use std::time::Duration;
 

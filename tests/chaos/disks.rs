@@ -1,4 +1,4 @@
-//! Disks that fail, freeze and fill up, each under one node of three.
+//! A failing, stalled or full disk on one of three nodes.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A replica without a vote that is away for long.
+//! A learner that is offline for a long time.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Links that are slow, lie, or stop half-way.
+//! Links that delay, corrupt or stall their traffic.
 
 use std::time::Duration;
 

@@ -1,14 +1,13 @@
-//! Clusters of real processes under faults: nodes that are killed and stopped, networks that are
-//! cut, links that delay and corrupt, disks that fail, freeze and fill up.
+//! Chaos tests on clusters of real processes: killed and paused nodes, network partitions, slow and
+//! corrupting links, and failing, stalled or full disks.
 //!
-//! Clients ask all the time and write down what they are told; at the end of each scenario that
-//! must be linearizable, every node must hold the same, and every acknowledged write must stand in
-//! every log ([`verdict`]). A scenario goes on when requests have been answered, not when time has
-//! passed, so that a cluster that does nothing can not pass.
+//! Clients record a history throughout. After each scenario, the history must be linearizable, all
+//! nodes must have the same state, and every acknowledged write must be in every log ([`verdict`]).
+//! Scenarios advance on completed requests rather than on time, so a stuck cluster cannot pass.
 //!
-//! Each scenario prints a line. What the machine does not allow (network namespaces, loop mounts)
-//! is skipped, and said so: the count of skipped scenarios stands in each line.
-//! `KVORUM_CHAOS_SECONDS=600 cargo test --test chaos` repeats each scenario for so long.
+//! Each scenario prints one line. Scenarios that need unavailable features (network namespaces,
+//! loop mounts) are skipped, and each line shows the number skipped. `KVORUM_CHAOS_SECONDS=600
+//! cargo test --test chaos` repeats each scenario for ten minutes.
 
 #[path = "../support/mod.rs"]
 mod support;

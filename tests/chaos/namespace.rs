@@ -1,5 +1,5 @@
-//! Network namespaces without names: they end with the last process, thread or open file that has
-//! them, whatever becomes of the test.
+//! Anonymous network namespaces. The kernel removes each with its last process, thread or file
+//! descriptor, even if the test crashes.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

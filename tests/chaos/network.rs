@@ -1,5 +1,5 @@
-//! A network of real interfaces: each node in a namespace of its own, all on one bridge, beside the
-//! clients. What one node sends another can be dropped on its arrival.
+//! A network with one namespace per node, bridged to the clients. Packets between two nodes can be
+//! dropped at the receiver.
 
 use super::namespace::Namespace;
 use crate::support::tool;

@@ -1,5 +1,5 @@
-//! A proxy in front of each node's peer port, which knows by the address who calls. So there is a
-//! link for every pair of nodes and each direction, and each may have a fault of its own.
+//! A proxy in front of each node's peer port. It identifies the sender by address, so each pair of
+//! nodes can have a separate fault in each direction.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};

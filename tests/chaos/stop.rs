@@ -1,4 +1,4 @@
-//! A word to many threads that they should end.
+//! A stop signal shared by many threads.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;

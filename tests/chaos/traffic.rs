@@ -1,5 +1,5 @@
-//! Clients of a cluster: each asks one thing at a time, of the node that it takes for the leader or
-//! of any, gives up after a while, follows what it is told, and writes everything down.
+//! Clients that send one request at a time to the presumed leader or to any node, time out, follow
+//! redirects and record a history.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};

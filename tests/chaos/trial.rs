@@ -1,7 +1,7 @@
-//! One scenario: a cluster, clients at it all the time, what befalls it, and the verdict.
+//! Runs one scenario: a cluster, continuous client traffic, faults and the final checks.
 //!
-//! Scenarios run one at a time, so that each has the machine to itself. `KVORUM_CHAOS_SECONDS`
-//! makes each repeat itself, with a new cluster, for so long.
+//! Scenarios run one at a time, so that they do not compete for the machine. `KVORUM_CHAOS_SECONDS`
+//! repeats each with a new cluster for that long.
 
 use std::fmt::Write as _;
 use std::io::Write as _;

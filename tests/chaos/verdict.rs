@@ -1,5 +1,5 @@
-//! What must be true when the trouble is over: clients saw one store, every node holds the same,
-//! and every acknowledged write stands in every log where the client was told.
+//! The checks after all faults heal: the history is linearizable, all nodes have the same state,
+//! and every acknowledged write is in every log at its reported index.
 
 use std::collections::BTreeMap;
 use std::path::Path;

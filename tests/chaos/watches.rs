@@ -1,4 +1,4 @@
-//! Who watches keys has the same as the cluster, whatever becomes of the server that tells him.
+//! A watcher stays consistent with the cluster when its server fails.
 
 use std::time::Duration;
 

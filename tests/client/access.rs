@@ -1,4 +1,4 @@
-//! TLS: how the library and the commands get in, and what they say when they do not.
+//! TLS connections from the library and the command line, and their error messages.
 
 use std::fs;
 use std::path::PathBuf;

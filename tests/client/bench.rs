@@ -1,4 +1,4 @@
-//! `kvorum bench` on a cluster whose leader is killed meanwhile, and on two servers in turns.
+//! `kvorum bench` during a leader failure, and alternating between two servers.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! The command line from outside: where settings come from, exit codes, refusals, and the one-shot
+//! Black-box tests of the command line: sources of settings, exit codes, errors and the one-shot
 //! commands.
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! `kvorum demo` from outside: what it shows, and that it leaves nothing behind.
+//! The output and cleanup of `kvorum demo`.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::net::TcpListener;

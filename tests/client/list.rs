@@ -1,4 +1,4 @@
-//! `kvorum list` from outside.
+//! Black-box tests of `kvorum list`.
 
 use std::process::Output;
 

@@ -1,4 +1,4 @@
-//! Login: how the library and the commands say who they are, and what they hear when that is wrong.
+//! Authentication from the library and the command line, and its error messages.
 
 use std::fs;
 use std::process::Command;

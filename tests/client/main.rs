@@ -1,5 +1,5 @@
-//! The client library and the programs that are made with it: command line, prompt, load generator
-//! and demo.
+//! Tests of the client library and the programs built on it: the command line, the prompt, the load
+//! generator and the demo.
 
 #[path = "../support/mod.rs"]
 mod support;

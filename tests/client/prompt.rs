@@ -1,4 +1,4 @@
-//! `kvorum cli`: a person at a terminal, and scripts at a pipe.
+//! `kvorum cli`, on a terminal and with piped input.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! `kvorum watch`, as shells and commands meet it.
+//! Black-box tests of `kvorum watch`.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::ExitStatusExt as _;

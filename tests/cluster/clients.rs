@@ -1,4 +1,4 @@
-//! What clients and operators of a cluster see, in every protocol and on the command line.
+//! Cluster behaviour as clients and operators see it, in every protocol and on the command line.
 
 use std::process::Output;
 use std::time::{Duration, Instant};

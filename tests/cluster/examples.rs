@@ -1,4 +1,4 @@
-//! The examples, each against a cluster: they end by themselves and say what they do.
+//! Runs each example against a cluster, and checks that it exits with the expected output.
 
 use std::path::PathBuf;
 use std::process::Command;

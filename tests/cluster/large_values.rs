@@ -1,4 +1,4 @@
-//! Large values leave from where they are stored, also when their reads have waited for a quorum.
+//! Large values are sent without copying, even after a quorum read.
 
 use kvorum::client::{Connection, Reply};
 use kvorum_protocol::binary::RequestHead;

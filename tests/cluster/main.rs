@@ -1,4 +1,4 @@
-//! Several nodes: what their clients and operators see, who belongs to them, and what they survive.
+//! Multi-node tests: client and operator behaviour, membership and fault tolerance.
 
 #[path = "../support/mod.rs"]
 mod support;

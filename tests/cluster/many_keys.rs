@@ -1,4 +1,4 @@
-//! Commands on a million keys, as Redis takes them: each is one entry, applied in slices.
+//! Redis commands on a million keys. Each is one entry, applied in slices.
 
 use std::thread;
 

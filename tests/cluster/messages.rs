@@ -1,4 +1,4 @@
-//! Messages in a cluster: whoever listens, at any node, hears all of them in one order.
+//! Pub/sub in a cluster: subscribers on any node receive all messages in the same order.
 
 use std::thread;
 

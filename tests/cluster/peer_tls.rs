@@ -1,5 +1,5 @@
-//! TLS between nodes: who is let in, who is not and hears why, and how a cluster that runs comes to
-//! it.
+//! TLS between nodes: accepted and rejected peers, error messages, and enabling TLS on a running
+//! cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

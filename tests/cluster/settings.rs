@@ -1,5 +1,4 @@
-//! The settings of a node that is one of several: what they change, and which of them its data
-//! directory knows better.
+//! The effects of a cluster node's settings, and which of them the data directory overrides.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The windows of a cluster: what each node says of the others, while leaders die.
+//! The monitoring endpoints of a cluster: how each node reports its peers during leader failures.
 
 use crate::support::browser::Browser;
 use crate::support::cluster::{Cluster, Place};

@@ -1,4 +1,4 @@
-//! Leases and locks at a node, in virtual time: what ends them, what does not, and who is next.
+//! Leases and locks on one node in virtual time: expiry, and the order of waiters.
 
 mod locks;
 mod outages;

@@ -1,4 +1,5 @@
-//! The pure core, driven by scripts, by chance and beside another Raft; and what clients see of it.
+//! Tests of the deterministic core: scripted, randomized and against another Raft implementation.
+//! Also the linearizability tests.
 
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,4 +1,4 @@
-//! The memory limit of a batch, where its entries are applied.
+//! Enforcement of a batch's memory limit when its entries are applied.
 
 use std::ops::ControlFlow;
 

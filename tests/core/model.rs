@@ -1,12 +1,12 @@
-//! The core against a model, over random histories: requests of several connections, a disk that
-//! syncs when it likes, timeouts, a log without room, and crashes at any point.
+//! Compares the core with a model on random histories: several connections, arbitrary sync delays,
+//! timeouts, a full log and crashes at any point.
 //!
-//! The model is the log itself: the state after each index, as a map. Then the promises are short:
-//! - an answered write is durable, and has done what the entry at its index does;
-//! - a read sees the state at one index: at exactly its connection's last write if it had to wait,
-//!   else at one that holds every write answered so far, and nothing that a crash could take back;
-//! - every request is answered at most once, and exactly once when nothing crashes;
-//! - a restart has everything that was durable, and nothing that was not on the disk.
+//! The model is the state after each log index, as a map. The test checks that:
+//! - an acknowledged write is durable, and its result matches the entry at its index;
+//! - a read sees the state at one index: exactly its connection's last write if it had to wait, and
+//!   otherwise an index that includes all acknowledged writes and nothing that a crash could undo;
+//! - every request gets at most one reply, and exactly one if there is no crash;
+//! - a restart recovers everything that was durable, and nothing that was not on disk.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

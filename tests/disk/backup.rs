@@ -1,5 +1,4 @@
-//! Backups from outside: taken from running nodes, restored, exported and imported, with what can
-//! be wrong about each.
+//! Black-box tests of online backup, restore, export and import, including their errors.
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};

@@ -1,5 +1,5 @@
-//! Snapshots and the log behind them, with real processes: disk and memory stay bounded, whatever
-//! is killed when, and a node that was away for long comes back by itself.
+//! Snapshots and log compaction with real processes: disk and memory use stay bounded despite
+//! kills, and a node that was offline for long catches up automatically.
 
 use std::fs;
 use std::path::Path;

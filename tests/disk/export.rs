@@ -1,4 +1,4 @@
-//! What an export contains, who may make one, and what an import restores.
+//! The contents and permissions of an export, and what an import restores.
 
 use std::fs;
 use std::process::{Output, Stdio};

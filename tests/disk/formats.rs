@@ -1,9 +1,8 @@
-//! Files of format version 1 that an earlier program has written are read as what they were. They
-//! stand in `fixtures/format1`: a snapshot, the directory of a log, and that of one that was
-//! repaired.
+//! Files that an earlier release wrote in format version 1 remain readable. `fixtures/format1` has
+//! a snapshot, a log directory and a repaired log directory.
 //!
-//! Run with `KVORUM_WRITE_FIXTURES=DIRECTORY`, this writes such files into a directory, for a new
-//! version of a format. Those of version 1 never change.
+//! `KVORUM_WRITE_FIXTURES=DIRECTORY` writes fixtures for a new format version. Those of version 1
+//! never change.
 
 use std::fs;
 use std::path::{Path, PathBuf};

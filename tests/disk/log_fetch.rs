@@ -1,5 +1,5 @@
-//! Entries are read back from a log in use: through truncations and rewrites, from segment to
-//! segment, in jumps, beside the thread that writes.
+//! Reads entries from a live log: across truncations, rewrites and segments, at random positions,
+//! and concurrently with the writer thread.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

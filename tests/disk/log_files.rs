@@ -1,5 +1,5 @@
-//! The log on real files: direct and buffered, prepared in the background, looked at while it is
-//! written, refused to a second process.
+//! The log on real files: direct and buffered I/O, background preallocation, inspection during
+//! writes, and locking against a second process.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What stands on disks: the log, snapshots and backups, in good and in bad days.
+//! Tests of the log, snapshots and backups, with and without disk faults.
 
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,5 +1,5 @@
-//! A member whose log is damaged, with real processes: it is told to give up what is bad, the
-//! cluster fills it again, and nothing that was acknowledged is lost meanwhile.
+//! Repair of a member's corrupt log with real processes: the member drops the corrupt part, the
+//! cluster replicates it again, and no acknowledged write is lost.
 
 use std::fs;
 use std::path::{Path, PathBuf};

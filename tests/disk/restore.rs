@@ -1,5 +1,4 @@
-//! `kvorum restore` beyond copying: entries that crash a node are left out, and versions never go
-//! back.
+//! `kvorum restore` can skip entries that crash a node, and never lets versions decrease.
 
 use std::path::Path;
 use std::process::Output;

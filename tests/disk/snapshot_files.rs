@@ -1,5 +1,5 @@
-//! Snapshot files: loaded by any number of threads as they were written, refused when a single
-//! byte differs, named by `kvorum snapshot verify`.
+//! Snapshot files load correctly with any number of threads. Any corrupt byte is rejected, and
+//! reported by `kvorum snapshot verify`.
 
 use std::path::Path;
 use std::process::{Command, Output};

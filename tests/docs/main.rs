@@ -1,9 +1,8 @@
-//! The README and the manual under `docs/`: their commands run as they stand, their links lead
-//! somewhere, and their tables say what the program says ([`reference`]). What they have for
-//! [monitoring](monitoring) names what there is.
+//! Tests the README and the manual in `docs/`: commands run as written, links resolve, tables match
+//! the program ([`reference`]), and the [monitoring](monitoring) examples use existing metrics.
 //!
-//! A block whose fence says `sh` is run, each page from its top to its end, in a directory and a
-//! network of its own. Where that cannot be, the fence gives the reason: `sh shown: reason`.
+//! The `sh` blocks of each page run in order, in their own directory and network. A block that
+//! cannot run gives the reason in its fence: `sh shown: reason`.
 
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,4 +1,4 @@
-//! What `docs/` has for Prometheus and Grafana: it names only metrics that there are.
+//! The Prometheus and Grafana files in `docs/` refer only to existing metrics.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

@@ -1,5 +1,5 @@
-//! Tables of the manual that are made from the program. Each stands between two comments;
-//! `UPDATE_GOLDENFILES=1 cargo test --test docs` writes them anew.
+//! Tables in the manual that are generated from the program, each between two marker comments.
+//! `UPDATE_GOLDENFILES=1 cargo test --test docs` regenerates them.
 
 use std::fmt::Write as _;
 use std::fs;

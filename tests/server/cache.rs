@@ -1,4 +1,4 @@
-//! A server as a cache: keys make room for others, and end by themselves.
+//! The server as a cache: eviction and expiry.
 
 use crate::support::server::Server;
 

@@ -1,4 +1,4 @@
-//! The text protocol as CONTRACT.md has it, row by row, from outside the process.
+//! Black-box tests of the text protocol, one for each row of CONTRACT.md.
 
 use crate::support::client::{Raw, Text};
 use crate::support::resources::resident_bytes;

@@ -1,4 +1,4 @@
-//! Connections whose requests are there at the same moment, and so are read together.
+//! Requests that arrive on many connections at once, and are read together.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,6 +1,6 @@
-//! What the machine may do to a node: crashes under load, a disk that fails, fills up or stalls.
-//! These tests need root (or CAP_SYS_PTRACE, and CAP_SYS_ADMIN to mount), strace and e2fsprogs;
-//! without them they fail and say so.
+//! Crashes under load, and a failing, full or stalled disk. These tests need root (or
+//! CAP_SYS_PTRACE, and CAP_SYS_ADMIN to mount), strace and e2fsprogs, and fail with an explanation
+//! without them.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,4 +1,4 @@
-//! Large values that are read often leave without a copy: the kernel holds their pages.
+//! Frequently read large values are sent zero-copy, with the kernel referencing their pages.
 
 use kvorum::client::{Connection, Reply};
 use kvorum_protocol::binary::RequestHead;

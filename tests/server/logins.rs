@@ -1,4 +1,4 @@
-//! Logins and passwords as operators have them: outdated, new, too long, with a line end.
+//! Authentication with outdated, new, overlong and newline-terminated passwords.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

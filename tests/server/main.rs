@@ -1,4 +1,4 @@
-//! The server as programs meet it on its ports, whatever happens to it and whoever calls.
+//! Black-box tests of a single server process, including faults and malicious clients.
 
 #[path = "../support/mod.rs"]
 mod support;

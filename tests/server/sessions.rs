@@ -1,4 +1,4 @@
-//! What a client of real processes sees of its session.
+//! Client sessions against real processes.
 
 use kvorum::client::{Cause, Client, Connection, ErrorKind, Options, Reply};
 use kvorum_protocol::binary::RequestHead;

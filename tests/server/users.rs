@@ -1,4 +1,4 @@
-//! Users: who gets in, by which protocol, and what each may do there.
+//! Authentication and permissions in each protocol.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Everything that is left to chance, from one seed.
+//! The simulator's random numbers, all derived from one seed.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,9 +1,8 @@
-//! Clients: each sends a few requests at once, gives up after a while, and writes down what it
-//! asked and was told.
+//! Simulated clients, which send a few concurrent requests, time out, and record a history.
 //!
-//! There are three kinds of keys. Operations on the first kind ask for no less than the defaults,
-//! and must be linearizable. Operations on the second say their own W and R, and are checked
-//! against what the contract promises for these. Those of the third kind end ([`crate::commands`]).
+//! There are three kinds of keys. Operations on the first use at least the default quorums and must
+//! be linearizable. Operations on the second set their own W and R, and are checked against the
+//! guarantees for those values. Keys of the third kind expire ([`crate::commands`]).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

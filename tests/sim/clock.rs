@@ -1,4 +1,4 @@
-//! The two clocks of a node: one that drifts, and one that also jumps.
+//! A node's two clocks: a monotonic clock that drifts, and a wall clock that also jumps.
 
 use kvorum::core::{Instant, Now};
 

@@ -1,6 +1,5 @@
-//! The third kind of keys: their values are numbers, they end, and clients change them with
-//! commands and transactions. What is answered is compared with what the decided entries say
-//! ([`crate::invariants`]).
+//! The workload for the third kind of keys: expiring numbers that clients change with commands and
+//! transactions. Replies are checked against the committed entries ([`crate::invariants`]).
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
-//! How a world ends: all faults are healed, and then everything has to come right in time.
+//! The liveness check: after all faults heal, the cluster must recover within a time limit.
 //!
-//! Rules of safety alone would pass a cluster that does nothing.
+//! Safety checks alone would pass a cluster that does nothing.
 
 use kvorum_protocol::Term;
 

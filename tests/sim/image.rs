@@ -1,4 +1,4 @@
-//! What a log holds, as an observer of the records sees it.
+//! The contents of a log, reconstructed from its records.
 
 use kvorum::core::raft::log::{EntryId, LogEnd};
 use kvorum::core::{Record, Recovery, ReplayError};

@@ -1,4 +1,4 @@
-//! How processes begin and end, and what their disks do meanwhile.
+//! Starts and exits of simulated processes, and the disk activity around them.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
-//! Clients that want a lock: they wait for their turn, renew their lease, write with their token,
-//! and now and then say nothing for longer than the lease lasts. Then they write again, because
-//! they do not know better: the store has to refuse that.
+//! Clients that acquire a lock, renew its lease and write with its fencing token. Sometimes one
+//! pauses until its lease expires and then writes again, which the store must reject.
 
 use kvorum_protocol::LogIndex;
 

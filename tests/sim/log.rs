@@ -1,5 +1,5 @@
-//! The thread that writes the log of a simulated process. It takes the steps of the server's
-//! ([`GroupWriter`]), in virtual time: between a write and the end of its sync anything may happen.
+//! The simulated log writer thread. It runs the server's [`GroupWriter`] in virtual time, so any
+//! event can occur between a write and the end of its sync.
 
 use std::time::{Duration, Instant};
 

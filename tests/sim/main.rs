@@ -1,29 +1,27 @@
-//! A simulator of whole clusters. It runs the real core ([`kvorum::core::Node`]) of every node in
-//! one thread, and writes its log and its snapshots in the server's own steps
-//! ([`kvorum::storage`]), with a clock, a network, disks and clients that are not real, and in
-//! which everything goes wrong that can. An observer who sees all of it checks after every step
-//! that every promise is kept.
+//! A deterministic simulator of whole clusters. It runs each node's real core
+//! ([`kvorum::core::Node`]) and the server's log and snapshot logic ([`kvorum::storage`]) in one
+//! thread. Clocks, network, disks and clients are simulated, with fault injection. A global
+//! observer checks the invariants after every step.
 //!
-//! # Reading it
-//! - [`world`]: what happens, one event after the other; [`turn`]: what a process does;
-//!   [`life`]: how it begins and ends; [`wire`]: what nodes say, as the frames that they send.
-//! - [`options`]: what one seed is about; [`nemesis`]: what goes wrong; [`members`]: who comes and
-//!   goes.
-//! - [`invariants`]: what must always be true; [`ending`]: what must come true when all faults end;
-//!   [`clients`]: what clients may see; [`commands`]: the same of keys that end, count and change
-//!   together; [`locks`]: the same of leases and of who holds a lock; [`sessions`]: how they send
-//!   again what may be lost; [`watchers`]: what those hear who watch keys.
+//! # Layout
+//! - [`world`]: the event loop; [`turn`]: one iteration of a process; [`life`]: process starts and
+//!   exits; [`wire`]: the frames between nodes.
+//! - [`options`]: the configuration of a seed; [`nemesis`]: fault injection; [`members`]:
+//!   membership changes.
+//! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal.
+//! - Workloads: [`clients`]: reads and writes; [`commands`]: expiry, counters and transactions;
+//!   [`locks`]: leases and locks; [`sessions`]: retries; [`watchers`]: watches.
 //!
 //! # Running it
-//! `cargo test --test sim` runs the short form. With these in the environment:
-//! - `KVORUM_SIM_SEED=7` runs one seed and prints its options and its last events, or as many as
-//!   `KVORUM_SIM_LINES` says;
-//! - `KVORUM_SIM_SEEDS=0..100` runs these;
-//! - `KVORUM_SIM_SEARCHES=5` looks for each seeded bug in so many places;
-//! - `KVORUM_SIM_FOREVER=1` runs until it is stopped, from a seed that the clock gives.
+//! `cargo test --test sim` runs a short version. Environment variables:
+//! - `KVORUM_SIM_SEED=7` runs one seed and prints its options and its last events
+//!   (`KVORUM_SIM_LINES` sets how many);
+//! - `KVORUM_SIM_SEEDS=0..100` runs a range of seeds;
+//! - `KVORUM_SIM_SEARCHES=5` sets the number of searches for each injected bug;
+//! - `KVORUM_SIM_FOREVER=1` runs until interrupted, from a seed taken from the clock.
 //!
-//! [`seeded_bugs`] builds known bugs into the core, one after the other, and finds each. With
-//! `KVORUM_SIM_BUG=VotesTwice` all of the above runs with that one.
+//! [`seeded_bugs`] injects known bugs into the core, one at a time, and checks that each is found.
+//! `KVORUM_SIM_BUG=VotesTwice` enables that bug in any of the runs above.
 
 // Parts of these are for other tests.
 #[allow(dead_code)]

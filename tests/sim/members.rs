@@ -1,7 +1,7 @@
-//! Members that come and go: the operator who asks for it, and what becomes of connections.
+//! A simulated operator that adds and removes members, and the effects on connections.
 //!
-//! A machine that is no member yet starts when it is added; one that was removed is told so by the
-//! first who knows, when it calls, and stops for good.
+//! A new member starts when it is added. A removed member stops permanently once it connects to a
+//! peer that has seen the removal.
 
 use kvorum::core::{Node, Now, ReplyTo};
 use kvorum_protocol::{Change, Member, Role};

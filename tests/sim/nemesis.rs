@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! The fault injection schedule.
 
 use kvorum::core::NextSegment;
 use kvorum::disk::{BLOCK_BYTES, Disk};

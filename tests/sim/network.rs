@@ -1,5 +1,5 @@
-//! The network between the nodes: connections that come and go, and links, one for each direction,
-//! that lose, repeat, delay and reorder what they carry.
+//! The simulated network: connections that open and close, and one-way links that drop, duplicate,
+//! delay and reorder messages.
 
 use crate::chance::Chance;
 use crate::options::{NetworkOptions, STRAY_MAX};

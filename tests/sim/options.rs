@@ -1,8 +1,8 @@
-//! What one seed is about: the cluster, its clients, and which faults there are at all.
+//! The configuration that a seed selects: the cluster, its clients and the enabled faults.
 //!
-//! Drawing first *which* faults exist, and only then how hard they hit ("swarm testing", Groce et
-//! al., 2012), finds more than every fault a little in every run: some bugs hide behind the
-//! restarts that others need.
+//! A seed first selects *which* faults occur and then their intensity ("swarm testing", Groce et
+//! al., 2012). This finds more bugs than enabling every fault in every run, because the restarts
+//! that expose some bugs hide others.
 
 use std::time::Duration;
 

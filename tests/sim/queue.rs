@@ -1,4 +1,4 @@
-//! What will happen, in the order of virtual time.
+//! The event queue, ordered by virtual time.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;

@@ -1,4 +1,4 @@
-//! Runs worlds, several at once, and tells of the first that fails.
+//! Runs simulations in parallel and reports the first failure.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -1,6 +1,5 @@
-//! Does the simulator have teeth? Bugs that other systems really had are built in, one at a time,
-//! and each has to be found soon. One that is not found would mean that a fault or a rule is
-//! missing here.
+//! Mutation tests for the simulator. Real bugs from other systems are injected one at a time, and
+//! each must be found quickly. A missed bug indicates a missing fault or invariant.
 
 use std::collections::BTreeMap;
 

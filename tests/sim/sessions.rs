@@ -1,9 +1,9 @@
-//! The client's side of sessions: who has one numbers its writes, and sends each again, with its
-//! number and to whomever, until it knows the outcome. However often it was sent, it is one
-//! operation: from its first sending to its last answer.
+//! The client side of sessions. A client numbers its writes and retries each with the same number,
+//! on any node, until it has the outcome. All attempts form one operation, from the first send to
+//! the last reply.
 //!
-//! The numbers, whom a write is sent to, when it is sent again, and whether it may have been
-//! applied when it is given up, are what the client library says, by its own code.
+//! The client library's own code assigns the numbers, selects the node, times the retries, and
+//! decides whether an abandoned write may have been applied.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Snapshots of simulated processes. When one is taken, what is kept and what becomes of it on the
-//! disk is the server's own code ([`kvorum::storage`]); here the disk takes virtual time, and may
-//! fail. What is on it is loaded again at once, and has to be what the decided commands add up to.
+//! Snapshots of simulated processes. The server's own code ([`kvorum::storage`]) schedules, writes
+//! and retains them, on a disk that takes virtual time and can fail. Each snapshot is loaded back
+//! at once and must match the model of the committed commands.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! What a client hears.
+//! The replies that a simulated client receives.
 
 use kvorum::core::Refusal;
 use kvorum_protocol::{LogIndex, Response};

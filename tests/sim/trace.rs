@@ -1,7 +1,7 @@
-//! What has happened, a line for each event, for people and for comparing runs.
+//! An event trace, one line per event, for debugging and for comparing runs.
 //!
-//! A world without a trace writes nothing and costs nothing; since every run of a seed is the same,
-//! a failure is run once more to be traced.
+//! Tracing costs nothing when it is off. Runs are deterministic, so a failing seed is rerun with
+//! tracing on.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! The turn of a process, in the order of `src/net/reactor.rs`: what the log says, what the others
-//! say, timers, requests; then everything that the core has to say is done at once.
+//! One event loop iteration of a process, in the order of `src/net/reactor.rs`: log events, peer
+//! messages, timers and requests, then all of the core's output.
 
 use kvorum::core::seeded::Bug;
 use kvorum::core::{

@@ -1,8 +1,8 @@
-//! Clients that watch keys: at any node, from where they have heard before, for as long as that
-//! node lives. They read when they like, leave in the middle, and go on elsewhere.
+//! Clients that watch keys on any node, resuming from their last position. They read at random
+//! times, disconnect midway and resume on another node.
 //!
-//! They change nothing, and what they do is drawn from a chance of their own: so a world is the
-//! same whether anybody watches it or not.
+//! They never write and have their own random number generator, so a run is the same with or
+//! without them.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! What goes over the wire: the frames of the real codec. Some links change bits, and then a node
-//! closes the connection; what was changed never reaches its core.
+//! Peer frames, encoded with the real codec. Some links flip bits; the receiver then closes the
+//! connection, and the corrupt frame never reaches its core.
 
 use bytes::Bytes;
 use kvorum_protocol::DecodeError;

@@ -1,8 +1,7 @@
-//! The world: machines, network and clients, and what happens to them, one event after the other.
+//! The simulation's machines, network, clients and event loop.
 //!
-//! Nothing in it is real but the code under test: [`kvorum::core::Node`] and [`kvorum::storage`],
-//! with all that is below them. All that is left to chance comes from one seed, so the same seed is
-//! the same world.
+//! Only the code under test is real: [`kvorum::core::Node`], [`kvorum::storage`] and their
+//! dependencies. All randomness comes from one seed, so a seed always gives the same run.
 
 use std::time::Instant;
 

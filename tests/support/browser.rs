@@ -1,5 +1,5 @@
-//! A browser without a window, driven over its DevTools protocol: messages in JSON, each with a
-//! zero byte behind it, through two pipes that the browser finds as its descriptors 3 and 4.
+//! A headless browser, driven over the DevTools protocol: NUL-terminated JSON messages on its file
+//! descriptors 3 and 4.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};

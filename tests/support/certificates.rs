@@ -1,4 +1,4 @@
-//! An authority, and the certificates that it has signed: files for servers and clients of a test.
+//! A test CA, and the server and client certificate files that it signs.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Programs that tests start. Each ends in time, or the test ends it: no test waits for ever.
+//! Child processes with timeouts, so that no test waits forever.
 
 use std::io;
 use std::os::fd::OwnedFd;

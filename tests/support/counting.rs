@@ -1,5 +1,5 @@
-//! The allocator of the server, and a count of its allocations for each thread. Brought in by the
-//! test binaries that count: a binary has one allocator.
+//! The server's allocator with per-thread allocation counts. Only the test binaries that count
+//! include it, because a binary has one global allocator.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

@@ -1,4 +1,4 @@
-//! What clients asked and were told, in the order in which it happened.
+//! A history of client requests and replies, in real-time order.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What a browser, a load balancer or Prometheus asks for.
+//! An HTTP client for the monitoring endpoints.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

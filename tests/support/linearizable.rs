@@ -1,21 +1,21 @@
-//! Whether a history is linearizable: whether each operation can be given one moment between its
-//! call and its return so that, in the order of these moments, every answer is right (Herlihy and
-//! Wing, "Linearizability: a correctness condition for concurrent objects", 1990).
+//! A linearizability checker. A history is linearizable if each operation can be assigned an
+//! instant between its call and its return such that every result is correct in that order (Herlihy
+//! and Wing, "Linearizability: a correctness condition for concurrent objects", 1990).
 //!
-//! The search is that of Wing and Gong ("Testing and verifying concurrent objects", 1993) with the
-//! memory of Lowe ("Testing for linearizability", 2017): depth first over the orders, never twice
-//! the same set of operations with the same state, nor more open ones for the same. Objects
-//! compose, so a caller checks one object at a time and each search stays small.
+//! It uses the depth-first search of Wing and Gong ("Testing and verifying concurrent objects",
+//! 1993) with Lowe's memoization ("Testing for linearizability", 2017). It never revisits a set of
+//! operations with the same state, even with additional indeterminate operations. Linearizability
+//! is compositional, so callers check one object at a time to keep each search small.
 //!
-//! An operation whose outcome is open may come anywhere after its call, or not at all. Since every
-//! one of them would double the work, the search takes an open operation only when the next one
-//! would go differently without it, and only the first of several that nobody can tell apart. And
-//! a read that is right at once is taken at once. That loses nothing: from an order that breaks
-//! these rules, leave the open operation out, take the earlier twin for the later, move the read to
-//! the front, and the order is still right.
+//! An indeterminate operation may take effect at any time after its call, or never, so each would
+//! double the work. The search therefore takes one only if it changes the next operation's result,
+//! and only the first of several identical ones. It also takes a read as soon as its result is
+//! correct. No valid order is lost: an order that breaks these rules stays valid if the
+//! indeterminate operation is dropped, the earlier twin replaces the later, or the read moves
+//! forward.
 //!
-//! CAVEAT. The memory holds 64-bit hashes. With a million of them, the odds that two collide
-//! anywhere are about 1 in 37 million; a collision could only turn a good history into a bad one.
+//! The memo stores 64-bit hashes. With a million of them, the odds of any collision are about 1 in
+//! 37 million, and a collision can only reject a valid history.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! A log that is written, restarted and read back, beside a journal of everything that was sent to
-//! it and of what it reported as durable.
+//! A workload that writes, reopens and reads a log, and records what was submitted and what the log
+//! reported as durable.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,20 +1,18 @@
-//! A disk in memory that remembers what was synced and what was not, and can lose, tear and
-//! reorder the rest, as a power cut does; and that can fail any operation.
+//! An in-memory disk with fault injection. It can fail any operation, and can lose, tear and
+//! reorder unsynced writes as a power cut does.
 //!
-//! Three images of everything: *live* is what the process reads back, *durable* is what certainly
-//! survives, and the pending writes and directory operations between them survive a crash or not,
-//! each by itself, in sectors of 512 bytes. Nothing is left to chance but by a seed.
+//! It tracks three things: the *live* contents that the process reads, the *durable* contents that
+//! always survive, and the pending writes and directory operations between them. Each of those
+//! survives a crash independently, in sectors of 512 bytes. All randomness is seeded.
 //!
-//! What can be made to happen:
-//! - a power cut, now ([`MemoryDisk::after_power_cut`]) or at some operation
+//! Supported faults:
+//! - a power cut, now ([`MemoryDisk::after_power_cut`]) or at a given operation
 //!   ([`MemoryDisk::crash_at`]), with each kind of [`Loss`];
-//! - the failure of some operation ([`MemoryDisk::fail_at`]), or of some write or sync
-//!   ([`MemoryDisk::fail_next`]): EIO, ENOSPC, half of a write; a full disk
-//!   ([`MemoryDisk::set_space`]);
-//! - damage to what stands there ([`MemoryDisk::corrupt_sector`], [`MemoryDisk::tamper`],
+//! - EIO, ENOSPC or a partial write, at a given operation ([`MemoryDisk::fail_at`]) or at a write
+//!   or sync ([`MemoryDisk::fail_next`]); a full disk ([`MemoryDisk::set_space`]);
+//! - corruption of stored data ([`MemoryDisk::corrupt_sector`], [`MemoryDisk::tamper`],
 //!   [`MemoryDisk::lose`], [`MemoryDisk::make_unreadable`]);
-//! - a sync that takes time, and covers only what was written before it began
-//!   ([`MemoryDisk::begin_syncs`]).
+//! - a slow sync that covers only the writes before its start ([`MemoryDisk::begin_syncs`]).
 
 #![allow(dead_code, unused_imports, reason = "each test binary uses its own part")]
 

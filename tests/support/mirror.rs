@@ -1,7 +1,7 @@
-//! A copy of some keys that a program keeps by watching them, while others write.
+//! A local copy of some keys, maintained by a watch during concurrent writes.
 //!
-//! Beside the watch the same keys are listed all the time, each time as they were at one point of
-//! the log. At that point the copy must have had the same.
+//! The same keys are also listed repeatedly, each time at one log index. The copy must match the
+//! listing at that index.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

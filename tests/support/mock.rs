@@ -1,4 +1,4 @@
-//! What servers of the tests have to say before a client trusts them with a request.
+//! The handshake that a mock server must complete before a client sends it requests.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;

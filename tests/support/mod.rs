@@ -1,8 +1,7 @@
-//! Real processes for tests: a server in a directory of its own, clients for it, faults in its
-//! system calls, and small disks that fill up.
+//! Shared test helpers: server processes in their own directories, clients, system call fault
+//! injection and small disks.
 //!
-//! Every wait is for an event or a condition, never for time to pass, and ends in a panic at
-//! [`PATIENCE`].
+//! Helpers wait for an event or a condition, never for a fixed time, and panic after [`PATIENCE`].
 
 #![allow(dead_code, reason = "each test binary uses its own part")]
 

@@ -1,4 +1,4 @@
-//! Files in the packages of dependencies: data of others, used without a copy of it.
+//! Locates test data in the packages of dependencies, so that it need not be copied here.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! A store as its clients see it: a register for each key, linearizable each on its own, and
-//! versions that run through all of them. Every value must be set only once.
+//! A model of the store for the linearizability checker: one register per key, and versions ordered
+//! across all keys. Each value must be written only once.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What a process takes from the machine, as proc(5) tells it.
+//! A process's resource usage, read from proc(5).
 
 use std::time::Duration;
 

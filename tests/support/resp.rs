@@ -1,4 +1,4 @@
-//! A client that shows what comes over RESP as it came, replies and all else.
+//! A RESP client that returns replies and push messages verbatim.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;

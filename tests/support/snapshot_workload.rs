@@ -1,4 +1,4 @@
-//! A state, its snapshot in the making, and what comes back of it.
+//! A workload that builds a state, writes its snapshot and loads it back.
 
 #![allow(dead_code, reason = "each test binary uses its own part")]
 

@@ -1,4 +1,4 @@
-//! A program on a terminal of its own, of which everything is awaited, its end too.
+//! Runs a program on a pseudo-terminal, and waits for its output and its exit.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

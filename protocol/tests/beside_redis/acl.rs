@@ -1,4 +1,4 @@
-//! Users beside those of Redis: rules drawn at random, and what they then allow.
+//! Compares the permissions that random ACL rules grant with Redis.
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;

@@ -1,6 +1,5 @@
-//! Draws commands from patterns: `SET <key> <value> [NX|XX] [EX <seconds>|KEEPTTL]*`. What stands
-//! in `<>` is drawn from a list, one or none of the alternatives in `[]` is taken, up to three in
-//! `[]*`.
+//! Generates commands from patterns such as `SET <key> <value> [NX|XX] [EX <seconds>|KEEPTTL]*`.
+//! `<>` picks from a list, `[]` picks at most one alternative, and `[]*` picks up to three.
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;

@@ -1,9 +1,9 @@
-//! The commands on the state beside a real Redis 7.0: both get the same commands, drawn at random
-//! from a seed, and have to give the same replies, byte for byte, in RESP2 and RESP3.
+//! Differential tests against a real Redis 7.0. Both receive the same seeded random commands and
+//! must return byte-identical replies, in RESP2 and RESP3.
 //!
-//! A few seconds unless `BESIDE_REDIS_SEQUENCES` asks for more than the default of each family;
-//! `BESIDE_REDIS_SEED` begins with another sequence than the first. A failure prints the seed of
-//! its sequence, and the shortest sequence that still fails.
+//! The default run takes a few seconds. `BESIDE_REDIS_SEQUENCES` sets the number of sequences per
+//! family, and `BESIDE_REDIS_SEED` the first sequence. A failure prints its seed and the shortest
+//! sequence that still fails.
 
 mod acl;
 mod draw;

@@ -1,4 +1,4 @@
-//! A state as small as it can be, for commands to run on.
+//! A minimal keyspace for commands to run on.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! A node without a log: what a connection asks is carried out at once, on the model.
+//! A node without a log, which executes each request immediately on the model.
 
 use kvorum_protocol::command::Op;
 use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut};

@@ -1,4 +1,4 @@
-//! A Redis that is asked the same.
+//! The reference Redis, which receives the same commands.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! A Redis of the test's own, for all tests that want one.
+//! Starts a private Redis process for a test.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

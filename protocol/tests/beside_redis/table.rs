@@ -1,4 +1,4 @@
-//! The command table beside that of Redis: key specifications, and the commands that kvorum lacks.
+//! Compares the command table with Redis's: key specifications and unsupported commands.
 
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::Args;

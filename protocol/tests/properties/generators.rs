@@ -1,4 +1,4 @@
-//! Any request and any response.
+//! Generators of arbitrary requests and responses.
 
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::limits::{DATABASES, SESSION_WINDOW_MAX};

@@ -1,4 +1,4 @@
-//! What the RESP tests share: a node's facts that never change, and a reader of replies.
+//! Helpers for the RESP tests: fixed node information and a reply parser.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! The language in which the vector files say what bytes mean.
+//! The notation for decoded values in the vector files.
 
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};

@@ -1,4 +1,4 @@
-//! What each call does, and what it returns.
+//! The effect and result of each client call.
 
 use std::time::Duration;
 

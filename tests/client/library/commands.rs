@@ -1,4 +1,4 @@
-//! Commands that run where the data is: what each typed call does, and that they happen once.
+//! Typed calls for server-side commands: their effects and exactly-once execution.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Writers that each add to a counter of their own, by get and set, while nodes are killed and
-//! started again: not one addition is lost, and not one happens twice.
+//! Each writer increments its own counter with get and set while nodes are killed and restarted. No
+//! increment may be lost or duplicated.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

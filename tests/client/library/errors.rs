@@ -1,4 +1,4 @@
-//! What an error says is true, and comes in time.
+//! Errors are accurate and are returned within the timeout.
 
 use std::time::{Duration, Instant};
 

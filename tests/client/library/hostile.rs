@@ -1,5 +1,5 @@
-//! Servers that are broken or mean harm: a call ends in time, with an error that is true, and a
-//! good server among the others is found.
+//! Broken or malicious servers: calls fail in time with an accurate error, and the client finds a
+//! healthy server if there is one.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Leases and locks of programs that live, wait, are frozen and die.
+//! Leases and locks whose clients run, wait, pause and crash.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;

@@ -1,4 +1,4 @@
-//! Keys in order, page by page, while others write and servers die.
+//! Ordered, paginated listing during concurrent writes and server crashes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,8 @@
-//! The client library against real processes: what it promises to a program, also when servers
-//! die, stall, lie or are not there.
+//! The client library's guarantees against real processes, including servers that crash, stall,
+//! send invalid replies or are unreachable.
 //!
-//! `KVORUM_COUNTERS_SECONDS=600 cargo test --test client library::counters` adds for ten minutes.
+//! `KVORUM_COUNTERS_SECONDS=600 cargo test --test client library::counters` runs the counter test
+//! for ten minutes.
 
 mod calls;
 mod commands;

@@ -1,4 +1,4 @@
-//! Watches of the client library: a program hears everything once, whatever happens to the servers.
+//! Watches deliver every change exactly once, despite server failures.
 
 use std::thread;
 use std::time::Duration;

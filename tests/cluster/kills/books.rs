@@ -1,4 +1,4 @@
-//! Clients that keep books of what they have written.
+//! Clients that record their writes for later verification.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

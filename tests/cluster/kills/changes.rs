@@ -1,4 +1,4 @@
-//! Changes of the members.
+//! Kills during membership changes.
 
 use std::thread;
 

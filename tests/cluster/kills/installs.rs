@@ -1,4 +1,4 @@
-//! Snapshots on their way from a leader to a node that lacks what the log does not hold any more.
+//! Kills while the leader sends a snapshot to a node that lags behind the compacted log.
 
 use std::fs;
 use std::path::Path;

@@ -1,10 +1,9 @@
-//! `kill -9` in the middle of what takes a while: a snapshot that is written, the log that is given
-//! up behind it, a snapshot that is on its way to another node, a change of the members. Clients
-//! write all the time, none of their requests may fail, and in the end every node holds exactly
-//! what they have written.
+//! `kill -9` during long operations: writing a snapshot, compacting the log, transferring a
+//! snapshot and changing the membership. Clients write throughout, no request may fail, and every
+//! node must end up with exactly their writes.
 //!
-//! The moments are seen from outside, by the files that come and grow, and drawn from there on.
-//! `KVORUM_KILL_ROUNDS` says how often each test kills; the default is short.
+//! The tests detect each phase from the files on disk, then kill after a random delay.
+//! `KVORUM_KILL_ROUNDS` sets the number of kills per test; the default is small.
 
 pub mod books;
 mod changes;

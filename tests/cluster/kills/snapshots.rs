@@ -1,4 +1,4 @@
-//! Snapshots that are written, and the log behind them.
+//! Kills during snapshot writes and log compaction.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -1,4 +1,4 @@
-//! One node becomes five, and five become one.
+//! Growing from one node to five, and shrinking back to one.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! Clients that write and read all the time, and must not notice anything.
+//! Continuous reads and writes, which membership changes must not disrupt.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

@@ -1,4 +1,4 @@
-//! Members come and go while the cluster works. RELIABILITY.md, part M.
+//! Membership changes in a running cluster. RELIABILITY.md, part M.
 
 mod growth;
 mod load;

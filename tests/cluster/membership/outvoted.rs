@@ -1,5 +1,5 @@
-//! A node whose state differs from that of the majority, as after a bit of its memory flipped: it
-//! stops by itself and says what to do, and nobody else notices anything.
+//! A node whose state diverges from the majority, as after a bit flip, stops and logs the remedy.
+//! The rest of the cluster is unaffected.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Changes that make no sense, or come at the wrong time: a clear line, and nothing has changed.
+//! Invalid or ill-timed membership changes fail with a clear error and have no effect.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! Members that go, or are gone.
+//! Removal of running and dead members.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Step 6: the client that finds its way by itself.
+//! Step 6: a client with automatic routing and failover.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

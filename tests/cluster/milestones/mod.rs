@@ -1,4 +1,4 @@
-//! The six steps of the project as checks, each under the name of its step.
+//! Acceptance tests for the project's six milestones.
 
 mod client;
 mod elections;

@@ -1,4 +1,4 @@
-//! A voter whose data directory is gone or old must not count as the one that it was.
+//! A voter with a lost or outdated data directory must not rejoin as its former self.
 //! RELIABILITY.md, A6.
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! A caller that speaks the peer protocol, and may lie.
+//! A fake peer that can send arbitrary peer protocol messages.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Data directories that are not what the command line says, or have no room.
+//! Data directories that contradict the command line or are out of space.
 
 use super::assert_works;
 use crate::support::cluster::Cluster;

@@ -1,5 +1,5 @@
-//! The peer port of real processes: who is let in, who is not and hears why, and that nobody who
-//! calls there harms the cluster. `protocol/src/peer/PEER.md` is the text.
+//! The peer port of real processes: which connections are accepted, which errors rejected ones
+//! receive, and that none harms the cluster. `protocol/src/peer/PEER.md` is the specification.
 
 mod amnesia;
 mod caller;

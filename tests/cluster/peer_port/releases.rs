@@ -1,4 +1,4 @@
-//! A member that runs the release before: it speaks version 3 of the peer protocol alone.
+//! A member on the previous release, which supports only version 3 of the peer protocol.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};

@@ -1,5 +1,5 @@
-//! A member that is back before anybody has noticed that it was gone: of two connections on the
-//! same lane the newer one counts. RELIABILITY.md, C14.
+//! A member that reconnects before its failure is detected: the newer connection on a lane replaces
+//! the older. RELIABILITY.md, C14.
 
 use kvorum_protocol::peer::handshake::Failure;
 use kvorum_protocol::peer::{Introduction, Lane, Reason};

@@ -1,5 +1,4 @@
-//! Callers that are no members, members with the wrong idea of the cluster, and bytes that are no
-//! messages.
+//! Connections from non-members and misconfigured members, and malformed messages.
 
 use kvorum_protocol::peer::handshake::Failure;
 use kvorum_protocol::peer::{Introduction, Message, Reason, wire};

@@ -1,4 +1,4 @@
-//! A cluster whose network, disks and clocks do only what the script says.
+//! A cluster whose network, disks and clocks are controlled by the script.
 
 use std::collections::{BTreeMap, BTreeSet};
 

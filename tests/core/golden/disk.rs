@@ -1,5 +1,4 @@
-//! The log on a machine's disk: its records, what has become of those before them, and what of all
-//! that would survive a crash.
+//! A simulated log on disk: its records, its compacted prefix, and the part that survives a crash.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! A node with a clock, a disk and clients that do only what the script says.
+//! A node whose clock, disk and clients are controlled by the script.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

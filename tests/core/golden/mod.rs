@@ -1,9 +1,9 @@
-//! Golden traces of the core: each file in `node/` is a script that drives one
-//! [`Node`](kvorum::core::Node), each file in `cluster/` one that drives several, with everything
-//! that they said. One behaviour a file, its title as a sentence.
+//! Golden traces of the core. Each file in `node/` is a script for one
+//! [`Node`](kvorum::core::Node), and each file in `cluster/` for several, with the expected output.
+//! A file covers one behaviour, which its title states.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --test core golden` writes what the core says now into the
-//! scripts; the difference is then for a person to judge.
+//! `UPDATE_GOLDENFILES=1 cargo test --test core golden` rewrites the expected output. Review the
+//! diff afterwards.
 
 mod cluster;
 mod cluster_script;

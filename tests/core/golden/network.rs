@@ -1,4 +1,4 @@
-//! The links between nodes: messages stay there until the script says what becomes of them.
+//! The links between nodes, which hold each message until the script delivers or drops it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};

@@ -1,6 +1,5 @@
-//! What a machine's disk holds of snapshots, and what is on its way there. The keys come from the
-//! real walk; the file is a plain row of what it has to hold, because the core does not know what
-//! files look like.
+//! A machine's stored and in-progress snapshots. The keys come from the real snapshot traversal.
+//! The file is a plain list of its contents, because the core is independent of the file format.
 
 use bytes::Bytes;
 use kvorum::core::state::State;

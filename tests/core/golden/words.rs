@@ -1,4 +1,4 @@
-//! The words of a trace: those of Raft and of the text protocol, as `kvorum wal dump` has them.
+//! Trace formatting, in the terms of Raft and the text protocol, like `kvorum wal dump`.
 
 use std::error::Error;
 use std::fmt::{self, Display};

@@ -1,4 +1,4 @@
-//! What an outage adds to a lease: its own length, and a grace once between two renewals.
+//! An outage extends a lease by its duration, plus at most one grace period between two renewals.
 
 use kvorum::core::state::leases::look;
 use kvorum::core::{NextSegment, Options, ReplyTo};

@@ -1,4 +1,4 @@
-//! Leases under cluster version 3, and what becomes of them at version 4.
+//! Leases under cluster version 3, and their upgrade to version 4.
 
 use crate::support::replica::Replica;
 

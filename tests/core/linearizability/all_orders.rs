@@ -1,4 +1,4 @@
-//! The checker against one without any cleverness, on random histories of a few operations.
+//! Compares the checker with a brute-force search on small random histories.
 
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;

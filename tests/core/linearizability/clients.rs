@@ -1,5 +1,5 @@
-//! Clients that note what they ask and are told. They speak all three protocols, one request at a
-//! time or several, and choose their requests by a seed.
+//! Clients that record a history. They send seeded random requests in all three protocols, with and
+//! without pipelining.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{ErrorKind, Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! Small histories of one key, and what the checker must make of them.
+//! Small single-key histories with known verdicts.
 
 use crate::support::history::History;
 use crate::support::linearizable::STEPS_MAX;

@@ -1,8 +1,7 @@
-//! What clients of a real server see while it is killed, restarted and stalled is linearizable.
+//! Client histories stay linearizable while a real server is killed, restarted and paused.
 //!
-//! The judge of that, `tests/support/linearizable.rs`, is judged here first: by small histories
-//! with a known verdict, by trying all orders of random ones, and by histories of etcd that others
-//! have judged.
+//! The checker, `tests/support/linearizable.rs`, is itself tested here: on small histories with
+//! known verdicts, against a brute-force search, and on etcd histories with published verdicts.
 
 mod all_orders;
 mod clients;

@@ -1,4 +1,4 @@
-//! One node, with clients at it all the time.
+//! One node under continuous client traffic.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;

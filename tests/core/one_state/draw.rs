@@ -1,4 +1,4 @@
-//! A log of all kinds of entries, as leaders make them.
+//! Generates a random log with every kind of entry that a leader can create.
 
 use kvorum::core::state::State;
 use kvorum::core::state::store::HashSecret;

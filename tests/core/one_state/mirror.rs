@@ -1,5 +1,5 @@
-//! A mirror that is made of the state once, and then only of what the history tells, has the same
-//! keys at any time, however seldom it reads.
+//! A mirror built from one copy of the state plus the watch history always has the same keys,
+//! however rarely it reads.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

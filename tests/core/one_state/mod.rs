@@ -1,7 +1,6 @@
-//! One state: whoever executes the same entries has the same keys and the same hash after each of
-//! them, whatever else differs. A log of all kinds of commands is drawn by a seed ([`draw`]), and
-//! replayed from its start and from snapshots, with other secrets, with indexes or without, in
-//! other slices, and with the work that a node does besides at other moments.
+//! Determinism: the same entries produce the same keys and the same hash after each entry. A seeded
+//! random log ([`draw`]) is replayed from the start and from snapshots, with different hash
+//! secrets, slice sizes and timing of background work, and with and without indexes.
 
 mod draw;
 pub mod mirror;

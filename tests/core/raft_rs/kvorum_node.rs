@@ -1,4 +1,4 @@
-//! A node of ours, with a disk whose syncs take time.
+//! A kvorum node whose disk syncs take time.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Others' judgement: clusters in which some nodes run another Raft, and etcd's data about quorums.
+//! Interoperability tests: mixed clusters with another Raft implementation, and etcd's quorum test
+//! data.
 //!
-//! raft-rs, the Raft of TiKV, is a port of etcd's. A node that runs it speaks through
-//! [`translation`]: what the two have to say to each other is the same, in other words. Any
-//! misreading of Raft on our side shows at once: they elect no leader, or commit different things.
+//! raft-rs, TiKV's Raft, is a port of etcd's. Its nodes exchange messages with kvorum's through
+//! [`translation`]. If kvorum misimplemented Raft, the cluster would elect no leader or commit
+//! different entries.
 
 mod kvorum_node;
 mod quorum_data;

@@ -1,6 +1,6 @@
-//! etcd's data for quorums: which index is committed when these are acknowledged, and what comes of
-//! an election with these votes. The files come in the package of raft-rs (Apache-2.0 licence), and
-//! were made for etcd's `raft/quorum`.
+//! etcd's quorum test data: the commit index for given acknowledgements, and the election result
+//! for given votes. The files were written for etcd's `raft/quorum`, and ship in the raft-rs
+//! package (Apache-2.0 licence).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A node of theirs: raft-rs over its storage in memory, which is durable at once.
+//! A raft-rs node on in-memory storage, where writes are durable immediately.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

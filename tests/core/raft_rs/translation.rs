@@ -1,16 +1,17 @@
-//! The messages of raft-rs in ours, and ours in theirs.
+//! Translates messages between raft-rs and kvorum.
 //!
-//! The two differ in these points, and in nothing else that matters:
-//! - Our unit is the batch, theirs the entry. Here each batch holds one entry, so that indexes are
-//!   the same. What bytes an entry of theirs has as a batch follows from the entries before it, as
-//!   batches are a chain: that is settled when the entry enters the log of one of theirs.
-//! - Our follower says how far it is in memory and how far durably, in one message for all; theirs
-//!   says the latter, and answers heartbeats with another. Their leader sends something at each
-//!   answer to a heartbeat, so no more of ours may pass for one than it has sent.
-//! - Our leader names what is committed, and the follower takes that as far as its log is known to
-//!   be the leader's. Theirs names to each follower no more than that one has acknowledged, and
-//!   their follower relies on it.
-//! - Our log begins with the member list, at index 1 in term 0; theirs behind a snapshot of that.
+//! The relevant differences are:
+//! - kvorum replicates batches, and raft-rs entries. Here each batch has one entry, so indexes
+//!   match. Batches are chained, so the bytes for a raft-rs entry depend on the preceding entries.
+//!   They are fixed when the entry is appended to a raft-rs log.
+//! - A kvorum follower reports its in-memory and durable indexes in one message. A raft-rs follower
+//!   reports only the durable index, and has a separate heartbeat response. A raft-rs leader reacts
+//!   to each heartbeat response, so it must not get more of them than it sent heartbeats.
+//! - A kvorum leader sends its commit index, and the follower caps it at the prefix known to match.
+//!   A raft-rs leader caps it at what the follower has acknowledged, and the follower relies on
+//!   that.
+//! - A kvorum log starts with the member list at index 1 in term 0. A raft-rs log starts after a
+//!   snapshot of that entry.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Three nodes of two kinds, with a network that loses, delays and repeats, disks that take time,
-//! and crashes. A seed decides everything.
+//! A seeded simulation of three nodes of both kinds, with message loss, delay and duplication, slow
+//! disks and crashes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

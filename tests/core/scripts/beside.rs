@@ -1,4 +1,4 @@
-//! The same scripts on a state and on a real Redis: the replies are equal, byte for byte.
+//! Runs the same scripts on kvorum and on a real Redis. The replies must be byte-identical.
 
 use kvorum_protocol::resp::Version;
 use rand::SeedableRng as _;

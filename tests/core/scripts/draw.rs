@@ -1,4 +1,4 @@
-//! Small programs, drawn at random: values of all types, nested tables, commands, errors.
+//! Generates small random programs with values of all types, nested tables, commands and errors.
 
 use rand::RngExt;
 use rand::rngs::SmallRng;

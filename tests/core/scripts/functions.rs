@@ -1,4 +1,4 @@
-//! Libraries of functions: each command in turn beside a real Redis.
+//! Function libraries, compared command by command with a real Redis.
 
 use kvorum_protocol::resp::Version;
 

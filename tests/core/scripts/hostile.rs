@@ -1,5 +1,5 @@
-//! Scripts that mean harm. Each ends by the limits, nothing of it is applied, and the next one
-//! finds everything as it was.
+//! Malicious scripts. Each is aborted at a limit, applies no writes and does not affect the next
+//! script.
 
 use super::node::Node;
 

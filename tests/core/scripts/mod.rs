@@ -1,6 +1,6 @@
-//! Scripts: beside a real Redis, whose replies are right ([`beside`]); and those that mean harm,
-//! which must end soon and leave nothing behind ([`hostile`]). That all nodes come to the same end
-//! is for [`one_state`](crate::one_state) to show.
+//! Script tests: comparison with a real Redis ([`beside`]), and malicious scripts, which must be
+//! aborted quickly and without effect ([`hostile`]). [`one_state`](crate::one_state) tests that
+//! scripts are deterministic.
 
 mod advisories;
 mod beside;

@@ -1,4 +1,4 @@
-//! A state without a log around it: each command is an entry, or a read.
+//! A state machine without a log, which runs each command as an entry or a read.
 
 use std::ops::ControlFlow;
 

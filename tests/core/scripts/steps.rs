@@ -1,5 +1,5 @@
-//! What scripts count as steps. Whether one ends within its limit is a part of the state, so the
-//! count of a cluster version never changes, with no compiler and in no release.
+//! Step counts of scripts. Whether a script exceeds its limit affects the replicated state, so the
+//! counts of a cluster version must be the same in every release and with every compiler.
 
 use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS, HARDENED};
 

@@ -1,5 +1,5 @@
-//! Damage that no crash leaves: flipped bits, lost and foreign files. It is refused; a value is
-//! never changed, and what was durable never silently missing.
+//! Corruption that a crash cannot cause: flipped bits, and missing or foreign files. Recovery
+//! rejects it, and never alters a value or silently loses durable data.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The disk in memory does to a log what it says: the other tests rely on it.
+//! Tests the in-memory disk itself, on which the other tests rely.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The worked example of `FORMAT.md` is what the program writes.
+//! The worked example in `FORMAT.md` matches the bytes that kvorum writes.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,5 @@
-//! What the log and the snapshots make of everything that can happen to a disk: power cuts, failing
-//! operations, damage, a full disk. Each runs the real thing on a disk in memory.
+//! The real log and snapshot code on an in-memory disk, under power cuts, I/O errors, corruption
+//! and a full disk.
 
 mod damage;
 mod disk;

@@ -1,4 +1,4 @@
-//! Any sequence of what can be done with a log, with kills and power cuts anywhere.
+//! Random sequences of log operations, with kills and power cuts at any point.
 
 use kvorum_protocol::NodeId;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! A power cut at every single operation, with every kind of loss; and every operation that fails.
+//! A power cut with every kind of loss, and an I/O error, at each operation.
 
 use kvorum::wal::WalError;
 

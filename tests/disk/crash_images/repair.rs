@@ -1,5 +1,5 @@
-//! Giving up what is damaged: whatever byte is hit, and wherever a crash interrupts the repair,
-//! what is kept is a beginning of what was there, and term, vote and former end are not forgotten.
+//! Repair of a corrupt log. For any corrupt byte and any crash during repair, the result is a
+//! prefix of the log that retains the term, the vote and the former last index.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Snapshots, written and received: a power cut at every operation, with every kind of loss; every
-//! operation that fails; a full disk.
+//! Writing and receiving snapshots with a power cut or an I/O error at each operation, and on a
+//! full disk.
 
 use kvorum::disk::Disk as _;
 use kvorum::snapshot::{self, Arrivals, Incoming, SnapshotError, SnapshotInfo};

@@ -1,4 +1,4 @@
-//! A full disk: known before it hurts, and over when there is space again.
+//! The log detects a full disk in advance, and recovers when space is freed.
 
 use std::time::{Duration, Instant};
 

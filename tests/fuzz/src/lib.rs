@@ -1,8 +1,7 @@
-//! What the fuzz targets share. `run` says how to run them.
+//! Shared code for the fuzz targets. The `run` script explains how to run them.
 //!
-//! A target is a function of bytes that panics when a promise is broken. Beside what each checks,
-//! all are compiled with debug assertions and overflow checks, and none may allocate more than
-//! [`bounded`] lets it.
+//! A target takes bytes and panics if a property is violated. All targets are built with debug
+//! assertions and overflow checks, and [`bounded`] limits their allocations.
 
 pub mod reply;
 

@@ -1,4 +1,5 @@
-//! What the log and the peers are made of: commands, lists, batches, member lists.
+//! Decoding of the values in the log and in peer messages: commands, lists, batches and member
+//! lists.
 #![no_main]
 
 use kvorum_fuzz::{bounded, choice, decoder_bytes};

@@ -1,9 +1,9 @@
-//! Recovery on a disk that has damaged the log: flipped bits, lost, stale and misdirected sectors,
-//! files that are short, long, gone or swapped. The log is refused with the disk left as it was,
-//! or comes back as a beginning of what was written, takes more, and comes back again.
+//! Recovery of a corrupt log: flipped bits; lost, stale and misdirected sectors; and truncated,
+//! extended, missing or swapped files. Recovery either fails without changing the disk, or yields a
+//! prefix of the log that accepts appends and recovers again.
 //!
-//! The faults are those that checksums must catch whatever they hit. Bytes of a fuzzer's choice
-//! can have any checksum: `forged_log` is about those.
+//! Checksums must always detect these faults. `forged_log` covers arbitrary bytes with valid
+//! checksums.
 #![no_main]
 
 #[path = "../../support/log_workload.rs"]

@@ -1,6 +1,5 @@
-//! Recovery on a log that nobody's writer has written: any records with good checksums, in any
-//! order, and arbitrary bytes. Whatever stands there, it is refused or read; what was read is read
-//! again the same.
+//! Recovery of a forged log: arbitrary bytes, and arbitrary records with valid checksums in any
+//! order. Recovery either rejects the log or reads it, with the same result a second time.
 #![no_main]
 
 #[path = "../../support/memory_disk.rs"]

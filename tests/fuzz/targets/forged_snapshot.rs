@@ -1,6 +1,5 @@
-//! A snapshot that nobody's writer has written: any chunks with good checksums, in any order, with
-//! bodies of a fuzzer's choice. Whatever stands there, it is refused or loaded; what was loaded
-//! makes a snapshot that loads the same.
+//! Loading of a forged snapshot: arbitrary chunks with valid checksums in any order. It is either
+//! rejected, or loads a state that survives another snapshot round trip.
 #![no_main]
 
 #[path = "../../support/memory_disk.rs"]

@@ -1,5 +1,5 @@
-//! A peer that may send anything, before the handshake and after it: nothing panics, and what is
-//! taken for a message encodes to the bytes that it came in.
+//! Arbitrary bytes from a peer, before and after the handshake. Decoding never panics, and an
+//! accepted message re-encodes to the same bytes.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! RESP commands: however they dribble in they are the same commands, and each is answered with
-//! exactly one well-formed reply, or one for each channel.
+//! RESP commands decode the same however the input is split, and each gets exactly one well-formed
+//! reply, or one per channel.
 #![no_main]
 
 use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes, reply};

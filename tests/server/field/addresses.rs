@@ -1,4 +1,4 @@
-//! Names with several addresses, addresses that change, and what a node tells of its own.
+//! Host names with several addresses, changing addresses, and the address that a node advertises.
 
 use std::fs;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! A client never writes to a store that is not its own.
+//! A client never writes to the wrong cluster.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

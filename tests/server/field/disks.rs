@@ -1,4 +1,4 @@
-//! Volumes and file systems as they are.
+//! Quirks of real volumes and file systems.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;

@@ -1,5 +1,5 @@
-//! Cases from people who run such stores behind load balancers, in containers, on their volumes and
-//! under clients that nobody here wrote: each stands for a kind of failure that must not come back.
+//! Regression tests for failures that such stores meet in production: behind load balancers, in
+//! containers, on mounted volumes and with third-party clients.
 
 mod addresses;
 mod clusters;

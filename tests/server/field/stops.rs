@@ -1,4 +1,4 @@
-//! A node that is asked to stop, whose log nobody reads, or whose load is heavy.
+//! Shutdown requests, unread log output and heavy load.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, PipeWriter, Read as _, Write as _, pipe};
 use std::net::TcpStream;

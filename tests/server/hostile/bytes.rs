@@ -1,4 +1,4 @@
-//! Bytes that are no requests, and lengths that lie.
+//! Malformed requests and false lengths.
 
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::binary::{CONNECTION_ID, PREFACE};

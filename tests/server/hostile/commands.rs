@@ -1,4 +1,4 @@
-//! Every command of the table, whatever comes with it and whatever came before.
+//! Every command in the table, with arbitrary arguments and connection states.
 
 use redis::Value;
 

@@ -1,4 +1,4 @@
-//! Clients that are many, clients that want everything, and clients that vanish.
+//! Connection floods, greedy clients and abrupt disconnects.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-//! Clients that mean harm, and clients that are broken: none of them crashes the server, makes its
-//! memory grow without bound, burns its CPU or disturbs the others.
+//! Malicious and broken clients cannot crash the server, exhaust its memory or CPU, or disrupt
+//! other clients.
 
 mod bytes;
 mod commands;

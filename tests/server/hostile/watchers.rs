@@ -1,4 +1,4 @@
-//! Watchers that do not read, that are many, and that want too much.
+//! Watchers that do not read, are numerous or request too much.
 
 use std::io::{Read as _, Write as _};
 use std::time::Instant;

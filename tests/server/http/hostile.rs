@@ -1,5 +1,4 @@
-//! Clients of the HTTP port that mean harm: neither the others there nor the clients of the node
-//! notice them.
+//! Malicious HTTP clients affect neither other HTTP clients nor the client ports.
 
 use super::start;
 use crate::support::client::Raw;

@@ -1,4 +1,4 @@
-//! What Prometheus reads.
+//! The Prometheus metrics endpoint.
 
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};

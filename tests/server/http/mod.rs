@@ -1,4 +1,4 @@
-//! The windows of one server: health, metrics and the page.
+//! The monitoring endpoints of one server: health checks, metrics and the web page.
 
 mod hostile;
 mod metrics;

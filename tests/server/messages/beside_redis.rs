@@ -1,5 +1,5 @@
-//! The same commands to Redis 7.0 and to a server, over several connections, of which each has to
-//! hear the same.
+//! Sends the same commands to Redis 7.0 and kvorum over several connections, and compares what each
+//! connection receives.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Many who listen, and some who do not read.
+//! Many subscribers, some of which do not read.
 
 use std::thread;
 

@@ -1,5 +1,5 @@
-//! What RESP clients are told unasked: messages, what happens to keys, and that their copies of
-//! values are out of date. Most of it is compared with a Redis beside the server.
+//! RESP push messages: pub/sub, keyspace notifications and client-side cache invalidation. Most
+//! tests compare with a real Redis.
 
 mod beside_redis;
 mod crowds;

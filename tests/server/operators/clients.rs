@@ -1,5 +1,5 @@
-//! `CLIENT` beside a Redis: what each state of a connection looks like to others, and which replies
-//! it gets.
+//! `CLIENT` compared with Redis: how each connection state is reported, and which replies the
+//! connection gets.
 
 use crate::support::redis::Redis;
 use crate::support::resp::Resp;

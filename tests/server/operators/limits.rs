@@ -1,4 +1,4 @@
-//! What the clients of one address may use together, and those of one user.
+//! Quotas per client address and per user.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What a server says of itself: its log on standard error.
+//! The server's log on standard error.
 
 use serde_json::Value;
 

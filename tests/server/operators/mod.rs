@@ -1,5 +1,4 @@
-//! What those who run a server look at and hold on to: its log, what clients do, and what each of
-//! them may use.
+//! Operator features: logging, client monitoring and quotas.
 
 mod audit;
 mod clients;

@@ -1,5 +1,4 @@
-//! `MONITOR`, beside a Redis and for clients of other protocols; the counters of commands, and hot
-//! keys.
+//! `MONITOR` compared with Redis and for other protocols, command statistics, and hot keys.
 
 use std::time::Instant;
 

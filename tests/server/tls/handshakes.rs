@@ -1,4 +1,4 @@
-//! Handshakes that come all at once, in pieces, or never to an end.
+//! Concurrent, fragmented and unfinished handshakes.
 
 use std::io::{Read as _, Write as _};
 use std::thread;

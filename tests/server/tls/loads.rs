@@ -1,4 +1,4 @@
-//! Much at once through TLS, in both directions, and clients that stop in the midst of it.
+//! Heavy TLS traffic in both directions, and clients that stop midway.
 
 use std::io::{BufRead as _, ErrorKind, Read as _, Write as _};
 

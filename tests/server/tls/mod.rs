@@ -1,5 +1,4 @@
-//! TLS on the client ports: programs that speak it, clients that mean harm, and certificates that
-//! change.
+//! TLS on the client ports: real client programs, malicious clients and certificate renewal.
 
 mod expiry;
 mod handshakes;

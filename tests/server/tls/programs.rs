@@ -1,4 +1,4 @@
-//! Programs that speak TLS, as they are, and what is told to those that do not.
+//! Unmodified TLS clients, and the error that plaintext clients receive.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};

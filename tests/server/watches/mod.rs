@@ -1,4 +1,4 @@
-//! Who watches keys is told what happens to them: every change once and in order, at his own pace.
+//! Watchers receive every change exactly once and in order, at their own pace.
 
 use kvorum_protocol::binary::{PREFACE, RequestHead, decode_response, encode_request};
 use kvorum_protocol::{Command, Op, Request, Response, Watch};

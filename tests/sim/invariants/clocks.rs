@@ -1,4 +1,4 @@
-//! Log time: it never goes back, and no single clock of three or more voters moves it.
+//! Log time never decreases, and with three or more voters no single clock can move it.
 
 use kvorum_protocol::{BatchHeader, Term};
 

@@ -1,4 +1,4 @@
-//! What is decided stays decided, and is the same for all (Raft paper, figure 3: leader
+//! Committed entries never change and are the same on all nodes (Raft paper, figure 3: leader
 //! completeness, state machine safety).
 
 use std::ops::Range;

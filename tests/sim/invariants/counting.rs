@@ -1,4 +1,4 @@
-//! What a leader counts when it commits (Raft paper, section 5.3 and figure 2).
+//! The leader's commit rule (Raft paper, section 5.3 and figure 2).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! What the decided entries add up to, when every write of a session takes effect once.
+//! A model of the committed entries in which each session write takes effect exactly once.
 //!
-//! A second telling of the rules of sessions, by one who never forgets an outcome. The nodes, who
-//! do, must agree: what they hold in the end is what is here, and so is all that clients are told.
+//! It implements the session rules independently and, unlike the nodes, never discards an outcome.
+//! The nodes' final state and all replies must match it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Who leads and who votes (Raft paper, section 5.2 and figure 3).
+//! Election safety and voting rules (Raft paper, section 5.2 and figure 3).
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
-//! What commands do to keys: a second telling of those that clients send, by one who keeps every
-//! state that there ever was.
+//! An independent model of the clients' commands, which keeps every past state.
 //!
-//! So each answer has its place in the log: that of a write is what its own entry did, and that of
-//! a read is what one of the entries has left that were decided between the call and the answer.
-//! Together that is linearizability, with the log itself as the order.
+//! A write's reply must match the effect of its entry. A read's reply must match the state at an
+//! index that was the latest committed one between its call and its return. Together these give
+//! linearizability, with the log as the order.
 
 use std::collections::BTreeMap;
 

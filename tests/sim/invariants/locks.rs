@@ -1,5 +1,4 @@
-//! Who holds the lock, and whose lease has ended: a second telling of what the entries say, by one
-//! who looks at all leases each time.
+//! An independent model of lock ownership and lease expiry, which scans all leases each time.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! How members change (Raft thesis, chapter 4; the bug of 2015:
+//! Rules for membership changes (Raft thesis, chapter 4; the bug of 2015:
 //! <https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E>).
 
 use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId};

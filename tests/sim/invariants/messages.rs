@@ -1,5 +1,5 @@
-//! What may leave a node: nothing that a crash could make untrue (Raft paper, figure 2: "updated on
-//! stable storage before responding").
+//! A node sends no message that a crash could invalidate (Raft paper, figure 2: "updated on stable
+//! storage before responding").
 
 use kvorum::core::raft::log::EntryId;
 use kvorum_protocol::peer::Message;

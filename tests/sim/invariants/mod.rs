@@ -1,7 +1,6 @@
-//! What must always be true, whatever fails. An observer who sees everything at once, all logs and
-//! all disks, checks after every step that nobody broke a rule.
+//! Safety invariants. An observer with access to all logs and disks checks them after every step.
 //!
-//! Each rule has a name, which a failing run prints; the file that checks it says where it is from.
+//! A failing run prints the invariant's name. The file that checks an invariant cites its source.
 
 mod clocks;
 mod commits;

@@ -1,4 +1,4 @@
-//! What only rises while a node lives.
+//! Values that never decrease while a process runs.
 
 use kvorum::core::NodeStatus;
 use kvorum::core::raft::RaftRole;

@@ -1,4 +1,4 @@
-//! What clients were told is true, and stays true.
+//! Replies to clients are correct and are never invalidated.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! What those hear who watch keys: every change of them, once and in the order of the log. Whoever
-//! only listens has the same keys as the cluster.
+//! A watcher receives every change exactly once and in log order, so a mirror built from its events
+//! matches the cluster.
 
 use std::collections::BTreeMap;
 

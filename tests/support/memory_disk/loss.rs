@@ -1,4 +1,4 @@
-//! What a power cut leaves of what was not synced.
+//! The ways in which a power cut loses unsynced data.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
