@@ -1,9 +1,9 @@
-//! What the client library costs: `cargo bench --bench client`.
+//! Overhead of the client library: `cargo bench --bench client`.
 //!
-//! One node, and this process as its client; both share the cores, nothing is pinned. The two sides
-//! of a row are measured in turns (A B A B ...), so that a machine whose speed drifts is the same
-//! for both. The table shows medians, and the least and greatest ratio of neighbouring runs.
-//! `-- --quick` for a first look. Nothing is asserted: a row ends with `pass` or `short`.
+//! This process and one node share the cores, without pinning. The two sides of a row alternate (A
+//! B A B ...), so that drift in machine speed affects both equally. The table shows medians, and
+//! the lowest and highest ratio of adjacent runs. `-- --quick` gives a short run. Nothing is
+//! asserted: each row ends with `pass` or `short`.
 
 #[path = "support/mod.rs"]
 mod support;

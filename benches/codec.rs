@@ -1,4 +1,4 @@
-//! Microbenchmarks of the protocols: a request from its bytes, a reply to its bytes, the checksum.
+//! Microbenchmarks of request decoding, reply encoding and the checksum.
 //! `cargo bench --bench codec` takes a minute.
 
 use std::hint::black_box;

@@ -1,9 +1,8 @@
-//! A million keys that end within one second: `cargo bench --bench endings`.
+//! Expiry of a million keys within one second: `cargo bench --bench endings`.
 //!
-//! One node with `--fsync always`, and another million keys that stay. While 50 connections store
-//! those as fast as they can, GETs of them come at a fixed rate. They are measured for a second in
-//! which nothing ends, and again for the second in which the deadlines are. `-- --quick` for a
-//! first look.
+//! One node with `--fsync always` holds another million keys without a TTL. 50 connections write
+//! those at full speed, while GETs arrive at a fixed rate. The GETs are measured for one second
+//! without expiry and for the second with it. `-- --quick` gives a short run.
 
 #[path = "support/mod.rs"]
 mod support;

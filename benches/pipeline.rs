@@ -1,9 +1,8 @@
-//! One client thread with many requests in flight against one node: the client's [`Pipeline`]
-//! beside the load generator, `kvorum bench`, on one connection with as many in flight, which keeps
-//! no request to send it again, looks at no deadline and numbers no write.
+//! Compares the client's [`Pipeline`] with `kvorum bench` on one thread, one connection and the
+//! same pipeline depth. The load generator has no retries, timeouts or sequence numbers.
 //!
-//! `cargo bench --bench pipeline -- [SECONDS]`: for each row `ROUNDS` runs of each, one after the
-//! other, and their medians. Only a quiet machine gives numbers that mean something.
+//! `cargo bench --bench pipeline -- [SECONDS]` alternates `ROUNDS` runs of each per row, and prints
+//! the medians. The results are meaningful only on an idle machine.
 
 mod support;
 

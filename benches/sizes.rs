@@ -1,7 +1,8 @@
-//! What values of each size take, beside Redis: `cargo bench --bench sizes`.
+//! Performance by value size, compared with Redis: `cargo bench --bench sizes`.
 //!
-//! Beside them stand the [bare servers](support::bare). GETs are pinned apart, as in
-//! `versus_redis`; durable work is not. `-- --quick` for a first look.
+//! The [bare servers](support::bare) are the baseline. For GETs, server and generator are pinned to
+//! separate cores, as in `versus_redis`; durable writes are not pinned. `-- --quick` gives a short
+//! run.
 
 #[path = "support/mod.rs"]
 mod support;

@@ -1,6 +1,6 @@
-//! What watches cost: `cargo bench --bench watch`.
+//! The cost of watches: `cargo bench --bench watch`.
 //!
-//! One node; it, its clients and the generator share the cores. `-- --quick` for a first look.
+//! One node, its clients and the generator share the cores. `-- --quick` gives a short run.
 
 #[path = "support/mod.rs"]
 mod support;

@@ -1,6 +1,5 @@
-//! A follower that has missed millions of entries: how fast the log is read back for it, from the
-//! files of a log that was just written, through the thread that the server has for it. And a start
-//! that has nothing but this log: how fast the state is made from it again.
+//! The speed of reading millions of entries for a lagging follower, from a freshly written log
+//! through the server's reader thread, and of replaying that log at startup.
 
 use std::path::Path;
 use std::sync::Arc;

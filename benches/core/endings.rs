@@ -1,5 +1,5 @@
-//! The core's part of each turn while keys that end within one second are removed, beside 50
-//! writers. `benches/endings.rs` has the same with sockets and a disk.
+//! The core's time per event loop iteration during a one-second mass expiry, with 50 writers.
+//! `benches/endings.rs` measures this with sockets and a disk.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! From nothing to many keys, each insert timed: no growth of the table may stop the world.
+//! Times each insert into a growing store, to check that no table resize causes a long pause.
 
 use std::time::Instant;
 

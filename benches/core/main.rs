@@ -1,12 +1,15 @@
-//! Microbenchmarks of the core: the store, the node, a batch.
+//! Microbenchmarks of the core: the store, the node and a batch.
 //!
-//! `cargo bench --bench core` takes a minute. `cargo bench --bench core -- --grow` is another
-//! program: it inserts ten million keys, or as many as a number behind it says, and prints how long
-//! the inserts took and what a key costs in memory. `-- --endings` lets a million keys end, or as
-//! many as are named, and prints how long the turns took. `-- --catch-up` writes logs of two
-//! million entries, reads them back as for a follower that lags, and replays them as at a start.
-//! `-- --snapshot` takes a snapshot of ten million keys, and loads it. Both take a number, too.
-//! Compare figures of one run on one machine only.
+//! `cargo bench --bench core` takes a minute. These options select other benchmarks, and each
+//! accepts a count:
+//!
+//! - `-- --grow` inserts ten million keys, and prints insert times and memory per key.
+//! - `-- --endings` expires a million keys, and prints the event loop's iteration times.
+//! - `-- --catch-up` writes logs of two million entries, reads them as for a lagging follower, and
+//!   replays them as at startup.
+//! - `-- --snapshot` writes and loads a snapshot of ten million keys.
+//!
+//! Compare figures only within one run on one machine.
 
 mod catch_up;
 mod endings;

@@ -1,7 +1,7 @@
-//! The longest step of some work, told apart from the stalls of the machine.
+//! Measures the longest step of a workload, excluding stalls of the machine.
 //!
-//! The same work is done in several fresh processes. What is slow by itself is slow at the same
-//! place in each of them; the machine stops a thread at any place.
+//! The workload runs in several fresh processes. A slow step is slow in all of them, whereas
+//! machine stalls occur at random points.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

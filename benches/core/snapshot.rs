@@ -1,6 +1,5 @@
-//! A snapshot of many keys and of as many sessions as there may be: how long its slices hold a turn
-//! up, how fast it is written, and how long a start takes that loads it, from the page cache and
-//! from the disk.
+//! A snapshot with many keys and the maximum number of sessions: how long its slices block the
+//! event loop, its write speed, and its load time from the page cache and from disk.
 
 use std::fs::File;
 use std::path::Path;

@@ -1,14 +1,13 @@
-//! A server that looks at nothing: it reads requests of a known length, and sends the same reply to
-//! each. What it takes is the part of the kernel, the disk and the generator, which shows how far a
-//! goal can be reached on a machine.
+//! A baseline server that reads fixed-length requests without parsing and sends a constant reply.
+//! It measures the cost of the kernel, the disk and the generator, and so shows what a machine can
+//! achieve.
 //!
-//! The reply to a GET is one of as many copies as there are keys: a value has to come from memory,
-//! though nothing is looked up.
+//! It keeps one copy of the GET reply per key, so that values come from memory without a lookup.
 //!
-//! With a log it reads all that has come, up to a group of kvorum's log, overwrites as many blocks
-//! and syncs them before it replies. With followers, which are such servers too, it also waits
-//! until one of them has done so. It does nothing while it waits, so a server that works meanwhile
-//! can be quicker where requests are many or large: there only its CPU time is a limit.
+//! With a log, it reads all pending input up to kvorum's group commit size, overwrites that many
+//! blocks and syncs them before replying. With followers, which are also bare servers, it waits for
+//! one of them to sync too. It idles while it waits, so a real server can be faster with many or
+//! large requests. In that case only its CPU time is a bound.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, Read as _, Write as _};

@@ -1,5 +1,5 @@
-//! What the comparisons with other servers share: their options, starting and ending processes,
-//! running the load generators, and medians.
+//! Helpers for the comparisons with other servers: options, process management, load generators and
+//! medians.
 
 #![allow(dead_code, reason = "each comparison uses its own part")]
 

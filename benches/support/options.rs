@@ -1,4 +1,4 @@
-//! What every comparison is told on its command line, and its way from there to an exit status.
+//! The command-line options and exit status that all comparisons share.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Processes that end with the value that stands for them.
+//! Child processes that are stopped on drop.
 
 use std::path::Path;
 use std::process::{Child, Command};

@@ -1,4 +1,4 @@
-//! Single servers as processes. Each answers when its value is there, and ends with it.
+//! Single-server processes, which are ready once constructed and are stopped on drop.
 
 use std::error::Error;
 use std::fs::File;

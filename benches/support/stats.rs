@@ -1,4 +1,4 @@
-//! What several runs come down to.
+//! Summary statistics over several runs.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! How long nobody can write after `kill -9` of the leader. Clients are connected to the other
-//! nodes before, so that only the failover counts.
+//! Write downtime after `kill -9` of the leader. Clients connect to the other nodes beforehand, so
+//! that only the failover is measured.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Write};

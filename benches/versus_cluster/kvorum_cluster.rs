@@ -1,4 +1,4 @@
-//! kvorum: nodes that run, and the loads on them.
+//! kvorum: the cluster and its workloads.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Write};

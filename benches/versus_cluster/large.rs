@@ -1,6 +1,6 @@
-//! Large values, of which far more are sent than the disk takes at once. Two controls take turns
-//! with the cluster: as many threads as it has nodes, which do nothing but overwrite a file each,
-//! and as many [bare servers](crate::support::bare).
+//! Large values at a rate that saturates the disk. Two controls alternate with the cluster: one
+//! thread per node that only overwrites a file, and one [bare server](crate::support::bare) per
+//! node.
 
 use std::error::Error;
 use std::process::Command;

@@ -1,11 +1,11 @@
-//! Three nodes of kvorum beside three of etcd and a Redis with two replicas, in one run:
+//! Compares three kvorum nodes, three etcd nodes and a Redis with two replicas:
 //! `cargo bench --bench versus_cluster`.
 //!
-//! All nodes and the generator share the cores, nothing is pinned. Each row starts fresh clusters,
-//! fills them, and measures them in turns (A B A B ...), so that a machine whose speed drifts is
-//! the same for all. The table shows medians, also of the ratios of neighbouring runs.
-//! `-- --quick` for a first look, `-- --only set-50x16` for single rows, `-- --help` for the rest.
-//! Nothing is asserted: a row ends with `pass` or `short`.
+//! All nodes and the generator share the cores, without pinning. Each row starts and fills fresh
+//! clusters, then alternates between them (A B A B ...), so that drift in machine speed affects all
+//! equally. The table shows medians of the results and of the ratios of adjacent runs. `-- --quick`
+//! gives a short run, `-- --only set-50x16` selects rows, and `-- --help` lists the other options.
+//! Nothing is asserted: each row ends with `pass` or `short`.
 
 mod etcd;
 mod failover;

@@ -1,4 +1,4 @@
-//! The results, a few lines for each row as soon as they are there.
+//! Prints each row's results as soon as they are available.
 
 use std::process::Command;
 use std::time::Duration;

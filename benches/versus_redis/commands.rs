@@ -1,6 +1,6 @@
-//! A generator for any Redis commands. `redis-benchmark` cannot send transactions, and without a
-//! pipeline it takes longer for a request than either server. The program calls itself for this, so
-//! that its generator is a process like the others.
+//! A load generator for arbitrary Redis commands. `redis-benchmark` cannot send transactions, and
+//! without pipelining it is slower than either server. The benchmark re-executes itself to run this
+//! generator as a separate process, like the others.
 
 use std::error::Error;
 use std::io::{ErrorKind, Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! `redis-benchmark`, where the same program that others use is to be seen.
+//! Runs `redis-benchmark`, for rows that should use the standard tool.
 
 use std::error::Error;
 use std::process::Command;

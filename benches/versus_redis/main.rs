@@ -1,9 +1,9 @@
-//! kvorum beside Redis on this machine, in one run: `cargo bench --bench versus_redis`.
+//! Compares kvorum with Redis on this machine: `cargo bench --bench versus_redis`.
 //!
-//! Each row starts a fresh server of each side, stores a million keys in both, and then measures
-//! them in turns (A B A B ...), so that a machine whose speed drifts is the same for both. The
-//! table shows medians, also of the ratios of neighbouring runs. `-- --quick` for a first look,
-//! `-- get-p1 set-p1` for single rows, `-- --help` for the rest.
+//! Each row starts both servers fresh, stores a million keys in each, then alternates between them
+//! (A B A B ...), so that drift in machine speed affects both equally. The table shows medians of
+//! the results and of the ratios of adjacent runs. `-- --quick` gives a short run,
+//! `-- get-p1 set-p1` selects rows, and `-- --help` lists the other options.
 
 mod commands;
 mod generators;

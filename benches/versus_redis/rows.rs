@@ -1,4 +1,4 @@
-//! What is compared, and what is to be reached.
+//! The workloads and their targets.
 
 use crate::servers::Durability;
 use crate::support::generators::{KEY_SPACE, Load};

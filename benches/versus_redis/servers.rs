@@ -1,4 +1,4 @@
-//! The two servers with data of their own, gone when they are dropped.
+//! The two servers and their data directories, which are removed on drop.
 
 use std::error::Error;
 

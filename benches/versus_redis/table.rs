@@ -1,4 +1,4 @@
-//! The results, a line for each row as soon as it is there.
+//! Prints each row's result as soon as it is available.
 
 use std::process::Command;
 

@@ -1,8 +1,8 @@
-//! Two calls of etcd's KV service, spelled out: HTTP/2, the five bytes before a gRPC message, and
-//! the few protobuf fields that are needed.
+//! A minimal client for two calls of etcd's KV service: HTTP/2, the five-byte gRPC prefix and the
+//! required protobuf fields.
 //!
-//! gRPC over HTTP/2: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
-//! The messages: `rpc.proto` of etcd, PutRequest (1 key, 2 value) and RangeRequest (1 key).
+//! gRPC over HTTP/2: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>. The messages
+//! are PutRequest (1 key, 2 value) and RangeRequest (1 key) in etcd's `rpc.proto`.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The closed loop: as many tasks as requests are to be in flight, each with one at a time.
+//! The closed loop, with one task per in-flight request.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,9 +1,9 @@
-//! A load generator for etcd 3: closed loop over gRPC, many requests in flight over a few
-//! connections, one thread. It prints one JSON object, in the words of `kvorum bench --json`.
+//! A single-threaded, closed-loop load generator for etcd 3, with many gRPC requests in flight over
+//! a few connections. It prints one JSON object with the field names of `kvorum bench --json`.
 //!
-//! With `--first-ack` it measures nothing: it connects to all endpoints, says `ready`, waits for a
-//! line on its standard input, then puts a value every few milliseconds through each of them until
-//! one is acknowledged, says `acknowledged`, and ends.
+//! With `--first-ack` it measures nothing. It connects to all endpoints, prints `ready` and waits
+//! for a line on standard input. It then sends a put to each endpoint every few milliseconds until
+//! one succeeds, prints `acknowledged` and exits.
 
 mod kv;
 mod load;

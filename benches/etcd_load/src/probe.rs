@@ -1,4 +1,4 @@
-//! When does a cluster that has lost its leader acknowledge a put again?
+//! Detects the first acknowledged put after a leader failure.
 
 use std::error::Error;
 use std::net::SocketAddr;
