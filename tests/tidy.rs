@@ -4,14 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which modules of the root package each module may name. The pure core names only `loan`, which
-/// is a part of freeing memory, and `crash`, from which it reads nothing. A module that is not
-/// listed here is in no layer yet.
+/// Which modules of the root package each module may name. The pure core names only `zero_copy`,
+/// which is a part of freeing memory, and `crash`, from which it reads nothing. A module that is
+/// not listed here is in no layer yet.
 const LAYERS: [(&str, &[&str]); 15] = [
     ("allocator", &[]),
-    ("loan", &[]),
+    ("zero_copy", &[]),
     ("crash", &[]),
-    ("core", &["crash", "loan"]),
+    ("core", &["crash", "zero_copy"]),
     ("config", &[]),
     ("disk", &[]),
     ("snapshot", &["core", "disk"]),
@@ -28,7 +28,7 @@ const LAYERS: [(&str, &[&str]); 15] = [
             "core",
             "crash",
             "disk",
-            "loan",
+            "zero_copy",
             "snapshot",
             "storage",
             "tls",
@@ -108,7 +108,7 @@ const UNSAFE: [&str; 13] = [
     "src/crash/mod.rs",
     "src/crash/signals.rs",
     "src/disk/map.rs",
-    "src/loan.rs",
+    "src/zero_copy.rs",
     "tests/support/counting.rs",
 ];
 

@@ -67,7 +67,7 @@ fn write(keys: u64, disk: &Arc<FileDisk>) -> SnapshotInfo {
         members_index: LogIndex(0),
         terms: vec![(LogIndex(1), Term(1))],
         hash_seed: 0,
-        charter: state.charter,
+        metadata: state.metadata,
         state_hash: state.hash(),
         keys,
     };

@@ -2,7 +2,7 @@
 //!
 //! The server's store implements both traits, so commands need not maintain the state hash, memory
 //! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time
-//! and arguments. The exception is [`Keyspace::chance`], which only reads may use.
+//! and arguments. The exception is [`Keyspace::random`], which only reads may use.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -165,7 +165,7 @@ pub trait Keyspace {
     fn any(&self) -> Option<Cow<'_, [u8]>>;
 
     /// Returns a random number, which differs for each read.
-    fn chance(&self) -> u64;
+    fn random(&self) -> u64;
 
     /// Returns a lease, if it is live.
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {

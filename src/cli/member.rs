@@ -78,7 +78,7 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
 }
 
 fn change(flags: &IdFlags, change: &Change, done: &str) -> Result<(), Error> {
-    carry_out(&flags.client, &flags.client.client()?, change).map_err(ClientError::Call)?;
+    execute(&flags.client, &flags.client.client()?, change).map_err(ClientError::Call)?;
     Ok(writeln!(io::stdout(), "node {} {done}", flags.id)?)
 }
 
@@ -91,12 +91,12 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let is_there = is_done(&add, &before);
     if is_there && is_done(&Change::Promote(id), &before) {
         if flags.learner {
-            carry_out(&flags.client, &client, &add).map_err(ClientError::Call)?;
+            execute(&flags.client, &client, &add).map_err(ClientError::Call)?;
         }
         return Ok(writeln!(io::stdout(), "node {id} is a voter already")?);
     }
     if !is_there {
-        let made = carry_out(&flags.client, &client, &add);
+        let made = execute(&flags.client, &client, &add);
         made.or_else(|error| unless_done(&client, &add, error)).map_err(ClientError::Call)?;
     }
     let servers: Vec<&str> = before.members.voters().map(|member| member.client.as_str()).collect();
@@ -125,7 +125,7 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
     let mut told = String::new();
     loop {
         let promote = Change::Promote(id);
-        let made = carry_out(&flags.client, client, &promote);
+        let made = execute(&flags.client, client, &promote);
         match made.or_else(|error| unless_done(client, &promote, error)) {
             Ok(()) => return Ok(()),
             Err(error) => {
@@ -149,7 +149,7 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
 
 /// Executes a membership change, retrying after a lost reply. That is safe: a leader rejects a
 /// repeated change only on the basis of a committed member list.
-fn carry_out(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), client::Error> {
+fn execute(flags: &ClientFlags, client: &Client, change: &Change) -> Result<(), client::Error> {
     let deadline = flags.deadline();
     let mut was_lost = false;
     loop {

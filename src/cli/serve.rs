@@ -9,14 +9,14 @@ use super::Error;
 use super::access::access_of_node;
 use super::servers::ClientError;
 use crate::client::{Client, Options};
-use crate::config::{CgroupLimits, Config, LogFormat, LowConfig, ServeFlags};
+use crate::config::{CgroupLimits, Config, LogFormat, RawConfig, ServeFlags};
 use crate::net::{LogStyle, ServeError, serve, start_log};
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn run(flags: &ServeFlags) -> Result<(), Error> {
-    let low = LowConfig::gather(flags, std::env::vars_os())?;
+    let low = RawConfig::gather(flags, std::env::vars_os())?;
     let config = Config::new(&low)?.within(&low, CgroupLimits::read());
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());

@@ -11,7 +11,7 @@ use super::cluster::{Cluster, Outcome};
 use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
 use super::reply::Reply;
-use super::route::{Course, Kind, ReadFrom};
+use super::route::{Kind, ReadFrom, RetryState};
 
 /// A scratch buffer that has grown beyond this size is freed.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
@@ -139,7 +139,7 @@ impl Calls<'_> {
         check(&Request::Write(Command::new(op)))?;
         let mut now = Instant::now();
         let deadline = now + self.timeout();
-        let mut course = Course::new(Kind::Write { may_repeat: true }, deadline);
+        let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         loop {
             let open = || self.open_session(deadline).map_err(Error::before_sending);
             let number = self.cluster.session.number(deadline, open)?;
@@ -154,7 +154,7 @@ impl Calls<'_> {
 
     /// Opens a session. Safe to retry: a duplicate only wastes a little server memory for a while.
     fn open_session(&self, deadline: Instant) -> Result<u64, Error> {
-        let mut course = Course::new(Kind::Write { may_repeat: true }, deadline);
+        let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         let window = self.cluster.session.window();
         let request = Request::Write(Command::new(Op::OpenSession { window }));
         let run = self.cluster.run(&mut course, RequestHead::default(), &request, Instant::now());
@@ -180,7 +180,7 @@ impl Calls<'_> {
     fn once(&self, kind: Kind, head: RequestHead, request: &Request<'_>) -> Result<Reply, Error> {
         check(request)?;
         let now = Instant::now();
-        let mut course = Course::new(kind, now + self.timeout());
+        let mut course = RetryState::new(kind, now + self.timeout());
         match self.cluster.run(&mut course, head, request, now)? {
             Outcome::Reply(reply) => Ok(reply),
             // This request has no session that could expire.

@@ -14,7 +14,7 @@ use super::keeper::Keeper;
 use super::options::Options;
 use super::pool::{Answer, Call, Miss, Pool};
 use super::reply::Reply;
-use super::route::{Course, End, EndReason, Heard, NodeIndex, Router, Step, Verdict};
+use super::route::{End, EndReason, Heard, NodeIndex, RetryState, Router, Step, Verdict};
 use super::session::Session;
 
 /// The server's timeout is shorter than the call's, so that its error arrives in time. The margin
@@ -86,7 +86,7 @@ impl Cluster {
     /// The request failed permanently or timed out.
     pub(super) fn run(
         &self,
-        course: &mut Course,
+        course: &mut RetryState,
         mut head: RequestHead,
         request: &Request<'_>,
         mut now: Instant,

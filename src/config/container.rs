@@ -3,7 +3,7 @@
 //! `--memory-max` limits the data. The rest of the container's limit, the *headroom*, has to hold
 //! the buffers, the program, and what the allocator wastes.
 
-use super::{CgroupLimits, Config, LowConfig};
+use super::{CgroupLimits, Config, RawConfig};
 
 const MIB: u64 = 1 << 20;
 
@@ -18,9 +18,9 @@ const WASTE_PART: u64 = 10;
 const ROOMY_BYTES: u64 = 512 * MIB;
 
 impl Config {
-    /// Lowers the defaults that do not fit into these limits. Settings that `low` gives are kept.
+    /// Lowers the defaults that do not fit into these limits. Settings that `raw` gives are kept.
     #[must_use]
-    pub fn within(mut self, low: &LowConfig, limits: CgroupLimits) -> Config {
+    pub fn within(mut self, raw: &RawConfig, limits: CgroupLimits) -> Config {
         self.container_bytes = limits.memory_bytes;
         if limits.has_cpu_quota {
             // Polling would use up the quota, and the kernel would then pause the whole node.
@@ -31,13 +31,13 @@ impl Config {
             *bytes =
                 usize::try_from((headroom / part).max(min)).map_or(*bytes, |it| it.min(*bytes));
         };
-        if low.get("history_bytes").is_none() {
+        if raw.get("history_bytes").is_none() {
             fit(&mut self.history_bytes, 16, MIB);
         }
         fit(&mut self.log_cache_bytes, 16, MIB);
         // The largest value still has to pass in both directions.
         let transfer_min = 2 * self.limits.value_bytes_max as u64 + MIB;
-        if low.get("client_output_max").is_none() {
+        if raw.get("client_output_max").is_none() {
             fit(&mut self.client_output_bytes_max, 4, transfer_min / 2);
         }
         fit(&mut self.client_input_bytes_max, 2, transfer_min);
@@ -98,10 +98,10 @@ mod tests {
     use crate::config::ServeFlags;
 
     fn within(limit_mib: Option<u64>, flags: &ServeFlags) -> Config {
-        let low = LowConfig::gather(flags, []).unwrap();
+        let raw = RawConfig::gather(flags, []).unwrap();
         let memory_bytes = limit_mib.map(|mib| mib * MIB);
         let limits = CgroupLimits { memory_bytes, has_cpu_quota: limit_mib.is_some() };
-        Config::new(&low).unwrap().within(&low, limits)
+        Config::new(&raw).unwrap().within(&raw, limits)
     }
 
     fn with_data(size: &str) -> ServeFlags {

@@ -1,11 +1,11 @@
-//! A node's configuration, built in two steps. [`LowConfig`] holds the unparsed values and their
+//! A node's configuration, built in two steps. [`RawConfig`] holds the unparsed values and their
 //! origins (flag, environment or file). [`Config`] is the typed and fully validated form that the
 //! server uses, with units in the field names.
 
 mod cgroup;
 mod container;
 mod error;
-mod low;
+mod raw;
 mod relaxed;
 mod value;
 
@@ -18,7 +18,7 @@ use log::LevelFilter;
 
 pub use cgroup::CgroupLimits;
 pub use error::{ConfigError, Origin};
-pub use low::{LowConfig, ServeFlags};
+pub use raw::{RawConfig, ServeFlags};
 pub use relaxed::Relaxed;
 pub use value::is_wildcard;
 
@@ -238,76 +238,76 @@ impl Config {
     ///
     /// # Errors
     /// A value is invalid or conflicts with another.
-    pub fn new(low: &LowConfig) -> Result<Config, ConfigError> {
-        let id = given(low, "id", value::node_id)?.unwrap_or(NodeId(1));
-        let members = members(low, id)?;
+    pub fn new(raw: &RawConfig) -> Result<Config, ConfigError> {
+        let id = given(raw, "id", value::node_id)?.unwrap_or(NodeId(1));
+        let members = members(raw, id)?;
         let own = members.as_ref().and_then(|members| members.get(id));
-        let listen = given(low, "listen", value::address)?;
+        let listen = given(raw, "listen", value::address)?;
         let own_peer = own.map(|member| member.peer.clone()).filter(|peer| !peer.is_empty());
-        let peer_listen = given(low, "peer_listen", value::address)?.or(own_peer);
-        let tls_cert_file = given(low, "tls_cert_file", value::file)?;
+        let peer_listen = given(raw, "peer_listen", value::address)?.or(own_peer);
+        let tls_cert_file = given(raw, "tls_cert_file", value::file)?;
         let client_tls = if tls_cert_file.is_some() { TlsMode::Optional } else { TlsMode::Off };
-        let connections_max = number(low, "connections_max", 10_000, CONNECTIONS_MAX)?;
+        let connections_max = number(raw, "connections_max", 10_000, CONNECTIONS_MAX)?;
 
         let config = Config {
             id,
-            data: given(low, "data", value::directory)?.unwrap_or_else(|| "kvorum-data".into()),
+            data: given(raw, "data", value::directory)?.unwrap_or_else(|| "kvorum-data".into()),
             listen,
             peer_listen,
-            advertise: given(low, "advertise", value::reachable_address)?,
-            peer_advertise: given(low, "peer_advertise", value::reachable_address)?,
-            resp_listen: given(low, "resp_listen", value::address)?,
-            http_listen: given(low, "http_listen", value::address)?,
-            cluster_secret_file: given(low, "cluster_secret_file", value::file)?,
+            advertise: given(raw, "advertise", value::reachable_address)?,
+            peer_advertise: given(raw, "peer_advertise", value::reachable_address)?,
+            resp_listen: given(raw, "resp_listen", value::address)?,
+            http_listen: given(raw, "http_listen", value::address)?,
+            cluster_secret_file: given(raw, "cluster_secret_file", value::file)?,
             tls_cert_file,
-            tls_key_file: given(low, "tls_key_file", value::file)?,
-            tls_ca_cert_file: given(low, "tls_ca_cert_file", value::file)?,
-            peer_tls: given(low, "peer_tls", value::tls_mode)?.unwrap_or_default(),
-            client_tls: given(low, "tls", value::tls_mode)?.unwrap_or(client_tls),
-            tls_require_client_cert: switch(low, "tls_require_client_cert")?,
-            require_login: switch(low, "require_login")?,
-            password_file: given(low, "password_file", value::file)?,
-            repair_from_peers: switch(low, "repair_from_peers")?,
-            trace_peers: switch(low, "trace_peers")?,
+            tls_key_file: given(raw, "tls_key_file", value::file)?,
+            tls_ca_cert_file: given(raw, "tls_ca_cert_file", value::file)?,
+            peer_tls: given(raw, "peer_tls", value::tls_mode)?.unwrap_or_default(),
+            client_tls: given(raw, "tls", value::tls_mode)?.unwrap_or(client_tls),
+            tls_require_client_cert: switch(raw, "tls_require_client_cert")?,
+            require_login: switch(raw, "require_login")?,
+            password_file: given(raw, "password_file", value::file)?,
+            repair_from_peers: switch(raw, "repair_from_peers")?,
+            trace_peers: switch(raw, "trace_peers")?,
             members,
-            join: low.get("join").map_or(Ok(Vec::new()), |join| join.parse_all(value::address))?,
-            write_quorum: given(low, "write_quorum", value::write_quorum)?
+            join: raw.get("join").map_or(Ok(Vec::new()), |join| join.parse_all(value::address))?,
+            write_quorum: given(raw, "write_quorum", value::write_quorum)?
                 .unwrap_or(Quorum::Majority),
-            read_quorum: given(low, "read_quorum", value::read_quorum)?.unwrap_or(Quorum::Majority),
-            quorum_timeout_ms: number(low, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
-            fsync: given(low, "fsync", value::fsync)?.unwrap_or(Fsync::Always),
-            busy_poll_us: given(low, "busy_poll_us", value::busy_poll_us)?,
-            heartbeat_ms: number(low, "heartbeat_ms", 50, TIMEOUT_MS_MAX)?,
-            election_timeout_ms: number(low, "election_timeout_ms", 300, TIMEOUT_MS_MAX)?,
+            read_quorum: given(raw, "read_quorum", value::read_quorum)?.unwrap_or(Quorum::Majority),
+            quorum_timeout_ms: number(raw, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
+            fsync: given(raw, "fsync", value::fsync)?.unwrap_or(Fsync::Always),
+            busy_poll_us: given(raw, "busy_poll_us", value::busy_poll_us)?,
+            heartbeat_ms: number(raw, "heartbeat_ms", 50, TIMEOUT_MS_MAX)?,
+            election_timeout_ms: number(raw, "election_timeout_ms", 300, TIMEOUT_MS_MAX)?,
             limits: Limits {
-                key_bytes_max: size(low, "key_bytes_max", limits::KEY_BYTES_MAX)?
+                key_bytes_max: size(raw, "key_bytes_max", limits::KEY_BYTES_MAX)?
                     .unwrap_or(limits::KEY_BYTES_MAX),
-                value_bytes_max: size(low, "value_bytes_max", limits::VALUE_BYTES_MAX)?
+                value_bytes_max: size(raw, "value_bytes_max", limits::VALUE_BYTES_MAX)?
                     .unwrap_or(limits::VALUE_BYTES_DEFAULT),
             },
             connections_max: usize::try_from(connections_max).expect("CONNECTIONS_MAX fits"),
-            client_output_bytes_max: size(low, "client_output_max", usize::MAX)?
+            client_output_bytes_max: size(raw, "client_output_max", usize::MAX)?
                 .unwrap_or(CLIENT_OUTPUT_BYTES_MAX_DEFAULT),
             client_input_bytes_max: CLIENT_INPUT_BYTES_MAX,
             log_cache_bytes: HISTORY_BYTES_DEFAULT,
             container_bytes: None,
-            memory_bytes_max: given(low, "memory_max", |word| value::size(word, u64::MAX))?,
-            evict: given(low, "evict", value::evict)?.unwrap_or_default(),
-            notices: given(low, "notify_keyspace_events", value::notices)?.unwrap_or_default(),
-            history_bytes: size(low, "history_bytes", usize::MAX)?.unwrap_or(HISTORY_BYTES_DEFAULT),
-            history_ms: given(low, "history_ms", |word| value::number(word, HISTORY_MS_MAX))?,
-            snapshot_log_percent: number(low, "snapshot_log_percent", 100, LOG_PERCENT_MAX)?,
-            snapshot_log_bytes_min: given(low, "snapshot_log_bytes_min", |word| {
+            memory_bytes_max: given(raw, "memory_max", |word| value::size(word, u64::MAX))?,
+            evict: given(raw, "evict", value::evict)?.unwrap_or_default(),
+            notices: given(raw, "notify_keyspace_events", value::notices)?.unwrap_or_default(),
+            history_bytes: size(raw, "history_bytes", usize::MAX)?.unwrap_or(HISTORY_BYTES_DEFAULT),
+            history_ms: given(raw, "history_ms", |word| value::number(word, HISTORY_MS_MAX))?,
+            snapshot_log_percent: number(raw, "snapshot_log_percent", 100, LOG_PERCENT_MAX)?,
+            snapshot_log_bytes_min: given(raw, "snapshot_log_bytes_min", |word| {
                 value::size(word, LOG_BYTES_BETWEEN_SNAPSHOTS_MAX)
             })?,
-            log_format: given(low, "log_format", value::log_format)?.unwrap_or_default(),
-            log_level: given(low, "log_level", value::log_level)?,
-            audit_log_file: given(low, "audit_log_file", value::file)?,
-            audit_reads: switch(low, "audit_reads")?,
-            address_limits: share_limits(low, ADDRESS_LIMITS)?,
-            user_limits: share_limits(low, USER_LIMITS)?,
+            log_format: given(raw, "log_format", value::log_format)?.unwrap_or_default(),
+            log_level: given(raw, "log_level", value::log_level)?,
+            audit_log_file: given(raw, "audit_log_file", value::file)?,
+            audit_reads: switch(raw, "audit_reads")?,
+            address_limits: share_limits(raw, ADDRESS_LIMITS)?,
+            user_limits: share_limits(raw, USER_LIMITS)?,
         };
-        config.check(low)?;
+        config.check(raw)?;
         Ok(config)
     }
 
@@ -324,9 +324,9 @@ impl Config {
     }
 
     /// Checks for conflicts between settings.
-    fn check(&self, low: &LowConfig) -> Result<(), ConfigError> {
+    fn check(&self, raw: &RawConfig) -> Result<(), ConfigError> {
         if self.heartbeat_ms >= self.election_timeout_ms {
-            let origin = low.origin(&["heartbeat_ms", "election_timeout_ms"]);
+            let origin = raw.origin(&["heartbeat_ms", "election_timeout_ms"]);
             return Err(Conflict::HeartbeatTooSlow {
                 heartbeat_ms: self.heartbeat_ms,
                 election_timeout_ms: self.election_timeout_ms,
@@ -337,58 +337,58 @@ impl Config {
         let listen = self.listen.as_deref().or(own.map(|own| own.client.as_str()));
         let listen = listen.unwrap_or(LISTEN_DEFAULT);
         if !listen.ends_with(":0") && self.peer_listen.as_deref() == Some(listen) {
-            let origin = low.origin(&["peer_listen", "listen"]);
+            let origin = raw.origin(&["peer_listen", "listen"]);
             return Err(Conflict::SameListen { address: listen.to_owned() }.at(origin));
         }
         if let Some(resp) = self.resp_listen.as_deref().filter(|resp| !resp.ends_with(":0"))
             && [Some(listen), self.peer_listen.as_deref()].contains(&Some(resp))
         {
             let conflict = Conflict::SameRespListen { address: resp.to_owned() };
-            return Err(conflict.at(low.origin(&["resp_listen"])));
+            return Err(conflict.at(raw.origin(&["resp_listen"])));
         }
         let files = [&self.tls_cert_file, &self.tls_key_file, &self.tls_ca_cert_file];
         if self.peer_tls != TlsMode::Off && files.into_iter().any(Option::is_none) {
-            return Err(Conflict::PeerTlsWithoutFiles.at(low.origin(&["peer_tls"])));
+            return Err(Conflict::PeerTlsWithoutFiles.at(raw.origin(&["peer_tls"])));
         }
         if let Some(http) = self.http_listen.as_deref().filter(|http| !http.ends_with(":0"))
             && [Some(listen), self.peer_listen.as_deref(), self.resp_listen.as_deref()]
                 .contains(&Some(http))
         {
             let conflict = Conflict::SameHttpListen { address: http.to_owned() };
-            return Err(conflict.at(low.origin(&["http_listen"])));
+            return Err(conflict.at(raw.origin(&["http_listen"])));
         }
-        let lacks = |key| low.get(key).is_none();
+        let lacks = |key| raw.get(key).is_none();
         if lacks("tls_cert_file") != lacks("tls_key_file")
             || lacks("tls_cert_file") && self.client_tls != TlsMode::Off
         {
-            let origin = low.origin(&["tls_cert_file", "tls_key_file", "tls"]);
+            let origin = raw.origin(&["tls_cert_file", "tls_key_file", "tls"]);
             return Err(Conflict::TlsWithoutFiles.at(origin));
         }
         if self.tls_require_client_cert && lacks("tls_ca_cert_file") {
-            let origin = low.origin(&["tls_require_client_cert"]);
+            let origin = raw.origin(&["tls_require_client_cert"]);
             return Err(Conflict::ClientCertWithoutAuthority.at(origin));
         }
         if self.evict != Evict::None && self.memory_bytes_max.is_none() {
-            return Err(Conflict::EvictWithoutMax.at(low.origin(&["evict"])));
+            return Err(Conflict::EvictWithoutMax.at(raw.origin(&["evict"])));
         }
         if self.audit_reads && self.audit_log_file.is_none() {
-            return Err(Conflict::AuditReadsWithoutFile.at(low.origin(&["audit_reads"])));
+            return Err(Conflict::AuditReadsWithoutFile.at(raw.origin(&["audit_reads"])));
         }
         if self.members.is_some() && !self.join.is_empty() {
-            return Err(Conflict::JoinWithMembers.at(low.origin(&["join"])));
+            return Err(Conflict::JoinWithMembers.at(raw.origin(&["join"])));
         }
         if let Some(peer_listen) = &self.peer_listen
             && self.members.as_ref().is_some_and(|members| members.members().len() > 1)
             && !self.proves_peers()
             && value::is_open(peer_listen)
         {
-            let origin = low.origin(&["peer_listen", "member", "learner"]);
+            let origin = raw.origin(&["peer_listen", "member", "learner"]);
             return Err(Conflict::OpenPeerPort { address: peer_listen.clone() }.at(origin));
         }
         // Without a member list the number of voters is unknown until the log is recovered.
         if self.members.is_some() {
             self.quorums_fit(self.voter_count())
-                .map_err(|(key, conflict)| conflict.at(low.origin(&[key])))?;
+                .map_err(|(key, conflict)| conflict.at(raw.origin(&[key])))?;
         }
         Ok(())
     }
@@ -415,26 +415,26 @@ impl Config {
 
 /// Parses a setting, if it is set.
 fn given<T>(
-    low: &LowConfig,
+    raw: &RawConfig,
     key: &str,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Option<T>, ConfigError> {
-    low.get(key).map(|given| given.parse(parse)).transpose()
+    raw.get(key).map(|given| given.parse(parse)).transpose()
 }
 
 /// On or off; off unless it is given.
-fn switch(low: &LowConfig, key: &str) -> Result<bool, ConfigError> {
-    Ok(given(low, key, value::boolean)?.unwrap_or(false))
+fn switch(raw: &RawConfig, key: &str) -> Result<bool, ConfigError> {
+    Ok(given(raw, key, value::boolean)?.unwrap_or(false))
 }
 
 /// A number from 1 to `max`.
-fn number(low: &LowConfig, key: &str, default: u64, max: u64) -> Result<u64, ConfigError> {
-    Ok(given(low, key, |word| value::number(word, max))?.unwrap_or(default))
+fn number(raw: &RawConfig, key: &str, default: u64, max: u64) -> Result<u64, ConfigError> {
+    Ok(given(raw, key, |word| value::number(word, max))?.unwrap_or(default))
 }
 
 /// A size in bytes from 1 to `max`.
-fn size(low: &LowConfig, key: &str, max: usize) -> Result<Option<usize>, ConfigError> {
-    given(low, key, |word| {
+fn size(raw: &RawConfig, key: &str, max: usize) -> Result<Option<usize>, ConfigError> {
+    given(raw, key, |word| {
         let bytes = value::size(word, u64::try_from(max).expect("a usize fits in a u64"))?;
         Ok(usize::try_from(bytes).expect("at most `max`"))
     })
@@ -442,28 +442,28 @@ fn size(low: &LowConfig, key: &str, max: usize) -> Result<Option<usize>, ConfigE
 
 /// Parses the quotas from the settings with these names.
 fn share_limits(
-    low: &LowConfig,
+    raw: &RawConfig,
     [connections, requests, memory]: [&str; 3],
 ) -> Result<ShareLimits, ConfigError> {
-    let count = |key, max| given(low, key, |word| value::number(word, max));
+    let count = |key, max| given(raw, key, |word| value::number(word, max));
     let connections_max = count(connections, CONNECTIONS_MAX)?;
     Ok(ShareLimits {
         connections_max: connections_max
             .map(|count| usize::try_from(count).expect("CONNECTIONS_MAX fits")),
         requests_per_second_max: count(requests, REQUESTS_PER_SECOND_MAX)?,
-        memory_bytes_max: size(low, memory, usize::MAX)?,
+        memory_bytes_max: size(raw, memory, usize::MAX)?,
     })
 }
 
 /// The voters and learners, when there is a list of them.
-fn members(low: &LowConfig, own: NodeId) -> Result<Option<MemberList>, ConfigError> {
+fn members(raw: &RawConfig, own: NodeId) -> Result<Option<MemberList>, ConfigError> {
     let mut members = Vec::new();
     for (key, role) in [("member", Role::Voter), ("learner", Role::Learner)] {
-        if let Some(given) = low.get(key) {
+        if let Some(given) = raw.get(key) {
             members.extend(given.parse_all(|word| value::member(word, role))?);
         }
     }
-    let origin = low.origin(&["member", "learner"]);
+    let origin = raw.origin(&["member", "learner"]);
     if members.is_empty() {
         return Ok(None);
     }

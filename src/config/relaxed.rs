@@ -64,12 +64,12 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
-    use super::super::LowConfig;
+    use super::super::RawConfig;
     use super::*;
 
     #[test]
     fn what_is_below_a_majority_or_not_synced_is_named() {
-        let mut config = Config::new(&LowConfig::default()).unwrap();
+        let mut config = Config::new(&RawConfig::default()).unwrap();
         let words = |config: &Config, voters| {
             config.relaxed(voters).iter().map(Relaxed::word).collect::<Vec<_>>().join(",")
         };

@@ -1,6 +1,6 @@
 use super::*;
 
-fn low(flags: &[(&str, &str)], environment: &[(&str, &str)]) -> Result<LowConfig, ConfigError> {
+fn raw(flags: &[(&str, &str)], environment: &[(&str, &str)]) -> Result<RawConfig, ConfigError> {
     use clap::Parser;
     #[derive(Parser)]
     struct Line {
@@ -9,14 +9,14 @@ fn low(flags: &[(&str, &str)], environment: &[(&str, &str)]) -> Result<LowConfig
     }
     let flags = flags.iter().map(|(name, value)| format!("--{name}={value}"));
     let line = Line::parse_from(std::iter::once("serve".to_owned()).chain(flags));
-    LowConfig::gather(
+    RawConfig::gather(
         &line.serve,
         environment.iter().map(|(name, value)| (name.into(), value.into())),
     )
 }
 
 fn config(flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
-    Config::new(&low(flags, &[])?)
+    Config::new(&raw(flags, &[])?)
 }
 
 fn refusal(flags: &[(&str, &str)]) -> String {
@@ -97,11 +97,11 @@ fn the_defaults_are_those_of_the_contract() {
 fn a_flag_beats_the_environment_and_the_environment_beats_the_file() {
     let file = file("id = 3\nlisten = 'a:1'\ndata = 'from-file'\nfsync = 10\n");
     let path = file.path().to_str().unwrap();
-    let low = low(
+    let raw = raw(
         &[("listen", "c:3")],
         &[("KVORUM_CONFIG", path), ("KVORUM_LISTEN", "b:2"), ("KVORUM_DATA", "from-environment")],
     );
-    let config = Config::new(&low.unwrap()).unwrap();
+    let config = Config::new(&raw.unwrap()).unwrap();
     assert_eq!(config.listen.as_deref(), Some("c:3"));
     assert_eq!(config.data, PathBuf::from("from-environment"));
     assert_eq!(config.id, NodeId(3));
@@ -115,7 +115,7 @@ fn a_list_comes_as_flags_as_an_array_or_with_commas() {
     let file = file(&format!("member = ['{one}', '{two}']"));
     let from_file = config(&[("config", file.path().to_str().unwrap())]).unwrap();
     let variable = format!("{one}, {two}");
-    let from_variable = Config::new(&low(&[], &[("KVORUM_MEMBER", &variable)]).unwrap()).unwrap();
+    let from_variable = Config::new(&raw(&[], &[("KVORUM_MEMBER", &variable)]).unwrap()).unwrap();
     assert_eq!(from_flags, from_file);
     assert_eq!(from_flags, from_variable);
     assert_eq!(
@@ -128,10 +128,10 @@ fn a_list_comes_as_flags_as_an_array_or_with_commas() {
 
 #[test]
 fn a_switch_needs_no_value_and_the_file_may_spell_it_as_a_boolean() {
-    let traces = |low: LowConfig| Config::new(&low).unwrap().trace_peers;
-    assert!(!traces(low(&[], &[]).unwrap()));
-    assert!(traces(low(&[("trace-peers", "true")], &[]).unwrap()));
-    assert!(!traces(low(&[("trace-peers", "false")], &[("KVORUM_TRACE_PEERS", "true")]).unwrap()));
+    let traces = |raw: RawConfig| Config::new(&raw).unwrap().trace_peers;
+    assert!(!traces(raw(&[], &[]).unwrap()));
+    assert!(traces(raw(&[("trace-peers", "true")], &[]).unwrap()));
+    assert!(!traces(raw(&[("trace-peers", "false")], &[("KVORUM_TRACE_PEERS", "true")]).unwrap()));
     let file = file("trace_peers = true\ncluster_secret_file = 'secret'\n");
     let config = config(&[("config", file.path().to_str().unwrap())]).unwrap();
     assert!(config.trace_peers);
@@ -144,8 +144,8 @@ fn a_switch_needs_no_value_and_the_file_may_spell_it_as_a_boolean() {
 fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
     let given = |text: &str, key: &str| {
         let file = file(text);
-        let low = low(&[("config", file.path().to_str().unwrap())], &[]).unwrap();
-        low.get(key).unwrap().parse_all(|word| Ok(word.to_owned())).unwrap()
+        let raw = raw(&[("config", file.path().to_str().unwrap())], &[]).unwrap();
+        raw.get(key).unwrap().parse_all(|word| Ok(word.to_owned())).unwrap()
     };
     let switches =
         "audit_reads repair_from_peers require_login tls_require_client_cert trace_peers";
@@ -252,8 +252,8 @@ fn wrong_values_name_the_flag_and_what_is_accepted() {
 
 #[test]
 fn wrong_values_name_the_variable() {
-    let low = low(&[], &[("KVORUM_FSYNC", "maybe")]).unwrap();
-    let line = Config::new(&low).unwrap_err().to_string();
+    let raw = raw(&[], &[("KVORUM_FSYNC", "maybe")]).unwrap();
+    let line = Config::new(&raw).unwrap_err().to_string();
     assert_eq!(
         line,
         "environment variable KVORUM_FSYNC: 'maybe' is not 'always', 'never' or a number of \
@@ -323,7 +323,7 @@ fn unknown_variables_are_refused_unless_an_orchestrator_made_them() {
         ("KVORUM_PORT", "6379", "is not a setting"),
         ("KVORUM_listen", "a:1", "is it KVORUM_LISTEN?"),
     ] {
-        let line = low(&[], &[(name, value)]).unwrap_err().to_string();
+        let line = raw(&[], &[(name, value)]).unwrap_err().to_string();
         assert!(line.contains(name) && line.contains(expected), "{line}");
     }
     let service_links = [
@@ -336,7 +336,7 @@ fn unknown_variables_are_refused_unless_an_orchestrator_made_them() {
         ("KVORUM_SERVERS", "a:1"),
         ("KVORUM_ID", ""),
     ];
-    assert!(low(&[], &service_links).is_ok());
+    assert!(raw(&[], &service_links).is_ok());
 }
 
 #[test]

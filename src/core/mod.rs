@@ -5,12 +5,12 @@
 //! # Modules
 //! - `node`: the [`Node`], its inputs and its [`Output`].
 //! - [`raft`]: the log, elections, replication, membership and state hash checks.
-//! - [`waiting`]: pending requests, from admission to reply.
+//! - [`pending`]: pending requests, from admission to reply.
 //! - [`state`]: the state machine, which holds the keys and client sessions.
 //! - [`recovery`]: rebuilds a node from its snapshot and log.
 //!
 //! # The path of a SET
-//! 1. [`Node::write`] (`waiting/writes.rs`) admits the command: it assigns an index in the open
+//! 1. [`Node::write`] (`pending/writes.rs`) admits the command: it assigns an index in the open
 //!    batch of the [`log`](raft::log) and queues the pending write.
 //! 2. Once per turn, [`Node::seal`] closes the batch into a WAL record and sends the same bytes to
 //!    the other members (`raft/leading.rs`).
@@ -22,7 +22,7 @@
 //!    [`sessions`](state::sessions) and answered without being applied again.
 //!
 //! # The path of a GET
-//! [`Node::read`] (`waiting/reads.rs`) replies from the store immediately on a single node or with
+//! [`Node::read`] (`pending/reads.rs`) replies from the store immediately on a single node or with
 //! R = 1. A cluster's leader also reads immediately, but holds the reply until a heartbeat round
 //! confirms its leadership. A follower requests a read index and waits until it has applied it.
 //!
@@ -37,17 +37,17 @@
 //! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
 //! an action that must still wait.
 
+pub mod injected_bugs;
 pub mod node;
 pub mod output;
+pub mod pending;
 pub mod raft;
 pub mod recovery;
-pub mod remains;
+pub mod salvage;
 pub mod sampling;
-pub mod seeded;
 pub mod state;
 pub mod time;
 pub mod values;
-pub mod waiting;
 
 pub use node::{
     Asker, MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadOutcome, TransferError,
@@ -56,13 +56,13 @@ pub use node::{
 pub use output::{
     Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch, SnapshotPart,
 };
-pub use raft::audit::Disagreement;
+pub use pending::replica_wait::Wait;
+pub use raft::capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use raft::clock::ClockJump;
+pub use raft::hash_check::Disagreement;
 pub use raft::keepalive::Keepalive;
 pub use raft::member_changes::ChangeRefusal;
-pub use raft::room::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use recovery::{Recovery, ReplayError};
 pub use state::sessions::SessionBounds;
 pub use state::snapshot::SnapshotHead;
 pub use time::{Instant, Now};
-pub use waiting::copies::Wait;

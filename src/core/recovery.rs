@@ -9,9 +9,9 @@ use kvorum_protocol::{
     Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term, batch,
 };
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::raft::log::{EntryId, LogEnd, LogStart};
 use crate::core::raft::terms::Terms;
-use crate::core::seeded::seeded;
 use crate::core::state::State;
 use crate::core::state::apply::{apply, for_each_entry};
 use crate::core::state::sessions::SessionBounds;
@@ -50,7 +50,7 @@ pub struct Recovery {
     pub(super) skipped: BTreeMap<LogIndex, Option<String>>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::core::seeded::Bug>,
+    pub bug: Option<crate::core::injected_bugs::Bug>,
 }
 
 /// An intact record that this version cannot replay.
@@ -222,7 +222,7 @@ impl Recovery {
     }
 
     fn is_alone(&self) -> bool {
-        seeded!(self, RecoveryAppliesAll, return true);
+        inject_bug!(self, RecoveryAppliesAll, return true);
         self.was_always_alone && !self.lists.is_empty()
     }
 
@@ -266,7 +266,7 @@ impl Recovery {
     /// tail's term, vote and last entry.
     pub fn repair(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>, former_end: EntryId) {
         self.once_ended(former_end);
-        seeded!(self, RepairForgetsVote, return self.term_vote(lsn, self.term, self.voted_for));
+        inject_bug!(self, RepairForgetsVote, return self.term_vote(lsn, self.term, self.voted_for));
         self.term_vote(lsn, term, voted_for);
     }
 
@@ -304,7 +304,7 @@ impl Recovery {
         if end.index > self.base.index || end.index == self.base.index && end != self.base {
             return Err(ReplayError::SnapshotMissing(end.index));
         }
-        seeded!(self, VoteLostAtInstall, (self.term, self.voted_for) = (end.term, None));
+        inject_bug!(self, VoteLostAtInstall, (self.term, self.voted_for) = (end.term, None));
         self.log.last_lsn = lsn;
         self.leave_snapshot();
         self.log.floor = end.index;
@@ -420,7 +420,7 @@ mod tests {
     use kvorum_protocol::{BatchBuilder, Command, LogTimeMs};
 
     use super::*;
-    use crate::core::state::charter::Charter;
+    use crate::core::state::metadata::StateMetadata;
 
     /// A log of one SET a batch, all of the term that `term_of` tells.
     fn log(length: u64, term_of: impl Fn(u64) -> u64) -> Vec<Batch> {
@@ -449,7 +449,7 @@ mod tests {
             members_index: LogIndex(1),
             terms: recovery.log.terms.between(LogIndex(1), LogIndex(covered as u64 + 1)),
             hash_seed: 1,
-            charter: Charter::default(),
+            metadata: StateMetadata::default(),
             state_hash: 0,
             keys: 1,
         };

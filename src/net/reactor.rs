@@ -3,23 +3,23 @@
 //! 1. sleep until a socket, the log thread, a signal or a timer has an event;
 //! 2. process log completions and peer messages; apply committed entries and reply;
 //! 3. read each ready connection once, a few at a time, and serve all its buffered requests;
-//! 4. seal the turn's writes into one batch, unless [`Pacing`] expects more, and pass it to the log
-//!    thread and the peers;
+//! 4. seal the turn's writes into one batch, unless [`GroupCommit`] expects more, and pass it to
+//!    the log thread and the peers;
 //! 5. send watch events.
 //!
 //! Events are edge-triggered: a connection that is not drained stays in `queue`, and the next turn
 //! does not sleep.
 
+mod admin;
 mod connections;
 mod finish;
 mod isolation;
 mod long_commands;
+mod push;
 mod read_ahead;
 mod sleep;
 mod snapshots;
 mod users;
-mod voice;
-mod windows;
 mod writing;
 
 use std::collections::VecDeque;
@@ -41,19 +41,21 @@ use super::{busy_poll, clock};
 use crate::config::Fsync;
 use crate::core::{Disagreement, Instant, Node, Now, Output, SessionBounds};
 use crate::disk::Disk;
-use crate::net::clients::{Audience, HashThread, OutboxPool, Server, reason_of, sha256};
-use crate::net::http::Informant;
+use crate::net::clients::{HashThread, OutboxPool, PubSub, ServerContext, reason_of, sha256};
+use crate::net::http::StatusResponder;
 use crate::net::log_io::{Fetched, LogReader, LogThread};
-use crate::net::snapshots::{SnapshotReads, SnapshotThread, Streams, Wish};
-use crate::storage::{GROUP_BYTES_MAX, LogQueue, Pacing, SnapshotWork, Snapshots, SnapshotsConfig};
+use crate::net::snapshots::{SnapshotReads, SnapshotRequest, SnapshotThread, Streams};
+use crate::storage::{
+    GROUP_BYTES_MAX, GroupCommit, LogQueue, SnapshotWork, Snapshots, SnapshotsConfig,
+};
 use crate::wal::Writer;
 
+pub use admin::Ending;
 pub use connections::{Connections, SURPLUS_MAX};
 pub use finish::Fatal;
-pub use voice::Voice;
-pub use windows::Ending;
+pub use push::PushSender;
 
-use connections::{BACKLOG_RETRY, connection_mut, enqueue, soil};
+use connections::{BACKLOG_RETRY, connection_mut, enqueue, mark_dirty};
 use read_ahead::ReadAhead;
 use sleep::Wakefulness;
 
@@ -106,12 +108,12 @@ pub struct Reactor {
     /// Connections with new replies or pushes to send, each at most once.
     dirty: Vec<u64>,
     sweep_at: Option<Instant>,
-    audience: Audience,
+    pubsub: PubSub,
     node: Node,
     out: Output,
     /// Records queued for the log thread.
     log: LogQueue,
-    pacing: Pacing,
+    group_commit: GroupCommit,
     wakefulness: Wakefulness,
     log_thread: LogThread,
     /// Peer connections, and the log reader for lagging members; `None` without a peer port.
@@ -120,13 +122,13 @@ pub struct Reactor {
     snapshots: Snapshots,
     snapshot_thread: SnapshotThread,
     /// Clients' snapshot requests since the last turn.
-    wishes: Vec<Wish>,
+    snapshot_requests: Vec<SnapshotRequest>,
     snapshot_reads: SnapshotReads,
     streams: Streams,
     hash_thread: HashThread,
-    server: Server,
+    server: ServerContext,
     /// Answers status queries from the HTTP thread. `None` without `--http-listen`.
-    informant: Option<Informant>,
+    responder: Option<StatusResponder>,
     /// The read buffer of all connections.
     shared: Box<[u8]>,
     read_ahead: ReadAhead,
@@ -152,7 +154,7 @@ pub struct Parts {
     /// The fsync policy.
     pub fsync: Fsync,
     /// Settings and counters.
-    pub server: Server,
+    pub server: ServerContext,
     /// Peer configuration; `None` without a peer port.
     pub peers: Option<PeersConfig>,
     /// Snapshot settings and existing snapshots.
@@ -215,23 +217,23 @@ impl Reactor {
             slowed_until: None,
             dirty: Vec::new(),
             sweep_at: None,
-            audience: Audience::default(),
+            pubsub: PubSub::default(),
             log: LogQueue::new(&node, GROUP_BYTES_MAX),
             node,
             out: Output::default(),
-            pacing: Pacing::default(),
+            group_commit: GroupCommit::default(),
             wakefulness: Wakefulness::default(),
             log_thread,
             peers,
             reader,
             snapshots,
             snapshot_thread,
-            wishes: Vec::new(),
+            snapshot_requests: Vec::new(),
             snapshot_reads,
             streams,
             hash_thread,
             server,
-            informant: None,
+            responder: None,
             shared: vec![0; READ_BUFFER_BYTES].into(),
             read_ahead: ReadAhead::new(),
             scratch: Vec::new(),
@@ -313,19 +315,19 @@ impl Reactor {
         }
         // Process log completions first, so that durable writes do not time out. But when writers
         // are halved, read one half first: the disk writes it while the other is answered.
-        let half = self.pacing.half();
+        let half = self.group_commit.half();
         let mut has_answered_half = false;
         if half.is_none() || self.queue.is_empty() || self.node.deadline() <= now.monotonic {
             let applied = self.node.applied();
-            self.hear_log(&now)?;
+            self.on_log_progress(&now)?;
             if self.skip_long_command(&mut now) {
                 // The timers below must see the messages that arrived during the command.
                 self.poll_again(events, &now)?;
             }
             has_answered_half = half.is_some() && self.node.applied() > applied;
         }
-        self.hear_peers(&now)?;
-        self.hear_of_snapshots(&now);
+        self.on_peer_input(&now)?;
+        self.on_snapshot_results(&now);
         self.look_for_removal(&now);
         self.node.tick(&now);
         if let Some(jump) = self.node.take_clock_jump() {
@@ -335,31 +337,31 @@ impl Reactor {
             // Write the leader's new entries while the committed ones are applied.
             self.submit(&now);
         }
-        self.speak(&now);
+        self.drain_output(&now);
         self.skip_long_command(&mut now);
         self.retry_backlog(&now);
         self.resume_slowed(&now);
-        self.heed_users(&now);
+        self.on_user_changes(&now);
         self.check_isolation(&now);
         self.accept(&now);
-        self.answer_windows(&now);
+        self.answer_admin(&now);
         self.watched(|this| this.serve_queue(&now, half.filter(|_| !this.log.is_busy())));
         self.skip_long_command(&mut now);
         self.hash_passwords(&now);
         if !self.node.is_alone() {
             // Send the quorum checks of reads in the turn that admitted them.
-            self.speak(&now);
+            self.drain_output(&now);
         }
         // Do not answer both halves of the writers in one turn: they would merge. A log completion
         // since the first check wakes the next poll.
         if !has_answered_half {
-            self.hear_log(&now)?;
+            self.on_log_progress(&now)?;
         }
         self.skip_long_command(&mut now);
         self.submit(&now);
         self.flush_peers(&now);
-        self.tell_audience(&now);
-        self.tell_observers(&now);
+        self.notify_watchers(&now);
+        self.notify_observers(&now);
         self.take_snapshot(&now, is_idle);
         self.sweep(&now);
         Ok(())
@@ -432,7 +434,7 @@ impl Reactor {
     // Core, log and peers
 
     /// Passes peer messages and log reader results to the core.
-    fn hear_peers(&mut self, now: &Now) -> Result<(), Fatal> {
+    fn on_peer_input(&mut self, now: &Now) -> Result<(), Fatal> {
         for fetched in self.reader.iter_mut().flat_map(LogReader::take_results) {
             match fetched {
                 Fetched::Log { member, from, batches } => {
@@ -471,7 +473,7 @@ impl Reactor {
     }
 
     /// Applies committed entries and delivers the core's output.
-    fn speak(&mut self, now: &Now) {
+    fn drain_output(&mut self, now: &Now) {
         let waiting = self.node.writers().waiting;
         let began = (waiting > 0).then(clock::monotonic);
         let is_full_of_reads = |node: &Node| node.is_full_of_reads(LogIndex(0));
@@ -485,7 +487,7 @@ impl Reactor {
         let applying = began.filter(|_| answered > 0).map(|began| (began, clock::monotonic()));
         self.deliver(now);
         if let Some((began, applied)) = applying {
-            self.pacing.note_answers(waiting, answered, [began, applied, clock::monotonic()]);
+            self.group_commit.note_answers(waiting, answered, [began, applied, clock::monotonic()]);
         }
         if reads_lack_room && !is_full_of_reads(&self.node) {
             self.end_backlog(RETRIED_BYTES_MIN);
@@ -535,7 +537,7 @@ impl Reactor {
         for (from, chunk) in self.out.snapshot_parts.drain(..) {
             self.snapshots.keep_part(from, chunk);
         }
-        self.tell_first();
+        self.notify_before_replies();
         self.server.observers.note_applied(&mut self.out.timed);
         self.deliver_replies();
     }
@@ -549,7 +551,7 @@ impl Reactor {
                 if reply.to == users::LOGINS {
                     self.server.users.logins.end_catch_up();
                 }
-                self.hear_for_windows(reply);
+                self.on_admin_reply(reply);
                 continue;
             };
             let response = self.out.response(&reply.answer, self.node.members());
@@ -559,7 +561,7 @@ impl Reactor {
             }
             let item = self.out.values.item(&reply.answer);
             connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);
-            soil(connection, id, &mut self.dirty);
+            mark_dirty(connection, id, &mut self.dirty);
         }
         self.out.clear();
         self.send_dirty();
@@ -573,7 +575,7 @@ impl Reactor {
             connection.dirty = false;
             let next = connection.deliver(&mut self.pool);
             self.server.count_buffers(connection);
-            self.audience.has_read(connection);
+            self.pubsub.has_read(connection);
             self.settle(id, next);
         }
         self.dirty = dirty;

@@ -50,9 +50,9 @@ impl<'a> Downgrade<'a> {
         }
         count_chunk(size_of::<Totals>(), 0);
         let mut head = reader.head().clone();
-        head.charter.version = head.charter.version.min(Downgrade::CLUSTER_VERSION);
+        head.metadata.version = head.metadata.version.min(Downgrade::CLUSTER_VERSION);
         head.keys = totals.keys;
-        head.state_hash = head.charter.hash(digest::state(sum, Sum::default()));
+        head.state_hash = head.metadata.hash(digest::state(sum, Sum::default()));
         body.clear();
         HeadBody::encode(reader.cluster(), &head, &mut body);
         totals.chunks += 1;

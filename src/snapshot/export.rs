@@ -19,7 +19,7 @@ use kvorum_protocol::resp::ExportOptions;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::{Chunk, Reader, SnapshotError};
-use crate::core::state::charter::Charter;
+use crate::core::state::metadata::StateMetadata;
 use crate::core::state::store::EncodedItem;
 use crate::core::state::store::leases::id_of;
 use crate::disk::Disk;
@@ -70,7 +70,7 @@ fn write_field(name: &str, bytes: &[u8], out: &mut impl Write) -> io::Result<()>
 /// An export in progress. It holds one chunk of the snapshot in memory.
 pub struct Export<'a> {
     reader: Reader<'a>,
-    charter: Charter,
+    metadata: StateMetadata,
     options: ExportOptions,
     /// Keys that have expired by this time are left out.
     time: LogTimeMs,
@@ -100,8 +100,8 @@ impl<'a> Export<'a> {
                 leases.extend(items.filter_map(|item| id_of(item.key).zip(item.fields.deadline)));
             }
         }
-        let (charter, time) = (reader.head().charter, reader.head().end.time);
-        Ok(Export { reader, charter, options, time: time.max(now.unwrap_or_default()), leases })
+        let (metadata, time) = (reader.head().metadata, reader.head().end.time);
+        Ok(Export { reader, metadata, options, time: time.max(now.unwrap_or_default()), leases })
     }
 
     /// Appends the lines of the next chunk, which may be none. Returns false after the last chunk.
@@ -112,7 +112,7 @@ impl<'a> Export<'a> {
         let Some(chunk) = self.reader.next_chunk()? else { return Ok(false) };
         for EncodedItem { fields, key, value, .. } in items(&chunk) {
             // Users, scripts and leases are in databases that have no number.
-            let Some(database) = self.charter.database_at(fields.database) else { continue };
+            let Some(database) = self.metadata.database_at(fields.database) else { continue };
             let lease_expiry = match fields.lease.map(|id| self.leases.get(&id)) {
                 Some(None) => continue,
                 lease => lease.flatten().copied(),

@@ -7,7 +7,7 @@ use kvorum_protocol::{ClusterId, DecodeError, LogIndex, cluster_version};
 
 use super::MAGIC;
 use crate::core::SnapshotHead;
-use crate::core::state::charter::Charter;
+use crate::core::state::metadata::StateMetadata;
 use crate::core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 use crate::core::state::snapshot::{u32_at, u64_at};
 use crate::core::state::store::SHARDS;
@@ -207,12 +207,12 @@ pub enum HeadBody {
 impl HeadBody {
     /// Appends the body for this cluster's snapshot.
     pub fn encode(cluster: ClusterId, head: &SnapshotHead, out: &mut Vec<u8>) {
-        let is_oldest = head.charter.version == cluster_version::OLDEST;
+        let is_oldest = head.metadata.version == cluster_version::OLDEST;
         let version = if is_oldest { FORMAT_OF_OLDEST } else { FORMAT_VERSION };
         out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&cluster.0.to_le_bytes());
         if !is_oldest {
-            head.charter.encode(out);
+            head.metadata.encode(out);
         }
         head.encode(out);
     }
@@ -232,14 +232,14 @@ impl HeadBody {
             version => return Ok(HeadBody::Version(version)),
         };
         let cluster = ClusterId(u64_at(fields, 4));
-        let (charter, head) = match version {
-            FORMAT_OF_OLDEST => (Charter::default(), behind),
+        let (metadata, head) = match version {
+            FORMAT_OF_OLDEST => (StateMetadata::default(), behind),
             _ => {
-                let (charter, head) = behind.split_first_chunk().ok_or(DecodeError::Truncated)?;
-                (Charter::decode(charter)?, head)
+                let (metadata, head) = behind.split_first_chunk().ok_or(DecodeError::Truncated)?;
+                (StateMetadata::decode(metadata)?, head)
             }
         };
-        let head = SnapshotHead { charter, ..SnapshotHead::decode(head)? };
+        let head = SnapshotHead { metadata, ..SnapshotHead::decode(head)? };
         Ok(HeadBody::Known(cluster, Box::new(head)))
     }
 }

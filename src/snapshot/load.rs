@@ -42,7 +42,7 @@ pub fn load(
         let (found, expected) = (head.end.index, info.index);
         return Err(SnapshotError::OtherIndex { path: disk.path(&name), found, expected });
     }
-    let mut state = State::with_charter(head.charter, secret, bounds);
+    let mut state = State::with_metadata(head.metadata, secret, bounds);
     // Advance the clock first, so that expired keys do not reappear.
     state.store.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &places, &mut state)?;

@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
             Kind::End => {
                 self.sequence.check_totals(body, self.head.keys).map_err(corrupt)?;
                 let (items, sessions) = self.sums;
-                if self.head.charter.hash(digest::state(items, sessions)) != self.head.state_hash {
+                if self.head.metadata.hash(digest::state(items, sessions)) != self.head.state_hash {
                     return Err(corrupt(Fault::StateHash));
                 }
                 Ok(None)

@@ -3,23 +3,23 @@
 //!
 //! - [`LogQueue`]: takes records from the core, and groups them.
 //! - [`GroupWriter`]: writes and syncs a group.
-//! - [`Pacing`]: group commit, with [`Backoff`] when waiting for writers does not pay.
+//! - [`GroupCommit`]: group commit, with [`Backoff`] when waiting for writers does not pay.
 //! - [`Snapshots`]: schedules snapshots and log compaction.
 //! - [`SnapshotWork`]: the disk I/O for snapshots.
 //! - [`hash_secret`]: persists the secret that determines the key order.
 
 mod backoff;
+mod group_commit;
 mod group_writer;
 pub mod hash_secret;
 mod log_queue;
-mod pacing;
 mod snapshot_jobs;
 mod snapshots;
 
 pub use backoff::Backoff;
+pub use group_commit::GroupCommit;
 pub use group_writer::{GroupWriter, LogNews};
 pub use log_queue::{GROUP_BYTES_MAX, Group, LogQueue, LogTail};
-pub use pacing::Pacing;
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 pub use snapshots::{
     SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger, log_bytes_min,

@@ -1,6 +1,6 @@
 //! The log writer: stages records, writes them as a group of whole blocks, and syncs them.
 
-mod room;
+mod capacity;
 mod tend;
 
 use std::collections::VecDeque;

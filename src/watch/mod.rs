@@ -15,7 +15,7 @@ pub use watchers::{TooMany, Watchers};
 
 /// The backpressure state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ear {
+pub enum Backpressure {
     /// It accepts more events.
     Open,
     /// This turn's budget is spent.
@@ -27,7 +27,7 @@ pub enum Ear {
 /// The connections that receive watch events.
 pub trait Listeners {
     /// Returns a connection's backpressure state. A closed one accepts events and discards them.
-    fn ear(&mut self, connection: u64) -> Ear;
+    fn backpressure(&mut self, connection: u64) -> Backpressure;
 
     /// Whether this turn's budget is spent.
     fn is_spent(&self) -> bool;

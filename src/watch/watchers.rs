@@ -16,7 +16,7 @@ use crate::core::state::history::{Position, Step, Told};
 use crate::core::{Instant, Node};
 use crate::watch::index::{Index, Target};
 use crate::watch::marks::Marks;
-use crate::watch::{Ear, Listeners};
+use crate::watch::{Backpressure, Listeners};
 
 /// Entries that lagging watches read per turn, in total and each. An irrelevant entry takes 20 ns.
 const TURN_ENTRIES: usize = 16_384;
@@ -333,10 +333,14 @@ impl Watchers {
             }
             // Backpressure applies only between entries, so that an entry is never split.
             if watch.heard != event.version {
-                match listeners.ear(watch.connection) {
-                    Ear::Open => watch.heard = event.version,
-                    ear => {
-                        self.fall_behind(id, Place::At(*before), ear == Ear::Full);
+                match listeners.backpressure(watch.connection) {
+                    Backpressure::Open => watch.heard = event.version,
+                    backpressure => {
+                        self.fall_behind(
+                            id,
+                            Place::At(*before),
+                            backpressure == Backpressure::Full,
+                        );
                         continue;
                     }
                 }
@@ -400,9 +404,13 @@ impl Watchers {
                 Step::Entry if is_replaced => return self.part(id, position.told(), listeners),
                 Step::Entry if events.is_empty() => {}
                 Step::Entry => {
-                    let ear = listeners.ear(connection);
-                    if ear != Ear::Open {
-                        return self.fall_behind(id, Place::At(before), ear == Ear::Full);
+                    let backpressure = listeners.backpressure(connection);
+                    if backpressure != Backpressure::Open {
+                        return self.fall_behind(
+                            id,
+                            Place::At(before),
+                            backpressure == Backpressure::Full,
+                        );
                     }
                     for (number, event) in (1..).zip(&events) {
                         let change = KeyChange::new(event, number == events.len());
@@ -439,7 +447,10 @@ impl Watchers {
         self.marks.tell(now, live, has_told_ends, watches.capacity(), |id| {
             let Some(watch) = watches.get_mut(id) else { return false };
             let is_there = matches!(watch.pace, Pace::Live { from, .. } if from <= live);
-            if !is_there || watch.marked == live || listeners.ear(watch.connection) != Ear::Open {
+            if !is_there
+                || watch.marked == live
+                || listeners.backpressure(watch.connection) != Backpressure::Open
+            {
                 return false;
             }
             watch.marked = live;

@@ -65,7 +65,7 @@ mod world;
 
 use std::ops::Range;
 
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 
 /// The short form.
 const SEEDS: Range<u64> = 0..500;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 
 use crate::{number, runner, variable};
 

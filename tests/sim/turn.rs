@@ -1,7 +1,7 @@
 //! One event loop iteration of a process, in the order of `src/net/reactor.rs`: log events, peer
 //! messages, timers and requests, then all of the core's output.
 
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{
     Answer, Asker, Fetch, Node, Now, Options, Output, ReadOutcome, Record, Refusal, ReplyTo,
     SnapshotFetch, WriteOutcome,

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use kvorum::core::Now;
-use kvorum::watch::{Ear, Listeners, Target};
+use kvorum::watch::{Backpressure, Listeners, Target};
 use kvorum_protocol::{LogIndex, Response};
 
 use crate::chance::Chance;
@@ -100,13 +100,13 @@ impl Links<'_> {
 }
 
 impl Listeners for Links<'_> {
-    fn ear(&mut self, id: u64) -> Ear {
+    fn backpressure(&mut self, id: u64) -> Backpressure {
         if self.is_spent() {
-            return Ear::NextTurn;
+            return Backpressure::NextTurn;
         }
-        let Some(link) = self.find(id) else { return Ear::Open };
+        let Some(link) = self.find(id) else { return Backpressure::Open };
         link.is_full = link.unread.len() >= UNREAD_MAX;
-        if link.is_full { Ear::Full } else { Ear::Open }
+        if link.is_full { Backpressure::Full } else { Backpressure::Open }
     }
 
     fn is_spent(&self) -> bool {

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{Fetch, SnapshotFetch};
 use kvorum::storage::SnapshotDone;
 use kvorum_protocol::{Member, MemberList, NodeId, Role};

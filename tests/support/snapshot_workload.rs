@@ -84,7 +84,7 @@ impl Living {
             hash_seed: HASH_SEED,
             state_hash: self.state.hash(),
             keys: self.state.store.len() as u64,
-            charter: self.state.charter,
+            metadata: self.state.metadata,
         }
     }
 

@@ -3,7 +3,7 @@
 use super::args::Arguments;
 use super::command_error::CommandError;
 use super::commands::flag::Flag;
-use super::commands::row::Row;
+use super::commands::spec::CommandSpec;
 use super::commands::words::database;
 use super::encode::Version;
 use super::observed::CommandNumber;
@@ -169,7 +169,7 @@ impl ConnectionState {
 
     /// Returns whether a command is forbidden because a RESP2 connection is subscribed.
     #[inline]
-    pub(super) fn refuses(&self, row: &Row) -> bool {
+    pub(super) fn refuses(&self, row: &CommandSpec) -> bool {
         self.is_subscribed() && self.version == Version::Resp2 && !row.has(Flag::ForSubscribers)
     }
 
@@ -256,7 +256,7 @@ impl ConnectionState {
 
     /// Whether a command is to be queued.
     #[inline]
-    pub(super) fn queues(&self, row: &Row) -> bool {
+    pub(super) fn queues(&self, row: &CommandSpec) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.takes(row))
     }
 
@@ -266,7 +266,7 @@ impl ConnectionState {
 
     pub(super) fn queue<'a>(
         &mut self,
-        row: &Row,
+        row: &CommandSpec,
         args: Arguments<'a>,
         limits: &Limits,
     ) -> Result<(), CommandError<'a>> {

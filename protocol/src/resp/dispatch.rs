@@ -3,12 +3,12 @@
 use super::acl::Refusal;
 use super::args::{Args, Arguments};
 use super::command_error::CommandError;
-use super::commands::row::{Row, Run, Scene, State};
+use super::commands::spec::{CommandContext, CommandSpec, Handler, State};
 use super::commands::{check_channel, number_of_refused, resolve, resolve_numbered};
 use super::connection_state::ConnectionState;
+use super::effects::ServerEffect;
 use super::encode::Reply;
 use super::facts::Facts;
-use super::orders::Order;
 use super::run::check_arguments;
 use super::shape::Shape;
 use crate::cluster_version::NEWEST;
@@ -63,15 +63,15 @@ pub enum After {
     /// Start a snapshot in the background, and keep the connection open.
     Snapshot,
     /// Apply this effect to the node, and keep the connection open.
-    Obey(Order),
+    Obey(ServerEffect),
     /// Close it when all its replies are sent.
     Close,
 }
 
 /// Maps a decoded command, which has at least a name, to an action.
 ///
-/// `refusal` is the result of the [permission check](super::acl::judge), and rejects the command.
-/// Key lists are encoded into `scratch`. An immediate reply is appended to `out`, which is
+/// `refusal` is the result of the [permission check](super::acl::authorize), and rejects the
+/// command. Key lists are encoded into `scratch`. An immediate reply is appended to `out`, which is
 /// otherwise unchanged.
 #[inline]
 pub fn dispatch<'a>(
@@ -108,7 +108,7 @@ pub fn dispatch<'a>(
 #[inline]
 fn begin<'a>(
     session: &mut ConnectionState,
-    row: &Row,
+    row: &CommandSpec,
     args: Arguments<'a>,
     limits: &Limits,
     scratch: &'a mut Vec<u8>,
@@ -116,36 +116,36 @@ fn begin<'a>(
 ) -> Result<Action<'a>, CommandError<'a>> {
     let version = session.version();
     match row.run {
-        Run::Quick(quick, _) if session.database() == 0 && (quick.fits)(args.len()) => {
+        Handler::FastPath(quick, _) if session.database() == 0 && (quick.fits)(args.len()) => {
             (quick.request)(args, limits, scratch)
         }
-        Run::Quick(_, state) => call(session, row, state, args, limits, scratch),
-        Run::Look(run) => call(session, row, State::Look(run), args, limits, scratch),
-        Run::Change(run) | Run::Alone(run) => {
+        Handler::FastPath(_, state) => call(session, row, state, args, limits, scratch),
+        Handler::Read(run) => call(session, row, State::Look(run), args, limits, scratch),
+        Handler::Write(run) | Handler::Alone(run) => {
             call(session, row, State::Change(run), args, limits, scratch)
         }
-        Run::Publish(run) => {
+        Handler::Publish(run) => {
             check_channel(args.get(1))?;
             let action = call(session, row, State::Change(run), args, limits, scratch)?;
             let Action::Request { request, .. } = action else { return Ok(action) };
             // The node fills in the number of receivers.
             Ok(Action::Request { request, shape: Shape::Receivers(0) })
         }
-        Run::Request(run) => run(args, limits, scratch),
-        Run::Answer(run) => run(args, &mut Reply::new(out, version)).map(|()| Action::Reply),
-        Run::Session(run, _) => {
+        Handler::Request(run) => run(args, limits, scratch),
+        Handler::Answer(run) => run(args, &mut Reply::new(out, version)).map(|()| Action::Reply),
+        Handler::Session(run, _) => {
             run(args, session, &mut Reply::new(out, version)).map(|()| Action::Reply)
         }
-        Run::SessionRequest(run, _) => run(args, session, limits, scratch),
-        Run::Barrier(_) => Ok(Action::Barrier),
-        Run::Subcommand => Err(CommandError::WrongArity(row.name)),
+        Handler::SessionRequest(run, _) => run(args, session, limits, scratch),
+        Handler::Barrier(_) => Ok(Action::Barrier),
+        Handler::Subcommand => Err(CommandError::WrongArity(row.name)),
     }
 }
 
 /// Wraps the command, unchanged, in a request that runs on the keyspace.
 fn call<'a>(
     session: &ConnectionState,
-    row: &Row,
+    row: &CommandSpec,
     state: State,
     args: Arguments<'a>,
     limits: &Limits,
@@ -164,7 +164,7 @@ fn call<'a>(
 
 fn queue<'a>(
     session: &mut ConnectionState,
-    row: &Row,
+    row: &CommandSpec,
     args: Arguments<'a>,
     limits: &Limits,
     out: &mut Vec<u8>,
@@ -181,9 +181,9 @@ pub fn tell_of_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {
     let args = args.load(call);
     let mut session = ConnectionState::default();
     let reply = Reply::neutral(out, usize::MAX);
-    let mut scene = Scene { session: &mut session, facts, reply, after: After::Continue };
+    let mut scene = CommandContext { session: &mut session, facts, reply, after: After::Continue };
     let done = match resolve(args) {
-        Ok(Row { run: Run::Barrier(run), .. }) => run(args, &mut scene),
+        Ok(CommandSpec { run: Handler::Barrier(run), .. }) => run(args, &mut scene),
         Ok(_) => Err(CommandError::NotHere(args.get(0))),
         Err(refusal) => Err(refusal),
     };
@@ -203,11 +203,11 @@ pub fn execute(
     facts: &Facts<'_>,
     out: &mut Vec<u8>,
 ) -> After {
-    let Ok(Row { name, run: Run::Barrier(run), .. }) = resolve(args) else {
+    let Ok(CommandSpec { name, run: Handler::Barrier(run), .. }) = resolve(args) else {
         panic!("{} is no barrier", args.get(0).escape_ascii());
     };
     let reply = Reply::new(out, session.version());
-    let mut scene = Scene { session, facts, reply, after: After::Continue };
+    let mut scene = CommandContext { session, facts, reply, after: After::Continue };
     if let Err(refusal) = run(args, &mut scene) {
         refusal.write(&mut scene.reply);
     }

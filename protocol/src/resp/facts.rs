@@ -2,9 +2,9 @@
 
 use super::acl::Denials;
 use super::connection_state::ConnectionState;
+use super::effects::LogLevel;
 use super::hot_keys::HotKeys;
 use super::observed::CommandStats;
-use super::orders::LogLevel;
 use super::slow_log::SlowLog;
 use crate::keyspace::KeyCount;
 use crate::notices::Notices;

@@ -21,7 +21,7 @@
 //! Reading order: `decode` (with `args` and `inline`), `dispatch`, `shape` and `encode`. Then
 //! `commands`, where each command is one table entry and one function, with `connection_state`,
 //! `facts` and `info`. `run` executes commands on the keyspace, and `script` does so for scripts.
-//! `orders` has their effects on the node, `push` the push messages, and `command_error` the error
+//! `effects` has their effects on the node, `push` the push messages, and `command_error` the error
 //! texts.
 //!
 //! [`acl`] has users and permissions, and authorizes each command before dispatch.
@@ -34,6 +34,7 @@ mod connection_state;
 mod decimal;
 mod decode;
 mod dispatch;
+mod effects;
 mod encode;
 mod extended;
 mod facts;
@@ -45,7 +46,6 @@ mod inline;
 mod memory;
 mod neutral;
 mod observed;
-mod orders;
 mod push;
 mod queue;
 mod run;
@@ -68,6 +68,7 @@ pub use connection_state::ConnectionState;
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};
 pub use dispatch::{Action, After, Wait, dispatch, execute, tell_of_node};
+pub use effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting};
 pub use encode::{BULK_END, Version, encode, encode_bulk, encode_bulk_head};
 pub use facts::{
     ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
@@ -77,7 +78,6 @@ pub use glob::matches;
 pub use hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use memory::{MemoryNeed, OUT_OF_MEMORY};
 pub use observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work};
-pub use orders::{LogLevel, NOTIFY_KEYSPACE_EVENTS, Order, SCRIPT_STEPS_MAX, Setting};
 pub use push::Push;
 pub use run::{
     check_call, grows_data, is_alone, is_forwardable, is_message, is_read, look, look_at_all, run,

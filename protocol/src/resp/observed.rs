@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::args::Arguments;
-use super::commands::row::{Row, Secrets, State};
+use super::commands::spec::{CommandSpec, Secrets, State};
 use super::commands::{NUMBERS, by_number, resolve};
 use crate::command::Call;
 
@@ -145,7 +145,7 @@ pub struct Observed<'a> {
 
 #[derive(Clone, Copy, Debug)]
 enum Is {
-    Command(&'static Row),
+    Command(&'static CommandSpec),
     /// A request without a RESP equivalent.
     Verb(&'static str, Deed),
     Unknown,
@@ -164,7 +164,7 @@ impl<'a> Observed<'a> {
         Observed { is: Is::Verb(name, deed), args }
     }
 
-    fn row(&self) -> Option<&'static Row> {
+    fn row(&self) -> Option<&'static CommandSpec> {
         if let Is::Command(row) = self.is { Some(row) } else { None }
     }
 
@@ -218,13 +218,17 @@ impl<'a> Observed<'a> {
     pub fn names(&self) -> Vec<&'a [u8]> {
         let args = self.args;
         match self.is {
-            Is::Command(Row { name: "config|set", .. }) => {
+            Is::Command(CommandSpec { name: "config|set", .. }) => {
                 args.pairs_from(2).map(|(name, _)| name).collect()
             }
-            Is::Command(Row { name: "acl|setuser" | "acl|getuser" | "acl|dryrun", .. }) => {
+            Is::Command(CommandSpec {
+                name: "acl|setuser" | "acl|getuser" | "acl|dryrun", ..
+            }) => {
                 vec![args.get(2)]
             }
-            Is::Command(Row { name: "acl|deluser" | "config|get", .. }) => args.from(2).collect(),
+            Is::Command(CommandSpec { name: "acl|deluser" | "config|get", .. }) => {
+                args.from(2).collect()
+            }
             Is::Command(_) => match self.first_secret() {
                 // The user, where there are a user and a password.
                 Some(at) if at + 1 < args.len() && self.is_secret(at + 1) => vec![args.get(at)],

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::args::Arguments;
 use super::command_error::CommandError;
 use super::commands::flag::Flag;
-use super::commands::row::{Row, State};
+use super::commands::spec::{CommandSpec, State};
 use crate::command::{Check, Expected, Transaction, TransactionBuilder};
 use crate::limits::{CHECKS_MAX, Limits, TRANSACTION_CALLS_MAX};
 use crate::response::Response;
@@ -71,7 +71,7 @@ impl Queue {
     }
 
     /// Whether a command is to be queued.
-    pub(super) fn takes(&self, row: &Row) -> bool {
+    pub(super) fn takes(&self, row: &CommandSpec) -> bool {
         self.commands.is_some() && !row.has(Flag::NotQueued)
     }
 
@@ -119,7 +119,7 @@ impl Queue {
     /// Queues a command. For `SELECT`, `selected` is the new database.
     pub(super) fn push<'a>(
         &mut self,
-        row: &Row,
+        row: &CommandSpec,
         args: Arguments<'a>,
         selected: Option<u8>,
         limits: &Limits,

@@ -5,7 +5,7 @@
 
 use super::args::{Args, Arguments};
 use super::command_error::CommandError;
-use super::commands::row::{Row, Run, State};
+use super::commands::spec::{CommandSpec, Handler, State};
 use super::commands::{resolve, resolve_in};
 use super::encode::Reply;
 use super::slice::Slice;
@@ -28,7 +28,7 @@ pub fn check_call(call: Call<'_>, limits: &Limits) -> Result<(), DecodeError> {
 
 /// Like `check_call`, for decoded arguments. `row` is `None` for an unknown command.
 pub(super) fn check_arguments(
-    row: Option<&Row>,
+    row: Option<&CommandSpec>,
     args: Arguments<'_>,
     limits: &Limits,
 ) -> Result<(), DecodeError> {
@@ -48,7 +48,7 @@ pub(super) fn check_arguments(
 #[must_use]
 pub fn is_alone(call: Call<'_>) -> bool {
     let mut args = Args::new();
-    resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Run::Alone(_)))
+    resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Handler::Alone(_)))
 }
 
 /// Returns whether a call may grow the data and so needs free memory.
@@ -62,7 +62,7 @@ pub fn grows_data(call: Call<'_>) -> bool {
 #[must_use]
 pub fn is_message(call: Call<'_>) -> bool {
     let mut args = Args::new();
-    resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Run::Publish(_)))
+    resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Handler::Publish(_)))
 }
 
 /// Whether a follower forwards a call to the leader: a message, or a change of replicated settings.
@@ -99,12 +99,12 @@ fn look_upto(end: usize, keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, o
 /// Runs any call on the state, and appends its neutral reply. A command that fails changes nothing.
 pub fn run(keys: &mut dyn KeyspaceMut, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let end = out.len() + REPLY_BYTES_MAX;
-    run_upto(end, Run::state_alone, keys, call, args, out);
+    run_upto(end, Handler::state_alone, keys, call, args, out);
 }
 
 fn run_upto(
     end: usize,
-    state: fn(&Run) -> Option<State>,
+    state: fn(&Handler) -> Option<State>,
     keys: &mut dyn KeyspaceMut,
     call: Call<'_>,
     args: &mut Args,
@@ -126,7 +126,7 @@ pub fn run_slice(
     let arguments = if slice.is_midway() { args.of(call.as_bytes()) } else { args.load(call) };
     answer(out, out.len() + REPLY_BYTES_MAX, |reply| {
         reply.slice = *slice;
-        run_row(Run::state_alone, keys, arguments, reply).map(|()| *slice = reply.slice)
+        run_row(Handler::state_alone, keys, arguments, reply).map(|()| *slice = reply.slice)
     });
     if !slice.is_midway() {
         args.trim();
@@ -135,7 +135,7 @@ pub fn run_slice(
 
 #[inline]
 fn run_row<'a>(
-    state: fn(&Run) -> Option<State>,
+    state: fn(&Handler) -> Option<State>,
     keys: &mut dyn KeyspaceMut,
     arguments: Arguments<'a>,
     reply: &mut Reply<'_>,
@@ -173,7 +173,7 @@ pub fn run_transaction(
     let Some((calls, end)) = begin(transaction, holds, out) else { return };
     for call in calls {
         keys.select(call.database());
-        run_upto(end, Run::state, keys, call, args, out);
+        run_upto(end, Handler::state, keys, call, args, out);
     }
 }
 

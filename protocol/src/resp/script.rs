@@ -4,7 +4,7 @@ use super::acl::User;
 use super::args::Arguments;
 use super::command_error::CommandError;
 use super::commands::resolve_in;
-use super::commands::row::{Row, State};
+use super::commands::spec::{CommandSpec, State};
 use super::commands::words::{database, integer, is};
 use super::encode::Reply;
 use crate::cluster_version::{COUNTED_LOOPS, HARDENED};
@@ -93,7 +93,7 @@ fn scan_count(args: Arguments<'_>) -> usize {
 }
 
 /// Returns the work of commands that read much more than they return.
-fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
+fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let length = |at: usize| {
         let found = |keys: &dyn Keyspace| keys.find(args.get(at)).map_or(0, |key| key.value.len());
         match keys {
@@ -124,7 +124,7 @@ fn work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
 }
 
 /// Returns the work that cluster version 2 omits, or charges only afterwards.
-fn further_work_of(row: &Row, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
+fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let ScriptKeys::Change(keys, _) = keys else { return 0 };
     match row.name {
         // The write overlay counts its index and the visited keys.
@@ -194,7 +194,7 @@ fn run<'a>(
 }
 
 fn run_on_state<'a>(
-    row: &Row,
+    row: &CommandSpec,
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'a>,
     reply: &mut Reply<'_>,
@@ -223,7 +223,7 @@ fn run_on_state<'a>(
 }
 
 /// Checks the length limits. Client input was checked earlier, but a script's arguments were not.
-fn check_lengths(row: &Row, args: Arguments<'_>) -> Result<(), CommandError<'static>> {
+fn check_lengths(row: &CommandSpec, args: Arguments<'_>) -> Result<(), CommandError<'static>> {
     let too_large =
         |what, limit| Err(CommandError::OverLimit(DecodeError::TooLarge { what, limit }));
     for at in 1..args.len() {

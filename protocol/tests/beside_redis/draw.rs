@@ -243,35 +243,35 @@ const DATABASES: &[&str] = &["0", "1", "2", "15", "16", "-1", "x", "", "99999999
 const STRAY: &[&str] = &["", "0", "x", "NX", "GET", "-1", "EX", "KEEPTTL", "BYTE", "10", "a"];
 
 /// One of the patterns, filled in; now and then with a mistake.
-pub fn command(patterns: &[&str], chance: &mut SmallRng) -> Command {
+pub fn command(patterns: &[&str], random: &mut SmallRng) -> Command {
     let mut words = Vec::new();
-    fill(patterns.choose(chance).expect("a family has patterns"), chance, &mut words);
-    if chance.random_ratio(1, 12) {
-        err(&mut words, chance);
+    fill(patterns.choose(random).expect("a family has patterns"), random, &mut words);
+    if random.random_ratio(1, 12) {
+        err(&mut words, random);
     }
     words
 }
 
-fn fill(pattern: &str, chance: &mut SmallRng, words: &mut Command) {
+fn fill(pattern: &str, random: &mut SmallRng, words: &mut Command) {
     let mut rest = pattern.trim_start();
     while !rest.is_empty() {
         if let Some(behind) = rest.strip_prefix('[') {
             let (inner, behind) = behind.split_once(']').expect("a bracket is closed");
             let alternatives: Vec<&str> = inner.split('|').collect();
             let most = if behind.starts_with('*') { 3 } else { 1 };
-            for _ in 0..chance.random_range(0..=most) {
-                fill(alternatives.choose(chance).expect("there is one"), chance, words);
+            for _ in 0..random.random_range(0..=most) {
+                fill(alternatives.choose(random).expect("there is one"), random, words);
             }
             rest = behind.trim_start_matches('*').trim_start();
             continue;
         }
         let (word, behind) = rest.split_once(' ').unwrap_or((rest, ""));
-        words.push(drawn(word, chance));
+        words.push(drawn(word, random));
         rest = behind.trim_start();
     }
 }
 
-fn drawn(word: &str, chance: &mut SmallRng) -> Vec<u8> {
+fn drawn(word: &str, random: &mut SmallRng) -> Vec<u8> {
     let list = match word {
         "<key>" => KEYS,
         "<value>" => VALUES,
@@ -291,23 +291,23 @@ fn drawn(word: &str, chance: &mut SmallRng) -> Vec<u8> {
         "<word>" => STRAY,
         word => {
             assert!(!word.starts_with('<'), "nothing is drawn for {word}");
-            let is_lower = chance.random_ratio(1, 8);
+            let is_lower = random.random_ratio(1, 8);
             return if is_lower { word.to_ascii_lowercase() } else { word.to_owned() }.into();
         }
     };
     // The first ones are what people mean; the others are there to go wrong.
-    let most = if chance.random_bool(0.6) { list.len().min(4) } else { list.len() };
-    list[chance.random_range(0..most)].as_bytes().to_vec()
+    let most = if random.random_bool(0.6) { list.len().min(4) } else { list.len() };
+    list[random.random_range(0..most)].as_bytes().to_vec()
 }
 
 /// A word too many, one too few, or a wrong one.
-fn err(words: &mut Command, chance: &mut SmallRng) {
-    let at = chance.random_range(0..words.len());
-    match chance.next_u32() % 4 {
+fn err(words: &mut Command, random: &mut SmallRng) {
+    let at = random.random_range(0..words.len());
+    match random.next_u32() % 4 {
         0 if words.len() > 1 => drop(words.pop()),
         1 if at > 0 => drop(words.remove(at)),
-        2 => words.push(drawn("<word>", chance)),
-        _ if at > 0 => words[at] = drawn("<word>", chance),
-        _ => words.push(drawn("<value>", chance)),
+        2 => words.push(drawn("<word>", random)),
+        _ if at > 0 => words[at] = drawn("<word>", random),
+        _ => words.push(drawn("<value>", random)),
     }
 }

@@ -304,9 +304,9 @@ fn compare(family: &str, patterns: &[&str]) {
     // One for each kind of difference, so that one run shows them all.
     let mut differences = BTreeMap::new();
     for seed in first..first + count {
-        let mut chance = SmallRng::seed_from_u64(seed);
+        let mut random = SmallRng::seed_from_u64(seed);
         let sequence: Vec<Command> =
-            (0..COMMANDS).map(|_| draw::command(patterns, &mut chance)).collect();
+            (0..COMMANDS).map(|_| draw::command(patterns, &mut random)).collect();
         let version = if seed % 2 == 0 { "3" } else { "2" };
         let Some(found) = difference(&mut redis, version, &sequence) else { continue };
         differences.entry(found.kind()).or_insert_with(|| {

@@ -22,7 +22,7 @@ pub struct Model {
     /// What the keys that change now get.
     pub version: LogIndex,
     pub time: LogTimeMs,
-    pub chance: u64,
+    pub random: u64,
     pub cluster_version: u16,
 }
 
@@ -33,7 +33,7 @@ impl Model {
             database: 0,
             version: LogIndex(1),
             time: LogTimeMs(0),
-            chance: 0,
+            random: 0,
             cluster_version: NEWEST,
         }
     }
@@ -120,8 +120,8 @@ impl Keyspace for Model {
         self.items(self.database).next().map(|(key, _)| key.into())
     }
 
-    fn chance(&self) -> u64 {
-        self.chance
+    fn random(&self) -> u64 {
+        self.random
     }
 }
 
@@ -188,8 +188,8 @@ impl Keyspace for View<'_> {
         self.model.items(self.database).next().map(|(key, _)| key.into())
     }
 
-    fn chance(&self) -> u64 {
-        self.model.chance
+    fn random(&self) -> u64 {
+        self.model.random
     }
 }
 

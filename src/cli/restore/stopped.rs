@@ -13,7 +13,7 @@ use super::{Origin, RestoreError};
 use crate::cli::Error;
 use crate::cli::progress::Progress;
 use crate::core::raft::log::LogEnd;
-use crate::core::remains::Remains;
+use crate::core::salvage::SalvagedState;
 use crate::core::state::store::HashSecret;
 use crate::core::{Recovery, ReplayError, SessionBounds};
 use crate::disk::{Disk, DiskError, FileDisk};
@@ -24,7 +24,7 @@ use crate::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 pub(super) struct Stopped {
     directory: PathBuf,
     cluster: ClusterId,
-    remains: Remains,
+    remains: SalvagedState,
     /// Warnings about damaged or uncertain data, one line each.
     notes: Vec<String>,
     /// Keeps the node from starting meanwhile.
@@ -97,7 +97,7 @@ impl Stopped {
     /// Prints what was recovered and what is missing.
     pub(super) fn tell(&self) -> io::Result<()> {
         let (mut out, path) = (io::stdout().lock(), self.directory.display());
-        let Remains { head, state, .. } = &self.remains;
+        let SalvagedState { head, state, .. } = &self.remains;
         let (index, term, keys) = (head.end.index, head.end.term, state.store.keys());
         writeln!(out, "{path}: index={index} term={term} keys={keys}")?;
         self.notes.iter().try_for_each(|note| writeln!(out, "{path}: {note}"))
@@ -114,7 +114,7 @@ impl Stopped {
         cluster: ClusterId,
         end: LogEnd,
     ) -> Result<SnapshotInfo, SnapshotError> {
-        let Remains { head, state, .. } = &mut self.remains;
+        let SalvagedState { head, state, .. } = &mut self.remains;
         head.end = end;
         let mut progress = Progress::new("restore", "keys");
         let told = |keys| progress.at(keys, Some(head.keys));

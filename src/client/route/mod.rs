@@ -4,22 +4,25 @@
 //! simulator runs the same code as applications.
 //!
 //! - [`Router`] tracks the servers: the leader, health, latency and backoff.
-//! - [`Course`] is the retry state of one call. The I/O layer calls [`next`](Course::next),
+//! - [`RetryState`] is the retry state of one call. The I/O layer calls [`next`](RetryState::next),
 //!   performs the step and reports the result, until the call finishes.
 //! - [`Search`] picks the next server, and [`Advice`] classifies error codes. A pipeline uses both
 //!   to apply the same rules to thousands of requests.
 //! - [`Sequences`] numbers the writes of a session, so that the cluster can deduplicate retries.
 
 mod advice;
-mod course;
+mod retry;
 mod router;
 mod search;
 mod sequences;
 mod tried;
 
 pub use advice::Advice;
-pub use course::{Course, End, EndReason, Heard, Kind, Step, Verdict};
+pub use retry::{End, EndReason, Heard, Kind, RetryState, Step, Verdict};
 pub use router::{NODES_MAX, NodeIndex, ReadFrom, Router};
 pub use search::{Found, Search, Target};
 pub use sequences::{Numbered, Sequences};
 pub use tried::Tried;
+
+/// The released name of [`RetryState`].
+pub use retry::RetryState as Course;

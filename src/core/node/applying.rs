@@ -12,9 +12,9 @@ use kvorum_protocol::resp::command_of;
 use kvorum_protocol::{Batch, LogIndex, Request};
 
 use super::Node;
+use crate::core::injected_bugs::inject_bug;
 use crate::core::output::{Answer, Output, Reply};
 use crate::core::sampling::Stopwatch;
-use crate::core::seeded::seeded;
 use crate::core::state::apply::{apply, for_each_entry};
 use crate::core::state::outcome::Outcome;
 use crate::core::time::Instant;
@@ -50,7 +50,7 @@ impl Node {
     /// Whether committed entries are waiting for the next slice.
     #[inline]
     pub(in crate::core) fn is_between_slices(&self) -> bool {
-        seeded!(self, ReadsBetweenSlices, return false);
+        inject_bug!(self, ReadsBetweenSlices, return false);
         self.is_midway() || self.applying.is_paused && self.log.unapplied_bytes() > 0
     }
 
@@ -64,7 +64,7 @@ impl Node {
     /// Returns the lowest index at which a read can still be served.
     #[inline]
     pub(in crate::core) fn first_readable(&self) -> LogIndex {
-        seeded!(self, ReadsWithinEntry, return self.log.applied());
+        inject_bug!(self, ReadsWithinEntry, return self.log.applied());
         if self.is_midway() { self.log.applied().next() } else { self.log.applied() }
     }
 
@@ -138,7 +138,7 @@ impl Node {
                         let took = this.stopwatch.end(entry.index.0, began);
                         out.timed.push((command_of(&Request::Write(entry.command)), took));
                     }
-                    seeded!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));
+                    inject_bug!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));
                     this.log.mark_applied(entry.index, entry.end);
                     this.checkpoints.pass(entry.index, || this.state.hash());
                     this.answer_write(entry.index, outcome, out);

@@ -13,29 +13,29 @@ use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::output::{Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch};
+use crate::core::pending::eviction::Evictor;
+use crate::core::pending::forwards::Forwards;
+use crate::core::pending::lease_clock::LeaseClock;
+use crate::core::pending::read_index::Asks;
+use crate::core::pending::read_queue::PendingReads;
+use crate::core::pending::replica_wait::Waits;
+use crate::core::pending::write_queue::PendingWrites;
 use crate::core::raft::Raft;
-use crate::core::raft::audit::{Checkpoints, Disagreement};
+use crate::core::raft::capacity::{LogCapacity, NextSegment, RECORD_OVERHEAD_BYTES};
 use crate::core::raft::clock::Clocks;
 use crate::core::raft::following::Following;
+use crate::core::raft::hash_check::{Checkpoints, Disagreement};
 use crate::core::raft::leading::Leading;
 use crate::core::raft::log::Log;
 use crate::core::raft::membership::Membership;
 use crate::core::raft::quorum::majority;
-use crate::core::raft::room::{NextSegment, RECORD_OVERHEAD_BYTES, Room};
 use crate::core::raft::versions::Versions;
 use crate::core::recovery::Recovery;
 use crate::core::sampling::Stopwatch;
-use crate::core::seeded::seeded;
 use crate::core::state::State;
 use crate::core::time::{Instant, Now};
-use crate::core::waiting::copies::Waits;
-use crate::core::waiting::eviction::Evictor;
-use crate::core::waiting::forwards::Forwards;
-use crate::core::waiting::lease_clock::LeaseClock;
-use crate::core::waiting::read_index::Asks;
-use crate::core::waiting::read_queue::PendingReads;
-use crate::core::waiting::write_queue::PendingWrites;
 
 use applying::Applying;
 pub use config::NodeConfig;
@@ -117,7 +117,7 @@ pub struct Node {
     /// The current term and vote were not yet durable at the last tick.
     pub(super) votes_soon: bool,
     /// The guaranteed free capacity of the log.
-    pub(super) room: Room,
+    pub(super) capacity: LogCapacity,
     pub(super) checkpoints: Checkpoints,
     /// A state hash mismatch not yet reported to the shell.
     pub(super) disagreement: Option<Disagreement>,
@@ -146,10 +146,10 @@ pub struct Node {
     pub(super) reads_missed: u64,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub(super) bug: Option<crate::core::seeded::Bug>,
+    pub(super) bug: Option<crate::core::injected_bugs::Bug>,
     /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
-    pub(super) kept_rounds: crate::core::waiting::read_rounds::Rounds,
+    pub(super) kept_rounds: crate::core::pending::read_rounds::Rounds,
 }
 
 impl Node {
@@ -200,7 +200,7 @@ impl Node {
             is_retired: false,
             election_deadline: None,
             votes_soon: false,
-            room: Room::new(log_room_bytes),
+            capacity: LogCapacity::new(log_room_bytes),
             checkpoints,
             disagreement: None,
             removal: LogIndex(0),
@@ -219,7 +219,7 @@ impl Node {
             #[cfg(feature = "seeded-bugs")]
             bug: None,
             #[cfg(feature = "seeded-bugs")]
-            kept_rounds: crate::core::waiting::read_rounds::Rounds::default(),
+            kept_rounds: crate::core::pending::read_rounds::Rounds::default(),
             rng,
             membership,
             config,
@@ -259,13 +259,13 @@ impl Node {
     /// segment if it is ready.
     pub fn set_log_room(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
         let unseen_bytes = self.log.staged_bytes_behind(written, RECORD_OVERHEAD_BYTES);
-        self.room.set(bytes, unseen_bytes, next);
+        self.capacity.set(bytes, unseen_bytes, next);
     }
 
     /// Takes the size of a batch that did not fit into the log, so that the shell can try to free
     /// space.
     pub fn take_wanted_room(&mut self) -> Option<usize> {
-        self.room.take_wanted()
+        self.capacity.take_wanted()
     }
 
     /// Runs the timers. A no-op before [`deadline`](Node::deadline).
@@ -281,10 +281,10 @@ impl Node {
             self.refuse_late_requests();
         }
         self.look_at_log_time(now);
-        seeded!(self, OwnClockEndsKeys, self.end_keys_by(now.wall_ms));
+        inject_bug!(self, OwnClockEndsKeys, self.end_keys_by(now.wall_ms));
         self.end_due_keys(now);
         self.evict();
-        self.state.store.do_chores();
+        self.state.store.do_maintenance();
         self.applying.is_paused = false;
         if self.waits.deadline() <= self.now {
             self.answer_waits(Some(self.now));
@@ -294,7 +294,7 @@ impl Node {
     /// Fails the requests that have exceeded their timeout.
     fn refuse_late_requests(&mut self) {
         let timeout = Refusal::QuorumTimeout;
-        seeded!(self, TimeoutMeansRefused, timeout = Refusal::Busy);
+        inject_bug!(self, TimeoutMeansRefused, timeout = Refusal::Busy);
         let (now, replies) = (self.now, &mut self.replies);
         self.writes.time_out(now, |to| refuse(replies, to, timeout));
         self.reads.time_out(now, |to| refuse(replies, to, Refusal::ReadTimeout));
@@ -368,7 +368,7 @@ impl Node {
 
     pub(super) fn keep_record(&mut self, (lsn, record): (Lsn, Record)) {
         if let Record::Batch(batch) = &record {
-            self.room.use_up(batch.bytes().len());
+            self.capacity.use_up(batch.bytes().len());
         }
         self.records.push((lsn, record));
     }
@@ -376,7 +376,7 @@ impl Node {
     /// Sends a message as soon as the current term and vote are durable.
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         let gate = self.raft.vote_lsn();
-        seeded!(self, VoteBeforeDurable, gate = self.early_gate(&message));
+        inject_bug!(self, VoteBeforeDurable, gate = self.early_gate(&message));
         if gate <= self.log.durable_lsn() {
             self.messages.push((to, message));
             return;
@@ -407,7 +407,8 @@ impl Node {
     /// When the shell should call [`tick`](Node::tick) next, if nothing else happens.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        if self.state.store.has_chores() || self.applying.is_paused || self.is_eviction_due() {
+        if self.state.store.needs_maintenance() || self.applying.is_paused || self.is_eviction_due()
+        {
             return self.now;
         }
         let requests = self.writes.deadline().min(self.reads.deadline());

@@ -4,7 +4,7 @@
 use kvorum_protocol::{LogIndex, Notices};
 
 use super::Node;
-use crate::core::seeded::seeded;
+use crate::core::injected_bugs::inject_bug;
 use crate::core::state::history::{Position, Step, Told};
 use crate::core::state::settings;
 
@@ -13,7 +13,7 @@ impl Node {
     /// dropped.
     #[must_use]
     pub fn position(&self, told: LogIndex) -> Option<Position> {
-        seeded!(self, WatchSkipsWhatIsGone, return self.position_from(told));
+        inject_bug!(self, WatchSkipsWhatIsGone, return self.position_from(told));
         self.state.history.position(told, self.applied())
     }
 

@@ -23,9 +23,9 @@ use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogTimeMs, NodeId};
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::Node;
 use crate::core::raft::quorum::{majority, reached_by};
-use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
 
 /// The cluster version from which members exchange clocks.
@@ -208,7 +208,7 @@ impl Node {
         }
         let voters = self.raft.voters();
         let count = majority(voters.len());
-        seeded!(self, FastestClockDecides, count = 1);
+        inject_bug!(self, FastestClockDecides, count = 1);
         self.clocks.log_time(self.config.id, (count, voters), last, now)
     }
 
@@ -228,10 +228,10 @@ impl Node {
     /// Whether the voters exchange clocks. After a restart, the entry that raised the cluster
     /// version may not be applied yet; the versions that the voters support then decide.
     fn has_shared_time(&self) -> bool {
-        seeded!(self, LeadersClockDecides, return false);
+        inject_bug!(self, LeadersClockDecides, return false);
         let voters = self.raft.voters();
         let knows = |voter: &&NodeId| **voter == self.config.id || self.wants_clocks(**voter);
-        self.state.charter.version >= SINCE_CLUSTER_VERSION
+        self.state.metadata.version >= SINCE_CLUSTER_VERSION
             || voters.len() > OWN_CLOCK_VOTERS_MAX
                 && voters.iter().filter(knows).count() >= majority(voters.len())
     }

@@ -6,13 +6,13 @@ use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 use rand::RngExt;
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::{Node, Violation, refuse};
 use crate::core::output::{Record, Refusal};
 use crate::core::raft::RaftRole;
 use crate::core::raft::following::Following;
 use crate::core::raft::leading::Leading;
 use crate::core::raft::log::EntryId;
-use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
 
 /// Maximum random delay before an election when the leader's process is known to be dead. Long
@@ -42,11 +42,11 @@ impl Node {
     pub fn heard(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         if self.raft.leader() == Some(member) && !self.raft.is_leader() {
-            self.hear_leader();
+            self.on_leader_contact();
         }
     }
 
-    pub(in crate::core) fn hear_leader(&mut self) {
+    pub(in crate::core) fn on_leader_contact(&mut self) {
         self.following.heard_at = Some(self.now);
         self.postpone_election();
     }
@@ -97,7 +97,7 @@ impl Node {
     /// Whether this node may campaign. A repaired node must first recover the entries that it lost,
     /// which may be committed. A node that is loading a snapshot has no state to serve.
     fn may_stand(&self) -> bool {
-        seeded!(self, RepairedNodeStands, return self.raft.may_stand() && !self.is_loading());
+        inject_bug!(self, RepairedNodeStands, return self.raft.may_stand() && !self.is_loading());
         self.raft.may_stand() && !self.log.lacks_former_end() && !self.is_loading()
     }
 
@@ -156,14 +156,14 @@ impl Node {
             self.stand(false);
         }
         let own_vote_is_durable = self.raft.vote_lsn() <= self.log.durable_lsn();
-        seeded!(self, OwnVoteBeforeDurable, own_vote_is_durable = true);
+        inject_bug!(self, OwnVoteBeforeDurable, own_vote_is_durable = true);
         if self.raft.role() == RaftRole::Candidate && self.raft.is_granted() && own_vote_is_durable
         {
-            self.take_office();
+            self.become_leader();
         }
     }
 
-    fn take_office(&mut self) {
+    fn become_leader(&mut self) {
         let next = self.log.end().index.next();
         self.clocks.begin_course();
         let first_index = self.push_first_entry();
@@ -174,23 +174,27 @@ impl Node {
         self.asks.void(|to| refuse(replies, to, Refusal::NoLeader));
         let others = self.membership.list().members().iter().filter(|m| m.id != self.config.id);
         let leading = Leading::new(others, next, self.now, self.config.election_timeout);
-        seeded!(self, ReadsSurviveLeadership, leading = self.with_kept_rounds(leading));
+        inject_bug!(self, ReadsSurviveLeadership, leading = self.with_kept_rounds(leading));
         self.leading = Some(Box::new(leading));
         self.send_heartbeats();
     }
 
     /// Enters a higher term that another node has begun.
     pub(in crate::core) fn enter_term(&mut self, term: Term) {
-        self.leave_office();
-        seeded!(self, TermNotPersisted, return self.raft.enter_term(term, self.raft.vote_lsn()));
+        self.step_down();
+        inject_bug!(
+            self,
+            TermNotPersisted,
+            return self.raft.enter_term(term, self.raft.vote_lsn())
+        );
         let vote_lsn = self.log.take_lsn();
         self.raft.enter_term(term, vote_lsn);
         self.begin_term();
     }
 
     /// Steps down in the current term, if this node is the leader.
-    pub(in crate::core) fn leave_office(&mut self) {
-        seeded!(self, ReadsSurviveLeadership, self.keep_rounds());
+    pub(in crate::core) fn step_down(&mut self) {
+        inject_bug!(self, ReadsSurviveLeadership, self.keep_rounds());
         let Some(leading) = self.leading.take() else { return };
         if !self.raft.is_voter() {
             self.successor = leading.transfer.map(|transfer| transfer.to);
@@ -208,7 +212,7 @@ impl Node {
 
     /// Fails the pending writes, because another leader may replace their entries.
     fn refuse_writes(&mut self) {
-        seeded!(self, WaitersSurviveLeadership, return);
+        inject_bug!(self, WaitersSurviveLeadership, return);
         let replies = &mut self.replies;
         self.writes.drain().for_each(|to| refuse(replies, to, Refusal::LeaderChanged));
     }
@@ -231,9 +235,9 @@ impl Node {
     /// Whether a candidate's log is at least as up to date as this node's (Raft paper, section
     /// 5.4.1).
     fn is_up_to_date(&self, last: LogIndex, last_term: Term) -> bool {
-        seeded!(self, LongerLogWins, return last >= self.log.end().index);
+        inject_bug!(self, LongerLogWins, return last >= self.log.end().index);
         let own = self.log.claim();
-        seeded!(self, RepairForgetsFormerEnd, own = self.log.end().id());
+        inject_bug!(self, RepairForgetsFormerEnd, own = self.log.end().id());
         EntryId { term: last_term, index: last } >= own
     }
 
@@ -269,7 +273,7 @@ impl Node {
             None => self.raft.leader().is_none(),
             Some(voted_for) => voted_for == from,
         };
-        seeded!(self, VotesTwice && self.raft.voted_for().is_some(), is_free = true);
+        inject_bug!(self, VotesTwice && self.raft.voted_for().is_some(), is_free = true);
         let granted = is_free && self.is_up_to_date(last, last_term);
         if granted && self.raft.voted_for() != Some(from) {
             let vote_lsn = self.log.take_lsn();
@@ -322,7 +326,7 @@ impl Node {
                 self.asks.repeat();
             }
         }
-        self.hear_leader();
+        self.on_leader_contact();
         Ok(())
     }
 }

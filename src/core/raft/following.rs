@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::{Node, Violation};
 use crate::core::raft::membership::list_in;
-use crate::core::seeded::seeded;
 use crate::core::time::Instant;
 
 /// Larger than the leader's window of bytes in flight.
@@ -98,7 +98,7 @@ impl Node {
             self.send(from, Message::AppendReject { term, prev, hint, hint_term, is_repaired });
             return Ok(());
         };
-        seeded!(self, TruncatesBehindAppend, self.cut_behind(matched, &batches));
+        inject_bug!(self, TruncatesBehindAppend, self.cut_behind(matched, &batches));
         self.following.matched = self.following.matched.max(matched);
         for batch in batches {
             self.take_batch(batch)?;
@@ -116,7 +116,7 @@ impl Node {
             return Some(self.log.committed());
         }
         let own = self.log.terms().term_at(prev)?;
-        seeded!(self, SkipsLogCheck, own = prev_term);
+        inject_bug!(self, SkipsLogCheck, own = prev_term);
         if own != prev_term {
             return None;
         }
@@ -147,8 +147,8 @@ impl Node {
     /// Whether the log can take a batch without blocking. A segment still being created does not
     /// count: if its creation failed, vote records would be stuck after the batch.
     fn has_room_for(&mut self, batch_bytes: usize) -> bool {
-        seeded!(self, TakesBeyondRoom && !self.room.is_last(), return true);
-        self.room.ask(batch_bytes) && !self.is_backlogged()
+        inject_bug!(self, TakesBeyondRoom && !self.capacity.is_last(), return true);
+        self.capacity.ask(batch_bytes) && !self.is_backlogged()
     }
 
     fn append(&mut self, batch: Batch) -> Result<(), Violation> {
@@ -202,7 +202,7 @@ impl Node {
     /// Advances the commit index to the leader's, as far as the logs are known to match.
     pub(in crate::core) fn commit_up_to(&mut self, commit: LogIndex) {
         let matched = self.following.matched;
-        seeded!(self, CommitsUnmatched, matched = self.log.end().index);
+        inject_bug!(self, CommitsUnmatched, matched = self.log.end().index);
         // `matched` is the end of a batch, and so is what a leader commits.
         let decided = commit.min(matched);
         if decided > self.log.committed() {
@@ -216,7 +216,7 @@ impl Node {
         let Some(leader) = self.raft.leader() else { return };
         let matched = self.following.matched;
         let durable = self.log.durable().min(matched);
-        seeded!(self, AcksBeforeDurable, durable = matched);
+        inject_bug!(self, AcksBeforeDurable, durable = matched);
         if !self.following.owes_ack && durable == self.following.acked_durable {
             return;
         }

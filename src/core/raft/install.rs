@@ -10,13 +10,13 @@
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::{Node, Violation};
 use crate::core::output::{Record, SnapshotFetch, SnapshotPart};
 use crate::core::raft::RaftRole;
 use crate::core::raft::following::Parked;
 use crate::core::raft::log::LogEnd;
 use crate::core::raft::terms::Terms;
-use crate::core::seeded::seeded;
 use crate::core::state::State;
 use crate::core::state::sessions::{SessionBounds, SessionSlice};
 use crate::core::state::snapshot::SnapshotHead;
@@ -44,7 +44,7 @@ impl Node {
             return None;
         }
         let end = *self.log.committed_end();
-        seeded!(self, SnapshotOfLaterIndex, end = *self.log.end());
+        inject_bug!(self, SnapshotOfLaterIndex, end = *self.log.end());
         self.state.sessions.begin_walk(end.index);
         self.state.store.begin_walk(end.index);
         let (members_index, members) = self.membership.committed();
@@ -56,7 +56,7 @@ impl Node {
             hash_seed: 0,
             state_hash: self.state.hash(),
             keys: self.state.store.len() as u64,
-            charter: self.state.charter,
+            metadata: self.state.metadata,
         })
     }
 
@@ -68,8 +68,8 @@ impl Node {
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> SessionSlice {
-        seeded!(self, SnapshotLosesSessions, return self.state.sessions.skip_walk());
-        seeded!(self, SnapshotOfUsedSessions, self.state.sessions.forget_cut());
+        inject_bug!(self, SnapshotLosesSessions, return self.state.sessions.skip_walk());
+        inject_bug!(self, SnapshotOfUsedSessions, self.state.sessions.forget_cut());
         self.state.sessions.walk(places_max, bytes_max, out)
     }
 
@@ -93,7 +93,7 @@ impl Node {
 
     /// Takes some pre-images and returns their count and encoding, or `None` if none are left.
     pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
-        seeded!(self, SnapshotMissesPreImage, return None);
+        inject_bug!(self, SnapshotMissesPreImage, return None);
         self.state.store.take_strays()
     }
 
@@ -109,7 +109,7 @@ impl Node {
     /// retained.
     pub fn compact(&mut self, snapshot: LogIndex, spares_members: bool) -> LogIndex {
         let reach = self.config.election_timeout * REACH_ELECTION_TIMEOUTS;
-        seeded!(self, CompactsBeyondSnapshot, snapshot = self.log.committed());
+        inject_bug!(self, CompactsBeyondSnapshot, snapshot = self.log.committed());
         let mut upto = snapshot.min(self.log.committed());
         if let Some(leading) = self.leading.as_ref().filter(|_| spares_members) {
             for member in &leading.members {
@@ -233,7 +233,7 @@ impl Node {
         // A snapshot from a known leader cannot end in a future term.
         let is_foreign = end.term > self.raft.term() || self.raft.is_leader();
         if is_foreign || end.index <= self.log.committed() || self.has(end.index, end.term) {
-            seeded!(self, LateSnapshotReplacesState && !is_foreign, return Some(self.unload()));
+            inject_bug!(self, LateSnapshotReplacesState && !is_foreign, return Some(self.unload()));
             return None;
         }
         if matches!(self.raft.role(), RaftRole::PreCandidate | RaftRole::Candidate) {
@@ -247,13 +247,13 @@ impl Node {
 
     /// Takes the state and leaves an empty one.
     fn unload(&mut self) -> State {
-        let State { store, charter, .. } = &self.state;
-        let mut rest = State::with_charter(*charter, store.secret(), SessionBounds::default());
+        let State { store, metadata, .. } = &self.state;
+        let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
         (self.applying.is_loading, self.applying.awaits_cut) = (true, false);
         let former = std::mem::replace(&mut self.state, rest);
-        seeded!(self, HistorySurvivesInstall, former = self.with_history_of(former));
+        inject_bug!(self, HistorySurvivesInstall, former = self.with_history_of(former));
         former
     }
 
@@ -269,7 +269,7 @@ impl Node {
         state.store.rekey(self.state.store.secret());
         self.state = state;
         self.set_notices(self.notices());
-        seeded!(self.seed_state());
+        inject_bug!(self.seed_state());
     }
 
     /// Whether the state is empty because that of an installed snapshot is being loaded.

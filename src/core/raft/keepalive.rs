@@ -6,8 +6,8 @@ use std::time::Duration;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::Node;
-use crate::core::seeded::seeded;
 use crate::core::time::Now;
 
 /// A message that may be sent any number of times while the node executes commands: a leader's
@@ -45,7 +45,7 @@ impl Node {
         let term = self.raft.term();
         if let Some(leading) = &self.leading {
             let (commit, round) = (self.log.committed(), leading.rounds.begun());
-            seeded!(self, KeepaliveCommitsEarly, commit = self.log.end().index);
+            inject_bug!(self, KeepaliveCommitsEarly, commit = self.log.end().index);
             let message = Message::Heartbeat { term, commit, round };
             return Some(Keepalive { to: None, message });
         }

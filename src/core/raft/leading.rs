@@ -6,16 +6,16 @@ use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::{Node, Violation};
 use crate::core::output::Fetch;
-use crate::core::raft::audit::Audit;
+use crate::core::pending::read_rounds::Rounds;
+use crate::core::raft::hash_check::HashCheck;
 use crate::core::raft::member_changes::is_voter;
 use crate::core::raft::progress::Progress;
 use crate::core::raft::quorum::{majority, reached_by};
 use crate::core::raft::transfer::Transfer;
-use crate::core::seeded::seeded;
 use crate::core::time::{Instant, Now};
-use crate::core::waiting::read_rounds::Rounds;
 
 /// Maximum delay before followers are notified of a commit when no further Append follows.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
@@ -31,7 +31,7 @@ pub struct Leading {
     /// Reads that wait to be confirmed.
     pub rounds: Rounds,
     /// The state hash checks.
-    pub audit: Audit,
+    pub hash_check: HashCheck,
     /// The leadership transfer in progress, if any.
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
@@ -58,7 +58,7 @@ impl Leading {
         Leading {
             members: others.map(progress).collect(),
             rounds: Rounds::default(),
-            audit: Audit::default(),
+            hash_check: HashCheck::default(),
             transfer: None,
             heartbeat_at: now,
             notice_at: Instant::NEVER,
@@ -124,7 +124,7 @@ impl Node {
         if now >= leading.count_at {
             leading.count_at = now.after(timeout);
             if !self.has_quorum_of_listeners() {
-                self.leave_office();
+                self.step_down();
                 return;
             }
         }
@@ -145,7 +145,7 @@ impl Node {
     /// Returns this node's weight in quorums. A removed leader commits its removal without counting
     /// itself (Raft thesis, section 4.2.2).
     pub(in crate::core) fn own_votes(&self) -> usize {
-        seeded!(self, RemovedLeaderCounts, return 1);
+        inject_bug!(self, RemovedLeaderCounts, return 1);
         usize::from(self.raft.is_voter())
     }
 
@@ -351,9 +351,9 @@ impl Node {
     pub(in crate::core) fn held_by(&self, voters: usize) -> LogIndex {
         let Some(leading) = &self.leading else { return LogIndex(0) };
         let own = self.log.durable();
-        seeded!(self, CountsOwnUnsynced, own = self.log.end().index);
+        inject_bug!(self, CountsOwnUnsynced, own = self.log.end().index);
         let counts = |member: &&Progress| member.is_voter;
-        seeded!(self, LearnersCount, counts = |_: &&Progress| true);
+        inject_bug!(self, LearnersCount, counts = |_: &&Progress| true);
         let others = leading.members.iter().filter(counts).map(|member| member.durable);
         let own = std::iter::repeat_n(own, self.own_votes());
         reached_by(voters, others.chain(own)).unwrap_or_default()
@@ -366,10 +366,10 @@ impl Node {
             return;
         }
         let needed = majority(self.raft.voters().len());
-        seeded!(self, CommitsWithoutQuorum, needed = 1);
+        inject_bug!(self, CommitsWithoutQuorum, needed = 1);
         let held = self.held_by(needed);
         let is_own_term = self.log.terms().term_at(held) == Some(self.raft.term());
-        seeded!(self, CommitsOldTerm, is_own_term = true);
+        inject_bug!(self, CommitsOldTerm, is_own_term = true);
         if held > self.log.committed() && is_own_term {
             self.log.commit(held);
             self.settle_members();

@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::{Batch, BatchBuilder, BatchHeader, Command, LogIndex, LogTimeMs, Lsn, Term};
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::output::Record;
 use crate::core::raft::terms::Terms;
-use crate::core::seeded::seeded;
 
 /// The end of a log, which the next batch must continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,7 +142,7 @@ pub struct Log {
     regained_by: Option<Lsn>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::core::seeded::Bug>,
+    pub bug: Option<crate::core::injected_bugs::Bug>,
 }
 
 impl Log {
@@ -253,7 +253,7 @@ impl Log {
             self.staged_bytes -= staged.bytes;
         }
         let durable = self.durable.min(self.end.index);
-        seeded!(self, DurableMarkSurvivesTruncation, durable = self.durable);
+        inject_bug!(self, DurableMarkSurvivesTruncation, durable = self.durable);
         self.durable = durable;
         self.terms.truncate(self.end.index);
         self.discard_open();

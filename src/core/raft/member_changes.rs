@@ -7,14 +7,14 @@ use kvorum_protocol::{
     Change, ChangeError, Command, ErrorCode, LogIndex, MemberList, NodeId, Op, Role,
 };
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::{Node, refuse};
 use crate::core::output::{Refusal, ReplyTo};
+use crate::core::pending::read_rounds::Needed;
 use crate::core::raft::RaftRole;
 use crate::core::raft::progress::Progress;
 use crate::core::raft::quorum::majority;
-use crate::core::seeded::seeded;
 use crate::core::time::Now;
-use crate::core::waiting::read_rounds::Needed;
 
 /// The reason why a membership change was rejected. The change is not in the log and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,8 +145,8 @@ impl Node {
         let mut bytes = Vec::new();
         list.encode(&mut bytes);
         let command = Command::new(Op::Membership(&bytes));
-        if !self.room.holds_both(self.log.open_bytes(), command.encoded_len()) {
-            let refusal = if self.room.is_last() { Refusal::DiskFull } else { Refusal::Busy };
+        if !self.capacity.holds_both(self.log.open_bytes(), command.encoded_len()) {
+            let refusal = if self.capacity.is_last() { Refusal::DiskFull } else { Refusal::Busy };
             return Err(ChangeRefusal::Refused(refusal));
         }
         let index = self.append_members(now, &command, list);
@@ -178,7 +178,7 @@ impl Node {
         let mut bytes = Vec::new();
         list.encode(&mut bytes);
         let command = Command::new(Op::Membership(&bytes));
-        let has_room = self.room.holds_both(self.log.open_bytes(), command.encoded_len());
+        let has_room = self.capacity.holds_both(self.log.open_bytes(), command.encoded_len());
         if !is_ready || !has_room || self.is_transferring() {
             return false;
         }
@@ -199,7 +199,7 @@ impl Node {
         if self.is_transferring() || self.log.unapplied_bytes() > 0 {
             return Err(ChangeRefusal::Refused(Refusal::Busy));
         }
-        seeded!(self, ChangeBeforeOwnTerm, first_index = LogIndex(0));
+        inject_bug!(self, ChangeBeforeOwnTerm, first_index = LogIndex(0));
         // An earlier leader may have appended a change that this leader does not have. Committing
         // an entry of the current term ensures that such a change can never commit (the bug of
         // 2015: https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E).
@@ -208,7 +208,7 @@ impl Node {
         }
         let index = self.membership.index();
         let is_settled = self.membership.is_settled();
-        seeded!(self, TwoChangesInFlight, is_settled = true);
+        inject_bug!(self, TwoChangesInFlight, is_settled = true);
         if !is_settled {
             return Err(ChangeRefusal::InFlight { index });
         }
@@ -233,7 +233,7 @@ impl Node {
 
     /// Checks that a learner has caught up. A lagging voter would stall every commit that needs it.
     fn check_caught_up(&self, id: NodeId) -> Result<(), ChangeRefusal> {
-        seeded!(self, PromotesBlank, return Ok(()));
+        inject_bug!(self, PromotesBlank, return Ok(()));
         let others = self.leading.iter().flat_map(|leading| &leading.members);
         let Some(member) = others.into_iter().find(|member| member.id == id) else {
             return Ok(());
@@ -320,7 +320,7 @@ impl Node {
 
     /// Adopts the member list of a snapshot. `index` is the index of the list's entry.
     pub fn adopt_members(&mut self, index: LogIndex, list: MemberList) {
-        seeded!(self, InstallKeepsMembers, return);
+        inject_bug!(self, InstallKeepsMembers, return);
         self.membership.replace(index, list);
         self.follow_members();
     }
@@ -335,7 +335,7 @@ impl Node {
             && !self.is_transferring();
         if is_over && self.transfer_to_best().is_err() {
             // No voter has responded recently. The first one to return starts an election.
-            self.leave_office();
+            self.step_down();
         }
     }
 
@@ -343,7 +343,7 @@ impl Node {
     /// requests and campaigning, and redirects clients to the last known leader.
     pub fn retire(&mut self, now: &Now) {
         self.now = now.monotonic;
-        self.leave_office();
+        self.step_down();
         self.successor = self.raft.leader().or(self.successor);
         self.is_retired = true;
         self.raft.become_follower(None);

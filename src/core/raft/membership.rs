@@ -4,7 +4,7 @@
 
 use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId, Op};
 
-use crate::core::seeded::seeded;
+use crate::core::injected_bugs::inject_bug;
 
 /// The current member list, and the earlier ones that a truncation could restore.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub struct Membership {
     version: u64,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::core::seeded::Bug>,
+    pub bug: Option<crate::core::injected_bugs::Bug>,
 }
 
 impl Membership {
@@ -53,7 +53,7 @@ impl Membership {
     }
 
     fn in_force(&self) -> &(LogIndex, MemberList) {
-        seeded!(self, ListInForceAtCommit, return &self.lists[0]);
+        inject_bug!(self, ListInForceAtCommit, return &self.lists[0]);
         self.lists.last().expect("there is always one")
     }
 
@@ -95,7 +95,7 @@ impl Membership {
 
     /// Drops the lists after `end`. Returns whether there were any.
     pub fn truncate(&mut self, end: LogIndex) -> bool {
-        seeded!(self, TruncatedListStays, return false);
+        inject_bug!(self, TruncatedListStays, return false);
         let kept = self.lists.partition_point(|(index, _)| *index <= end).max(1);
         let is_shorter = kept < self.lists.len();
         if is_shorter {

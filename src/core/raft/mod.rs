@@ -1,7 +1,7 @@
 //! Raft. Most submodules add methods to [`Node`](crate::core::Node) and define the state that those
 //! methods use.
 //!
-//! - [`log`]: the in-memory log tail, with its [`terms`] and its disk capacity (`room`).
+//! - [`log`]: the in-memory log tail, with its [`terms`] and its disk capacity (`capacity`).
 //! - `election`: campaigning, voting and stepping down; `transfer`: leadership transfer.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
 //!   follower's side.
@@ -9,15 +9,16 @@
 //! - `membership`: the current member list; `member_changes`: membership changes.
 //! - `versions`: the cluster versions that members support; `clock`: log time.
 //! - `keepalive`: staying in the cluster during a long command.
-//! - [`audit`]: state hash checks between replicas.
+//! - [`hash_check`]: state hash checks between replicas.
 //!
 //! This file holds the election state: term, vote and role (Raft paper, section 5.2), with pre-vote
 //! (thesis, section 9.6).
 
-pub mod audit;
+pub(in crate::core) mod capacity;
 pub(in crate::core) mod clock;
 mod election;
 pub(in crate::core) mod following;
+pub mod hash_check;
 mod install;
 pub(in crate::core) mod keepalive;
 pub(in crate::core) mod leading;
@@ -27,7 +28,6 @@ pub(in crate::core) mod membership;
 pub(in crate::core) mod progress;
 pub mod quorum;
 mod receive;
-pub(in crate::core) mod room;
 pub mod terms;
 mod transfer;
 pub(in crate::core) mod versions;

@@ -4,9 +4,9 @@
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
+use crate::core::injected_bugs::inject_bug;
 use crate::core::node::{Node, Violation};
 use crate::core::raft::log::EntryId;
-use crate::core::seeded::seeded;
 use crate::core::time::Now;
 
 /// A larger jump in terms indicates corruption or an attack, and could soon exhaust the term range.
@@ -65,7 +65,7 @@ impl Node {
 
     /// Replies with the current term to a request from an earlier term.
     fn answer_old_term(&mut self, from: NodeId, message: Message) {
-        seeded!(self, CountsStaleAcks, self.count_ack(from, &message));
+        inject_bug!(self, CountsStaleAcks, self.count_ack(from, &message));
         let term = self.raft.term();
         match message {
             Message::Append(_) | Message::Heartbeat { .. } | Message::SnapshotChunk(_) => {

@@ -104,7 +104,7 @@ impl Node {
         let leading = self.leading.as_mut().expect("a leader leads");
         let is_late = leading.transfer.is_some_and(|transfer| now >= transfer.deadline);
         if is_late && !self.raft.is_voter() {
-            self.leave_office();
+            self.step_down();
             return;
         }
         leading.transfer = leading.transfer.filter(|_| !is_late);

@@ -37,14 +37,14 @@ impl Node {
     /// Whether a cluster version is in force, or all members are known to support it.
     #[must_use]
     pub fn supports(&self, version: u16) -> bool {
-        self.state.charter.version >= version || self.oldest_members(version).next().is_none()
+        self.state.metadata.version >= version || self.oldest_members(version).next().is_none()
     }
 
     /// Returns the step limit of the next script that writes, which raises the cluster version if
     /// it can.
     #[must_use]
     pub fn script_steps_max(&self) -> i64 {
-        let version = if self.supports(HARDENED) { HARDENED } else { self.state.charter.version };
+        let version = if self.supports(HARDENED) { HARDENED } else { self.state.metadata.version };
         scripts::steps_max(version, &self.state.store)
     }
 

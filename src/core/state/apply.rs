@@ -12,11 +12,11 @@ use kvorum_protocol::keyspace::{KeyspaceMut, LEASES};
 use kvorum_protocol::resp::{Args, Slice, delete_one, run, run_slice, run_transaction};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, SessionSequence, What};
 
-use crate::core::seeded::seeded;
+use crate::core::injected_bugs::inject_bug;
 use crate::core::state::State;
-use crate::core::state::charter::Charter;
-use crate::core::state::door::Door;
 use crate::core::state::history::History;
+use crate::core::state::keyspace::KeyspaceWriter;
+use crate::core::state::metadata::StateMetadata;
 use crate::core::state::outcome::{Applied, Outcome};
 use crate::core::state::replies::Replies;
 use crate::core::state::scripts::Scripts;
@@ -32,7 +32,7 @@ use ahead::{LOOKAHEAD, Prefetcher};
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     let version = entry.index;
     state.store.advance(version, time);
-    seeded!(return seeded::apply(state, time, entry));
+    inject_bug!(return seeded::apply(state, time, entry));
     if let Some(name) = entry.command.session {
         return apply_once(state, time, entry, name);
     }
@@ -87,7 +87,7 @@ struct Memory<'a> {
 /// The parts of the state that applying an entry needs.
 struct Parts<'a> {
     store: &'a mut Store,
-    charter: &'a mut Charter,
+    metadata: &'a mut StateMetadata,
     history: &'a mut History,
     scripts: &'a Scripts,
     args: &'a mut Args,
@@ -100,11 +100,11 @@ struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     fn of(state: &'a mut State) -> (Memory<'a>, Parts<'a>) {
-        let State { store, charter, sessions, replies, history, scripts, args, reply, .. } = state;
+        let State { store, metadata, sessions, replies, history, scripts, args, reply, .. } = state;
         let State { ended, evicted, slice, further_keys, .. } = state;
         let parts = Parts {
             store,
-            charter,
+            metadata,
             history,
             scripts,
             args,
@@ -127,22 +127,22 @@ impl<'a> Parts<'a> {
     fn run(
         &mut self,
         entry: &Entry<'_>,
-        run: impl FnOnce(&mut Door<'_>, &mut Args, &mut Vec<u8>),
+        run: impl FnOnce(&mut KeyspaceWriter<'_>, &mut Args, &mut Vec<u8>),
     ) -> Applied {
         self.reply.clear();
-        self.scripts.begin(self.charter.version);
-        let Parts { store, charter, history, scripts, .. } = self;
-        let mut door = Door::new(store, charter, history, scripts, entry.index);
-        door.announced = entry.announced;
-        run(&mut door, self.args, self.reply);
+        self.scripts.begin(self.metadata.version);
+        let Parts { store, metadata, history, scripts, .. } = self;
+        let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, entry.index);
+        writer.announced = entry.announced;
+        run(&mut writer, self.args, self.reply);
         // Only sessions store outcomes, so only they need the compact form.
         entry.command.session.map_or(Applied::Replied, |_| Replies::outcome(self.reply))
     }
 
     /// Returns a writer for database 0, for operations that are not in the command table.
     #[inline]
-    fn door(&mut self, index: LogIndex) -> Door<'_> {
-        Door::new(self.store, self.charter, self.history, self.scripts, index)
+    fn writer(&mut self, index: LogIndex) -> KeyspaceWriter<'_> {
+        KeyspaceWriter::new(self.store, self.metadata, self.history, self.scripts, index)
     }
 }
 
@@ -151,7 +151,7 @@ impl<'a> Parts<'a> {
 fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let applied = change_alone(parts, entry);
     if parts.store.has_vacated() && !parts.slice.is_midway() {
-        parts.door(entry.index).hand_over();
+        parts.writer(entry.index).hand_over();
     }
     applied
 }
@@ -163,7 +163,7 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     match entry.command.op {
         Op::Set { key, value } => {
             // Watchers get the set event from the entry itself.
-            parts.door(index).write(key, |store, version, place| {
+            parts.writer(index).write(key, |store, version, place| {
                 match entry.announced.filter(|_| place == 0) {
                     Some((_, hash)) => store.set_hashed(hash, version, key, value),
                     None => store.put(version, place, key, None, value),
@@ -173,43 +173,46 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
         }
         Op::SetMany(pairs) => {
             parts.count_keys(pairs.len());
-            let mut door = parts.door(index);
-            if door.names(Class::New) {
+            let mut writer = parts.writer(index);
+            if writer.names(Class::New) {
                 // Redis emits these events key by key, so record all of them explicitly in that
                 // order.
                 for (key, value) in pairs.iter() {
-                    door.set(key, value, None);
-                    door.notify(Class::String, "set", key);
+                    writer.set(key, value, None);
+                    writer.notify(Class::String, "set", key);
                 }
                 parts.history.note_nothing(index);
                 return Applied::Written;
             }
             for (key, value) in pairs.iter() {
-                door.write(key, |store, version, place| {
+                writer.write(key, |store, version, place| {
                     store.put(version, place, key, None, value);
                 });
             }
             Applied::Written
         }
-        Op::Delete { key } => Applied::Deleted(u32::from(delete_one(&mut parts.door(index), key))),
+        Op::Delete { key } => {
+            Applied::Deleted(u32::from(delete_one(&mut parts.writer(index), key)))
+        }
         Op::DeleteMany(keys) => {
             parts.count_keys(keys.len());
-            let mut door = parts.door(index);
-            let deleted = keys.iter().filter(|key| delete_one(&mut door, key)).count();
+            let mut writer = parts.writer(index);
+            let deleted = keys.iter().filter(|key| delete_one(&mut writer, key)).count();
             Applied::Deleted(u32::try_from(deleted).expect("bounded by KEYS_PER_REQUEST_MAX"))
         }
         Op::Call(_) | Op::Transaction(_) if memory::refuses(parts, entry) => Applied::MemoryFull,
         Op::Call(call) if call.len() > parts.slice.keys_max() => change_slice(parts, entry, call),
         Op::Call(call) => {
             parts.count_keys(call.len() / 2);
-            parts.run(entry, |door, args, reply| {
-                door.select(call.database());
-                run(door, call, args, reply);
+            parts.run(entry, |writer, args, reply| {
+                writer.select(call.database());
+                run(writer, call, args, reply);
             })
         }
         Op::Transaction(transaction) => {
             parts.count_keys(transaction.calls(true).len());
-            parts.run(entry, |door, args, reply| run_transaction(door, transaction, args, reply))
+            parts
+                .run(entry, |writer, args, reply| run_transaction(writer, transaction, args, reply))
         }
         Op::Remove(removal) => {
             let mut prefetcher = Prefetcher::default();
@@ -221,12 +224,12 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             Applied::Nothing
         }
         Op::Raise { version, secret } => {
-            let upgrades_locks = parts.charter.version < HARDENED && version >= HARDENED;
-            parts.charter.version = parts.charter.version.max(version);
+            let upgrades_locks = parts.metadata.version < HARDENED && version >= HARDENED;
+            parts.metadata.version = parts.metadata.version.max(version);
             parts.store.keep_creation();
             parts.store.rekey(HashSecret(u128::from_le_bytes(*secret)));
             if upgrades_locks {
-                parts.door(index).upgrade_locks();
+                parts.writer(index).upgrade_locks();
             }
             begin_term(parts, index)
         }
@@ -238,7 +241,7 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
     let since = parts.store.previous_time();
-    parts.door(index).record_outage(since);
+    parts.writer(index).record_outage(since);
     Applied::Nothing
 }
 
@@ -247,9 +250,9 @@ fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
 fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> Applied {
     let mut slice = *parts.slice;
     parts.count_keys(slice.keys_max());
-    let applied = parts.run(entry, |door, args, reply| {
-        door.select(call.database());
-        run_slice(door, call, &mut slice, args, reply);
+    let applied = parts.run(entry, |writer, args, reply| {
+        writer.select(call.database());
+        run_slice(writer, call, &mut slice, args, reply);
     });
     *parts.slice = slice;
     applied
@@ -259,10 +262,10 @@ fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> App
 fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Removed<'_>) {
     let &Removed { database: place, version, key } = removed;
     if place == LEASES {
-        *parts.ended += parts.door(index).end_due_lease(removed) as u64;
+        *parts.ended += parts.writer(index).end_due_lease(removed) as u64;
         return;
     }
-    let evicts_any = parts.charter.version < HARDENED;
+    let evicts_any = parts.metadata.version < HARDENED;
     let has_gone = parts.store.remove_if(place, key, |store, item| {
         item.version() == version
             && match reason {
@@ -278,5 +281,5 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
         Reason::Evicted => (&mut parts.evicted, What::Evicted(key)),
     };
     **counter += 1;
-    parts.door(index).note_at(place, what);
+    parts.writer(index).note_at(place, what);
 }

@@ -24,7 +24,7 @@ use kvorum_protocol::limits::LEASE_GRACE_MS;
 use kvorum_protocol::resp::acl::DEFAULT;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
-use crate::core::state::door::Door;
+use crate::core::state::keyspace::KeyspaceWriter;
 use crate::core::state::store::leases::{OUTAGES, Outages, Terms, id_of};
 use crate::core::state::store::{Item, Store};
 
@@ -82,7 +82,7 @@ pub fn keys(store: &Store, id: LogIndex) -> Vec<Box<[u8]>> {
     attached.chain(lock.map(|lock| lock.key.into())).collect()
 }
 
-impl Door<'_> {
+impl KeyspaceWriter<'_> {
     /// Records that no lease could be renewed from `since` until this entry.
     pub fn record_outage(&mut self, since: LogTimeMs) {
         if !self.store.has_leases() {
@@ -154,7 +154,7 @@ impl Door<'_> {
     }
 }
 
-impl Leases for Door<'_> {
+impl Leases for KeyspaceWriter<'_> {
     fn grant(&mut self, ttl_ms: u64) -> Option<LogIndex> {
         let id = self.version;
         if self.store.lease(id).is_some() {

@@ -1,16 +1,16 @@
 //! The replicated state machine. It is identical on all nodes with the same applied index.
 //!
 //! [`apply`] executes log entries on the key [`store`] and the client [`sessions`], and returns an
-//! [`outcome`] for each. Commands access the state only through [`door`], which also runs
-//! [`scripts`] and manages [`leases`]. [`charter`] holds the state's metadata, [`digest`] hashes
+//! [`outcome`] for each. Commands access the state only through [`keyspace`], which also runs
+//! [`scripts`] and manages [`leases`]. [`metadata`] holds the state's metadata, [`digest`] hashes
 //! the state, [`snapshot`] describes it at one index, and [`history`] records recent changes.
 
 pub mod apply;
-pub mod charter;
 pub mod digest;
-pub mod door;
 pub mod history;
+pub mod keyspace;
 pub mod leases;
+pub mod metadata;
 pub mod outcome;
 pub mod replies;
 pub mod scripts;
@@ -24,10 +24,10 @@ use std::cell::Cell;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, cluster_version};
 
-use crate::core::seeded::seeded;
-use crate::core::state::charter::Charter;
-use crate::core::state::door::View;
+use crate::core::injected_bugs::inject_bug;
 use crate::core::state::history::{History, Position, Step, Told};
+use crate::core::state::keyspace::KeyspaceReader;
+use crate::core::state::metadata::StateMetadata;
 use crate::core::state::replies::Replies;
 use crate::core::state::scripts::Scripts;
 use crate::core::state::sessions::{SessionBounds, Sessions};
@@ -41,7 +41,7 @@ pub struct State {
     /// The client sessions, which deduplicate retried writes.
     pub sessions: Sessions,
     /// The cluster version and the database mapping.
-    pub charter: Charter,
+    pub metadata: StateMetadata,
     /// The replies of session commands, kept for retries.
     pub replies: Replies,
     /// Recent changes, for watchers.
@@ -64,35 +64,35 @@ pub struct State {
     /// The script interpreter.
     pub(in crate::core) scripts: Scripts,
     /// State of the random number generator for reads such as `RANDOMKEY`.
-    chance: Cell<u64>,
+    random: Cell<u64>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::core::seeded::Bug>,
+    pub bug: Option<crate::core::injected_bugs::Bug>,
 }
 
 impl State {
     /// Creates an empty state. `secret` keys the store's hash function.
     #[must_use]
     pub fn new(secret: impl Into<HashSecret>, bounds: SessionBounds) -> State {
-        State::with_charter(Charter::default(), secret, bounds)
+        State::with_metadata(StateMetadata::default(), secret, bounds)
     }
 
     /// Creates an empty state with the given metadata, for loading a snapshot.
     #[must_use]
-    pub fn with_charter(
-        charter: Charter,
+    pub fn with_metadata(
+        metadata: StateMetadata,
         secret: impl Into<HashSecret>,
         bounds: SessionBounds,
     ) -> State {
         let mut store = Store::new(secret);
-        if charter.version > cluster_version::OLDEST {
+        if metadata.version > cluster_version::OLDEST {
             store.keep_creation();
         }
         State {
-            chance: Cell::new(store.hash(b"chance").as_number()),
+            random: Cell::new(store.hash(b"chance").as_number()),
             store,
             sessions: Sessions::new(bounds),
-            charter,
+            metadata,
             replies: Replies::default(),
             history: History::default(),
             reply: Vec::new(),
@@ -111,7 +111,7 @@ impl State {
     /// The state hash, which is kept up to date with every change.
     #[must_use]
     pub fn hash(&self) -> u64 {
-        self.charter.hash(digest::state(self.store.digest(), self.sessions.digest()))
+        self.metadata.hash(digest::state(self.store.digest(), self.sessions.digest()))
     }
 
     /// Recomputes the state hash by scanning the whole state. It differs from [`hash`](State::hash)
@@ -120,7 +120,7 @@ impl State {
     pub fn hash_from_scratch(&self) -> u64 {
         let (store, sessions) = (&self.store, &self.sessions);
         let contents = digest::state(store.digest_from_scratch(), sessions.digest_from_scratch());
-        self.charter.hash(contents)
+        self.metadata.hash(contents)
     }
 
     /// Returns the allocated bytes that count against `--memory-max`. The history has its own
@@ -155,8 +155,8 @@ impl State {
     #[inline]
     #[must_use]
     pub fn found(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
-        seeded!(self, EndsWithoutEntry && self.is_due(key), return None);
-        let place = self.charter.places[0];
+        inject_bug!(self, EndsWithoutEntry && self.is_due(key), return None);
+        let place = self.metadata.places[0];
         self.store.read(if place == 0 { hash } else { self.store.hash_in(place, key) }, place, key)
     }
 
@@ -164,7 +164,7 @@ impl State {
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
-        match self.charter.places[0] {
+        match self.metadata.places[0] {
             0 => self.store.item_hashed(hash, 0, key),
             place => self.store.item(place, key),
         }
@@ -192,7 +192,7 @@ impl State {
         each: impl FnMut(&Told<'a>),
     ) -> Step {
         let find = |database, key: &[u8]| {
-            let item = self.store.item(self.charter.place(database), key)?;
+            let item = self.store.item(self.metadata.place(database), key)?;
             Some((item.version(), item.value()))
         };
         self.history.read(position, applied, find, each)
@@ -200,14 +200,14 @@ impl State {
 
     /// Returns a read-only view of a database.
     #[must_use]
-    pub fn view(&self, database: u8) -> View<'_> {
+    pub fn view(&self, database: u8) -> KeyspaceReader<'_> {
         // A golden-ratio sequence, mixed, so that consecutive reads get different values.
-        let chance = self.chance.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-        self.chance.set(chance);
-        let chance = digest::mix(chance, chance.rotate_left(32) | 1);
+        let random = self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.random.set(random);
+        let random = digest::mix(random, random.rotate_left(32) | 1);
         let time = self.store.time().max(self.read_time);
         // No other member repeats a read, so its scripts need not wait for the cluster version.
         self.scripts.begin(cluster_version::NEWEST);
-        View::new(&self.store, &self.charter, &self.scripts, database, time, chance)
+        KeyspaceReader::new(&self.store, &self.metadata, &self.scripts, database, time, random)
     }
 }

@@ -16,7 +16,7 @@ use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs, MemberList, Term};
 
 use crate::core::raft::log::LogEnd;
 use crate::core::raft::terms::Terms;
-use crate::core::state::charter::Charter;
+use crate::core::state::metadata::StateMetadata;
 use crate::core::state::store::VERSION_END;
 
 const FIXED_BYTES: usize = 64;
@@ -40,7 +40,7 @@ pub struct SnapshotHead {
     /// The number of keys, including expired ones not yet removed.
     pub keys: u64,
     /// The state's metadata. It is stored before the header, and only from cluster version 2 on.
-    pub charter: Charter,
+    pub metadata: StateMetadata,
 }
 
 impl SnapshotHead {
@@ -87,7 +87,7 @@ impl SnapshotHead {
             state_hash: u64_at(fixed, 40),
             keys: u64_at(fixed, 48),
             members_index: LogIndex(u64_at(fixed, 56)),
-            charter: Charter::default(),
+            metadata: StateMetadata::default(),
         };
         if head.members_index > end.index {
             return Err(DecodeError::Invalid("index of the member list"));
@@ -135,7 +135,7 @@ mod tests {
             hash_seed: 11,
             state_hash: 12,
             keys: 2,
-            charter: Charter::default(),
+            metadata: StateMetadata::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use kvorum_protocol::{ErrorCode, Read, Request, Response, SnapshotRead};
 use super::latencies::Group;
 use super::requests::ClientState;
 use super::turn::Turn;
-use crate::net::snapshots::{Format, Wish};
+use crate::net::snapshots::{Format, SnapshotRequest};
 use crate::snapshot::Downgrade;
 
 /// The command line of the release with cluster version 3 sends no version of its own. But before
@@ -40,9 +40,9 @@ impl ClientState {
     pub(super) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
         let to = self.reply_to(turn, tag, Group::Other);
         if self.snapshot_form == SnapshotForm::Stored
-            || turn.node.state().charter.version <= Downgrade::CLUSTER_VERSION
+            || turn.node.state().metadata.version <= Downgrade::CLUSTER_VERSION
         {
-            return turn.wishes.push(Wish::Take(to));
+            return turn.snapshot_requests.push(SnapshotRequest::Take(to));
         }
         log::warn!(
             "{}: an older kvorum makes a backup or export, which will lack leases, leased keys and \
@@ -50,7 +50,7 @@ impl ClientState {
             self.peer
         );
         self.snapshot_form = SnapshotForm::Downgraded;
-        turn.wishes.push(Wish::BeginStream(to, Format::Downgrade));
+        turn.snapshot_requests.push(SnapshotRequest::BeginStream(to, Format::Downgrade));
     }
 
     /// `SNAPSHOT_READ`.
@@ -58,9 +58,9 @@ impl ClientState {
         let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
         self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
         let to = self.reply_to(turn, tag, Group::Other);
-        turn.wishes.push(match self.snapshot_form {
-            SnapshotForm::Downgraded => Wish::ReadStream(to, Some(read)),
-            SnapshotForm::Stored | SnapshotForm::Old => Wish::Read(to, read),
+        turn.snapshot_requests.push(match self.snapshot_form {
+            SnapshotForm::Downgraded => SnapshotRequest::ReadStream(to, Some(read)),
+            SnapshotForm::Stored | SnapshotForm::Old => SnapshotRequest::Read(to, read),
         });
     }
 
@@ -79,11 +79,13 @@ impl ClientState {
         let refusal = Response::Error { code: ErrorCode::BadRequest, message };
         let command = ExportCommand::parse(call).ok_or(refusal)?;
         let to = self.reply_to(turn, tag, Group::Other);
-        turn.wishes.push(match command {
-            ExportCommand::Begin(options) => Wish::BeginStream(to, Format::Export(options)),
+        turn.snapshot_requests.push(match command {
+            ExportCommand::Begin(options) => {
+                SnapshotRequest::BeginStream(to, Format::Export(options))
+            }
             ExportCommand::Next => {
                 self.waiting_bytes += SNAPSHOT_CHUNK_BYTES_MAX;
-                Wish::ReadStream(to, None)
+                SnapshotRequest::ReadStream(to, None)
             }
         });
         Ok(())

@@ -11,7 +11,7 @@ use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
 use super::observers::{command_of, show_request};
 use super::replies::Replies;
-use super::requests::{ClientState, Outcome, Terms};
+use super::requests::{ClientState, Outcome, RequestOptions};
 use super::status::ABOUT_NODE;
 use super::turn::{Pause, Served, Turn, WAITING_MAX};
 use crate::core::state::store::{Item, KeyHash};
@@ -61,7 +61,7 @@ impl BinarySide {
                     return Served { consumed, pause };
                 }
                 out.is_last = next.end == input.len();
-                if let Err(pause) = self.carry_out(client, turn, next, out) {
+                if let Err(pause) = self.execute(client, turn, next, out) {
                     return Served { consumed, pause };
                 }
                 consumed = next.end;
@@ -84,7 +84,7 @@ impl BinarySide {
     /// # Errors
     /// The pause after which it must be retried.
     #[inline]
-    fn carry_out(
+    fn execute(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
@@ -104,7 +104,7 @@ impl BinarySide {
             }
         };
         let command = command_of(request);
-        let terms = Terms {
+        let terms = RequestOptions {
             level: head.level,
             timeout: timeout_of(head),
             min_version: head.min_version,
@@ -116,7 +116,7 @@ impl BinarySide {
         let print = |response: &Response<'_>, item: Option<&_>| {
             reply(out, head.id, response, item, applied)
         };
-        let outcome = client.carry_out(turn, head.id, request, &terms, print);
+        let outcome = client.execute(turn, head.id, request, &terms, print);
         match outcome {
             Outcome::Answered => {}
             Outcome::Waiting => self.waiting += 1,

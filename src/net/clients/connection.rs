@@ -16,8 +16,8 @@ use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use mio::net::TcpStream;
 
 use super::binary::BinarySide;
+use super::detect_protocol::{Opening, opening};
 use super::held::Held;
-use super::opening::{Opening, opening};
 use super::outbox::{Outbox, OutboxPool};
 use super::requests::ClientState;
 use super::resp::RespSide;

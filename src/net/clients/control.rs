@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::resp::{LogLevel, Order, Setting, SlowLog};
+use kvorum_protocol::resp::{LogLevel, ServerEffect, Setting, SlowLog};
 use log::LevelFilter;
 
 use super::connection::Connection;
@@ -70,9 +70,9 @@ impl Control {
 ///
 /// # Errors
 /// [`Pause::Close`] if the command kills its own connection.
-pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: Order) -> Result<(), Pause> {
+pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: ServerEffect) -> Result<(), Pause> {
     match order {
-        Order::Kill(numbers) => {
+        ServerEffect::Kill(numbers) => {
             let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
             let killed = others.filter(|other| numbers.contains(&other.client().number));
             turn.server.control.killed.extend(killed.map(|other| other.id()));
@@ -80,15 +80,15 @@ pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: Order) -> Result<(
                 return Err(Pause::Close);
             }
         }
-        Order::Pause { for_ms, writes_only } => {
+        ServerEffect::Pause { for_ms, writes_only } => {
             let until = turn.now.monotonic.after(Duration::from_millis(for_ms));
             turn.server.control.pause = Some(Break { until, writes_only });
         }
-        Order::Unpause => turn.server.control.pause = None,
-        Order::Configure(settings) => {
+        ServerEffect::Unpause => turn.server.control.pause = None,
+        ServerEffect::Configure(settings) => {
             settings.into_iter().for_each(|setting| configure(turn, setting));
         }
-        Order::ResetStatistics => {
+        ServerEffect::ResetStatistics => {
             let (server, status) = (&mut *turn.server, turn.node.status());
             server.control.baseline = Baseline {
                 connections: server.connections_total,
@@ -99,34 +99,34 @@ pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: Order) -> Result<(
             };
             server.observers.reset(turn.now.monotonic);
         }
-        Order::ForgetDenials => turn.server.users.denials.clear(),
-        Order::ForgetSlow => turn.server.control.slow_log.clear(),
-        Order::Subscribe(kind, names) => {
-            turn.audience.open_first(turn.node);
-            let subscribers = &mut turn.audience.subscribers;
+        ServerEffect::ForgetDenials => turn.server.users.denials.clear(),
+        ServerEffect::ForgetSlow => turn.server.control.slow_log.clear(),
+        ServerEffect::Subscribe(kind, names) => {
+            turn.pubsub.open_first(turn.node);
+            let subscribers = &mut turn.pubsub.subscribers;
             names.into_iter().for_each(|name| subscribers.add(client.id, kind, name));
         }
-        Order::Unsubscribe(kind, names) => {
-            let subscribers = &mut turn.audience.subscribers;
+        ServerEffect::Unsubscribe(kind, names) => {
+            let subscribers = &mut turn.pubsub.subscribers;
             names.into_iter().for_each(|name| subscribers.remove(client.id, kind, name));
         }
-        Order::Track(Some(tracking)) => {
-            turn.audience.open_first(turn.node);
+        ServerEffect::Track(Some(tracking)) => {
+            turn.pubsub.open_first(turn.node);
             let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
             let clients = others.map(Connection::client).chain([client]);
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
-            turn.audience.trackers.add(client.id, tracking, redirect);
+            turn.pubsub.trackers.add(client.id, tracking, redirect);
         }
-        Order::Track(None) => turn.audience.trackers.forget(client.id),
-        Order::Monitor => {
+        ServerEffect::Track(None) => turn.pubsub.trackers.forget(client.id),
+        ServerEffect::Monitor => {
             turn.server.observers.monitors.add(client.id);
             turn.server.observers.settle();
         }
-        Order::TellNothing => {
+        ServerEffect::TellNothing => {
             turn.server.observers.forget(client.id);
-            turn.audience.subscribers.forget(client.id);
-            turn.audience.trackers.forget(client.id);
+            turn.pubsub.subscribers.forget(client.id);
+            turn.pubsub.trackers.forget(client.id);
         }
     }
     Ok(())

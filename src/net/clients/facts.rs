@@ -64,7 +64,7 @@ pub fn with_facts<R>(
             log_level: log_level(),
             notices: turn.node.notices(),
             script_steps_max: turn.node.script_steps_max(),
-            subscription_room_bytes: turn.audience.subscribers.room_bytes(),
+            subscription_room_bytes: turn.pubsub.subscribers.room_bytes(),
         })
     })
 }
@@ -186,15 +186,15 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
     let status = turn.node.status();
     let Baseline { connections, rejected, requests, reads, traffic_bytes } = *baseline;
     let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffer_bytes);
-    let listeners = |kind| turn.audience.subscribers.count(kind) as u64;
+    let listeners = |kind| turn.pubsub.subscribers.count(kind) as u64;
     StatsFacts {
         keys: status.keys as u64,
         sessions: status.sessions as u64,
         channels: listeners(SubscriptionKind::Channel),
         patterns: listeners(SubscriptionKind::Pattern),
         shard_channels: listeners(SubscriptionKind::ShardChannel),
-        tracking_clients: turn.audience.trackers.len() as u64,
-        tracked_keys: turn.audience.trackers.keys() as u64,
+        tracking_clients: turn.pubsub.trackers.len() as u64,
+        tracked_keys: turn.pubsub.trackers.keys() as u64,
         snapshots: turn.server.snapshots,
         used_memory: used_memory as u64,
         used_memory_peak: used_memory.max(server.memory_bytes_peak) as u64,

@@ -96,7 +96,7 @@ impl Report {
             ("history", state.history.bytes()),
             ("buffers", server.buffer_bytes),
             ("log", node.log_memory_bytes()),
-            ("watches", turn.audience.watchers.bytes()),
+            ("watches", turn.pubsub.watchers.bytes()),
         ];
         with_cluster(turn, |cluster| Report {
             id: cluster.node_id,
@@ -115,7 +115,7 @@ impl Report {
             memory_max: server.config.memory_bytes_max,
             evicts: server.config.evict != crate::config::Evict::None,
             is_open: server.is_open(),
-            watches: turn.audience.watchers.len() as u64,
+            watches: turn.pubsub.watchers.len() as u64,
             connections_max: server.connections_max as u64,
             slowed_total: server.slowed_total,
         })

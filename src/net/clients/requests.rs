@@ -1,5 +1,5 @@
 //! Request execution, shared by all protocols: the only place where they call the core. A protocol
-//! decodes a request, passes it to [`ClientState::carry_out`], encodes the response, and orders its
+//! decodes a request, passes it to [`ClientState::execute`], encodes the response, and orders its
 //! own replies.
 
 use std::net::SocketAddr;
@@ -12,12 +12,12 @@ use kvorum_protocol::{
     Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch, resp,
 };
 
-use super::audience::{Target, TooMany};
 use super::backups::needs_snapshot;
 use super::backups::{OLD_BACKUP_KEY, SnapshotForm};
+use super::detect_protocol::TOO_MANY_OF_USER;
 use super::latencies::{Group, reason_of};
-use super::opening::TOO_MANY_OF_USER;
-use super::shares::Share;
+use super::pubsub::{Target, TooMany};
+use super::quotas::Share;
 use super::status;
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use super::users::{Access, Login, Lookup, Unhashed, refused};
@@ -45,7 +45,7 @@ pub enum Outcome {
 
 /// Per-request options.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Terms {
+pub struct RequestOptions {
     /// W or R.
     pub level: Option<Quorum>,
     /// How long it may wait.
@@ -152,28 +152,28 @@ impl ClientState {
     /// Executes a request. Either calls `print` with the response and a GET's item, or lets the
     /// request wait under `tag`.
     #[inline]
-    pub fn carry_out(
+    pub fn execute(
         &mut self,
         turn: &mut Turn<'_>,
         tag: u32,
         request: &Request<'_>,
-        terms: &Terms,
+        terms: &RequestOptions,
         print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         if self.access.is_judged || uses_leases(request) && self.user() != DEFAULT {
-            return self.carry_out_judged(turn, tag, request, terms, print);
+            return self.authorize_and_execute(turn, tag, request, terms, print);
         }
-        self.carry_out_freely(turn, tag, request, terms, print)
+        self.execute_authorized(turn, tag, request, terms, print)
     }
 
     /// Executes a request that depends on its user: for its permissions, or as a lease's owner.
     #[cold]
-    fn carry_out_judged(
+    fn authorize_and_execute(
         &mut self,
         turn: &mut Turn<'_>,
         tag: u32,
         request: &Request<'_>,
-        terms: &Terms,
+        terms: &RequestOptions,
         print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         if !terms.is_judged
@@ -200,16 +200,16 @@ impl ClientState {
         let mut print = Some(print);
         let print: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
             &mut |response, item| print.take().expect("one answer")(response, item);
-        self.carry_out_freely(turn, tag, request, terms, print)
+        self.execute_authorized(turn, tag, request, terms, print)
     }
 
     #[inline]
-    fn carry_out_freely(
+    fn execute_authorized(
         &mut self,
         turn: &mut Turn<'_>,
         tag: u32,
         request: &Request<'_>,
-        terms: &Terms,
+        terms: &RequestOptions,
         print: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         let response = match request {
@@ -268,7 +268,7 @@ impl ClientState {
             }
             Request::Watch(watch) => self.watch(turn, tag, watch),
             Request::Unwatch(tag) => {
-                turn.audience.watchers.end(self.id, *tag);
+                turn.pubsub.watchers.end(self.id, *tag);
                 Response::Ok
             }
             Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
@@ -310,7 +310,7 @@ impl ClientState {
         turn: &'t mut Turn<'_>,
         tag: u32,
         command: &Command<'_>,
-        terms: &Terms,
+        terms: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let mut scratch = Vec::new();
         let mut command = *command;
@@ -332,7 +332,7 @@ impl ClientState {
     }
 
     /// Executes `WAIT` for this connection's last write. Replies like
-    /// [`carry_out`](ClientState::carry_out).
+    /// [`execute`](ClientState::execute).
     pub fn wait(
         &self,
         turn: &mut Turn<'_>,
@@ -371,7 +371,7 @@ impl ClientState {
         turn: &'t mut Turn<'_>,
         tag: u32,
         command: &Command<'_>,
-        terms: &Terms,
+        terms: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let options = Options { quorum: terms.level.or(self.write_quorum), timeout: terms.timeout };
         let to = self.reply_to(turn, tag, Group::of(command));
@@ -423,7 +423,7 @@ impl ClientState {
         turn: &'t mut Turn<'_>,
         tag: u32,
         read: &Read<'_>,
-        terms: &Terms,
+        terms: &RequestOptions,
     ) -> Result<ReadOutcome<'t>, Refusal> {
         if matches!(read, Read::Length(OLD_BACKUP_KEY)) && terms.level == Some(Quorum::Majority) {
             self.snapshot_form = SnapshotForm::Old;
@@ -470,12 +470,12 @@ impl ClientState {
 
     /// Begins a watch, whose further answers come under `tag`.
     fn watch(&self, turn: &mut Turn<'_>, tag: u32, watch: &Watch<'_>) -> Response<'static> {
-        let live = turn.audience.open(turn.node);
+        let live = turn.pubsub.open(turn.node);
         let from = watch.from.unwrap_or(turn.node.applied());
         let Watch { database, prefix, is_whole_key, .. } = *watch;
         let target = Target { database, is_whole_key, prefix: prefix.into() };
         let is_chosen = watch.from.is_some();
-        match turn.audience.watchers.begin(self.id, tag, target, from, is_chosen, live) {
+        match turn.pubsub.watchers.begin(self.id, tag, target, from, is_chosen, live) {
             Ok(()) => Response::Watching { from },
             Err(TooMany::OfConnection) => Response::Error {
                 code: ErrorCode::BadRequest,

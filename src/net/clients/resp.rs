@@ -17,8 +17,8 @@ use super::ahead::Next;
 use super::catch_up::CatchUp;
 use super::observers::{ACCEPTED, Carried, DONE, show_request};
 use super::replies::Replies;
-use super::requests::{ClientState, Outcome, Terms};
-use super::slots::Slots;
+use super::reply_queue::ReplyQueue;
+use super::requests::{ClientState, Outcome, RequestOptions};
 use super::turn::{Pause, Served, Turn};
 use crate::config::Fsync;
 use crate::core::state::store::{Item, KeyHash};
@@ -33,7 +33,7 @@ const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is alwa
 #[derive(Debug)]
 pub struct RespSide {
     /// The RESP version is `None` when `CLIENT REPLY` suppresses the reply.
-    slots: Slots<(Option<Version>, Shape)>,
+    slots: ReplyQueue<(Option<Version>, Shape)>,
     decoder: Decoder,
     state: ConnectionState,
     /// The peer and local addresses.
@@ -49,7 +49,7 @@ impl RespSide {
     pub fn new(peer: SocketAddr, local: Option<SocketAddr>) -> RespSide {
         let local = local.map_or_else(String::new, |local| local.to_string());
         RespSide {
-            slots: Slots::new(),
+            slots: ReplyQueue::new(),
             decoder: Decoder::default(),
             state: ConnectionState::default(),
             addresses: [peer.to_string(), local],
@@ -185,7 +185,7 @@ impl RespSide {
         let mut reply = std::mem::take(&mut turn.server.reply);
         reply.clear();
         let limits = turn.server.limits();
-        let refusal = client.judge(turn, args, self.state.is_in_transaction());
+        let refusal = client.authorize(turn, args, self.state.is_in_transaction());
         let refusal = refusal.as_ref();
         let action = dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply);
         let began = took_long_maybe(&action).then(Instant::now);
@@ -194,7 +194,7 @@ impl RespSide {
             && self.state.remembers_keys()
         {
             // Track the keys before reading, so that every later change invalidates them.
-            let trackers = &mut turn.audience.trackers;
+            let trackers = &mut turn.pubsub.trackers;
             let behind = (!matches!(request, Request::Write(_))).then_some(client.last_write);
             each_read_key(request, &mut |key| trackers.remember(client.id, key, behind));
         }
@@ -209,7 +209,7 @@ impl RespSide {
             }
             Action::Request { request, shape: Shape::Receivers(_) } => {
                 let is_sharded = args.get(0).eq_ignore_ascii_case(b"SPUBLISH");
-                let count = turn.audience.subscribers.receivers(args.get(1), is_sharded);
+                let count = turn.pubsub.subscribers.receivers(args.get(1), is_sharded);
                 self.request(client, turn, &request, None, Shape::Receivers(count), out)
             }
             Action::Request { request, shape } => {
@@ -242,7 +242,7 @@ impl RespSide {
                 && self.state.tracking().is_some_and(|tracking| tracking.skips_own)
             {
                 let (version, term) = (client.last_write, turn.node.status().term);
-                turn.audience.trackers.note_own(client.id, version, term);
+                turn.pubsub.trackers.note_own(client.id, version, term);
             }
             self.state.end_command();
             if let Some(began) = began {
@@ -309,7 +309,7 @@ impl RespSide {
         // After `READONLY`, reads use this node's state, even on a follower.
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
         let level = is_local.then_some(Quorum::Count(1));
-        let terms = Terms { level, hash, is_judged: true, ..Terms::default() };
+        let terms = RequestOptions { level, hash, is_judged: true, ..RequestOptions::default() };
         let print = |response: &Response<'_>, item: Option<&Item>| {
             let Some(version) = version else { return };
             match item.filter(|item| out.sends(item.value().len()) && self.slots.is_empty()) {
@@ -317,7 +317,7 @@ impl RespSide {
                 None => self.slots.reply(out, |out| encode(out, version, shape, response)),
             }
         };
-        let outcome = client.carry_out(turn, tag, request, &terms, print);
+        let outcome = client.execute(turn, tag, request, &terms, print);
         self.slots.settle(outcome, (version, shape))
     }
 
@@ -344,8 +344,9 @@ impl RespSide {
             slots.reply(out, |out| print_reply(state, version, shape, response, out));
         };
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
-        let terms = Terms { is_judged: shape == Shape::Watch, ..Terms::default() };
-        let outcome = client.carry_out(turn, tag, request, &terms, print);
+        let terms =
+            RequestOptions { is_judged: shape == Shape::Watch, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, request, &terms, print);
         match (shape, outcome) {
             (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
             (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {

@@ -5,9 +5,9 @@ use kvorum_protocol::text::{self, Line, Shape, StreamError};
 use kvorum_protocol::{ErrorCode, Request, Response};
 
 use super::observers::{command_of, show_request};
-use super::requests::{ClientState, Terms};
+use super::reply_queue::ReplyQueue;
+use super::requests::{ClientState, RequestOptions};
 use super::resp::KEPT_LIST_BYTES;
-use super::slots::Slots;
 use super::turn::{Pause, Served, Turn};
 use super::users::refused;
 
@@ -18,7 +18,7 @@ const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plai
 /// The text side of a connection.
 #[derive(Debug)]
 pub struct TextSide {
-    slots: Slots<Shape>,
+    slots: ReplyQueue<Shape>,
     /// Bytes of the unfinished line that are known to hold no line end.
     scanned: usize,
     /// Its first line was served.
@@ -30,7 +30,7 @@ pub struct TextSide {
 impl TextSide {
     /// A connection that has sent no line yet.
     pub fn new() -> TextSide {
-        TextSide { slots: Slots::new(), scanned: 0, has_begun: false, watches: false }
+        TextSide { slots: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
     }
 
     /// Whether every request is answered.
@@ -106,7 +106,7 @@ impl TextSide {
             }
             match request {
                 Ok((request, shape)) => {
-                    if let Err(pause) = self.carry_out(client, turn, &request, shape, out) {
+                    if let Err(pause) = self.execute(client, turn, &request, shape, out) {
                         return Served { consumed, pause };
                     }
                     if turn.server.count_request(command_of(&request)) {
@@ -158,7 +158,7 @@ impl TextSide {
         }
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
@@ -178,7 +178,7 @@ impl TextSide {
             self.watches |= matches!(response, Response::Watching { .. });
             self.slots.reply(out, |out| text::encode(out, shape, response));
         };
-        let outcome = client.carry_out(turn, tag, request, &Terms::default(), print);
+        let outcome = client.execute(turn, tag, request, &RequestOptions::default(), print);
         self.slots.settle(outcome, shape)
     }
 

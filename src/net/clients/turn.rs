@@ -1,11 +1,11 @@
 //! The context in which a protocol serves a connection, and the reasons for which it stops.
 
-use super::audience::Audience;
-use super::settings::Server;
+use super::context::ServerContext;
+use super::pubsub::PubSub;
 use crate::core::{Node, Now};
 use crate::net::peer::Peers;
 use crate::net::reactor::Connections;
-use crate::net::snapshots::Wish;
+use crate::net::snapshots::SnapshotRequest;
 
 /// A connection whose unsent replies hold more than this is not served until it reads.
 pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;
@@ -53,7 +53,7 @@ pub struct Turn<'a> {
     /// The core.
     pub node: &'a mut Node,
     /// Settings and counters.
-    pub server: &'a mut Server,
+    pub server: &'a mut ServerContext,
     /// The other members; `None` for a lone node.
     pub peers: Option<&'a Peers>,
     /// The other connections.
@@ -63,9 +63,9 @@ pub struct Turn<'a> {
     /// The script step count at which this turn stops serving.
     pub script_steps_end: u64,
     /// Watchers, subscribers and tracking clients.
-    pub audience: &'a mut Audience,
+    pub pubsub: &'a mut PubSub,
     /// Clients' snapshot requests.
-    pub wishes: &'a mut Vec<Wish>,
+    pub snapshot_requests: &'a mut Vec<SnapshotRequest>,
     /// Scratch buffer for building replies; its contents do not last between calls.
     pub scratch: &'a mut Vec<u8>,
 }
@@ -73,7 +73,7 @@ pub struct Turn<'a> {
 impl Turn<'_> {
     /// Requests a background snapshot.
     pub fn save_snapshot(&mut self) {
-        self.wishes.push(Wish::Save);
+        self.snapshot_requests.push(SnapshotRequest::Save);
         // Make it visible to queries later in this turn.
         self.server.snapshots.in_progress = true;
     }

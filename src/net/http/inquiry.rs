@@ -73,7 +73,7 @@ struct Shared {
 }
 
 /// The reactor's side of the channel.
-pub struct Informant {
+pub struct StatusResponder {
     shared: Arc<Shared>,
     news: Sender<News>,
     bell: Arc<Waker>,
@@ -103,15 +103,15 @@ struct State {
 }
 
 /// Creates both sides of the channel. `bell` wakes the HTTP thread.
-pub fn inquiry(bell: Arc<Waker>) -> (Informant, Inquirer) {
+pub fn inquiry(bell: Arc<Waker>) -> (StatusResponder, Inquirer) {
     let shared = Arc::new(Shared::default());
     let (sender, news) = channel();
     let (theirs, topics) = (Arc::clone(&shared), [State::default(); 2]);
-    let informant = Informant { shared, news: sender, bell, leader: None, leader_changes: 0 };
-    (informant, Inquirer { shared: theirs, news, topics, sight: None, read: Ok(()) })
+    let responder = StatusResponder { shared, news: sender, bell, leader: None, leader_changes: 0 };
+    (responder, Inquirer { shared: theirs, news, topics, sight: None, read: Ok(()) })
 }
 
-impl Informant {
+impl StatusResponder {
     /// Announces that the reactor has started and accepts queries.
     pub fn begin(&self, waker: Arc<Waker>, times: Arc<SyncTimes>, activity: Arc<Activity>) {
         // There is one reactor, and it begins once.

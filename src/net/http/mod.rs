@@ -20,5 +20,5 @@ mod server;
 mod status;
 mod warnings;
 
-pub use inquiry::{Informant, News, READ_MAX, Sight};
+pub use inquiry::{News, READ_MAX, Sight, StatusResponder};
 pub use server::{CONNECTIONS_MAX, open};

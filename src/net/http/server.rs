@@ -12,7 +12,7 @@ use slab::Slab;
 use super::connection::Connection;
 use super::files::Files;
 use super::history::{History, Moment, STEP};
-use super::inquiry::{Informant, Inquirer, Topic, inquiry};
+use super::inquiry::{Inquirer, StatusResponder, Topic, inquiry};
 use super::pages::{self, View};
 use crate::config::Config;
 use crate::core::Refusal;
@@ -57,11 +57,11 @@ pub fn open(
     mut listener: Listener,
     config: &Config,
     certificate_expiry_s: Option<Arc<AtomicU64>>,
-) -> io::Result<Informant> {
+) -> io::Result<StatusResponder> {
     let poll = Poll::new()?;
     let bell = Arc::new(Waker::new(poll.registry(), BELL)?);
     poll.registry().register(listener.source(), LISTENER, Interest::READABLE)?;
-    let (informant, inquirer) = inquiry(bell);
+    let (responder, inquirer) = inquiry(bell);
     let windows = Windows {
         poll,
         listener,
@@ -76,7 +76,7 @@ pub fn open(
     };
     // It ends with the process.
     thread::Builder::new().name("kvorum-http".into()).spawn(move || windows.run())?;
-    Ok(informant)
+    Ok(responder)
 }
 
 fn unix_s() -> u64 {

@@ -5,19 +5,19 @@
 //! connection of either kind, with an `inbox` and an `outbox`; `security` adds TLS. The wire
 //! protocol is in `protocol/src/peer/PEER.md`.
 
+mod handshake;
 mod inbox;
 mod keepalive;
 mod known;
 mod known_file;
 mod link;
-mod meeting;
+mod log_throttle;
 mod moves;
 mod outbox;
 mod peers;
 mod resolve;
 mod roster;
 mod route;
-mod said;
 mod secret_file;
 mod security;
 mod socket;

@@ -16,7 +16,7 @@ use kvorum_protocol::{MemberList, NodeId};
 
 use super::link::End;
 use super::peers::Peers;
-use super::route::{DialState, LANES, Said};
+use super::route::{Advertised, DialState, LANES};
 use crate::core::{Node, Now};
 
 impl Peers {
@@ -36,7 +36,7 @@ impl Peers {
     /// Records the address that a calling member advertises, and redials there if it is new.
     pub(super) fn hear_place(&mut self, theirs: &Introduction, now: &Now, node: &mut Node) {
         let (client, peer) = theirs.places();
-        let said = Said { client: client.map(str::to_owned), peer: peer.to_owned() };
+        let said = Advertised { client: client.map(str::to_owned), peer: peer.to_owned() };
         let Some(route) = self.routes.get_mut(&theirs.from) else { return };
         if !route.hear(said) {
             return;
@@ -79,7 +79,7 @@ impl Peers {
                 (self.place.client.as_str(), self.place.peer.as_str())
             } else {
                 let proved = self.routes.get(&member.id).and_then(|route| route.proved());
-                let Some(Said { client, peer }) = proved else { continue };
+                let Some(Advertised { client, peer }) = proved else { continue };
                 (client.as_deref().unwrap_or(&member.client), peer.as_str())
             };
             if (client, peer) != (member.client.as_str(), member.peer.as_str()) {

@@ -15,10 +15,10 @@ use super::keepalive::SharedLinks;
 use super::known::Known;
 use super::known_file::KnownFile;
 use super::link::{End, Link, Origin, Stage};
+use super::log_throttle::LogThrottle;
 use super::resolve::Resolver;
 use super::roster::Roster;
 use super::route::{Route, lane_at};
-use super::said::Said;
 use super::security::{Security, explained};
 use crate::core::{Instant, Node, Now};
 use crate::disk::Disk;
@@ -132,7 +132,7 @@ pub struct Peers {
     queue: VecDeque<u64>,
     /// Links with something to send, each at most once.
     dirty: Vec<u64>,
-    pub(super) said: Said,
+    pub(super) said: LogThrottle,
 }
 
 impl Peers {
@@ -184,7 +184,7 @@ impl Peers {
             links_made: 0,
             queue: VecDeque::new(),
             dirty: Vec::new(),
-            said: Said::default(),
+            said: LogThrottle::default(),
         })
     }
 

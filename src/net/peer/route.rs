@@ -26,7 +26,7 @@ pub struct Route {
     /// Whether a node of another cluster has answered at the configured address.
     pub is_foreign: bool,
     /// Its advertised address, once it has called and authenticated.
-    pub said: Option<Said>,
+    pub said: Option<Advertised>,
     /// The address at which it was last reached.
     pub reached: Option<String>,
     /// Its last reported HTTP port; 0 for none.
@@ -47,7 +47,7 @@ pub struct Route {
 
 /// A member's advertised addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct Advertised {
     /// For clients. `None` means the address in the log.
     pub client: Option<String>,
     /// For peers.
@@ -136,7 +136,7 @@ impl Route {
     }
 
     /// Records the member's advertised addresses. Returns whether they are new.
-    pub fn hear(&mut self, said: Said) -> bool {
+    pub fn hear(&mut self, said: Advertised) -> bool {
         if said.peer.is_empty() || self.said.as_ref() == Some(&said) {
             return false;
         }
@@ -146,8 +146,8 @@ impl Route {
     }
 
     /// Returns the advertised addresses, if both lanes are connected there.
-    pub fn proved(&self) -> Option<&Said> {
-        let is_there = |said: &&Said| self.dials.iter().all(|dial| dial.place == said.peer);
+    pub fn proved(&self) -> Option<&Advertised> {
+        let is_there = |said: &&Advertised| self.dials.iter().all(|dial| dial.place == said.peer);
         self.said.as_ref().filter(is_there).filter(|_| self.is_open())
     }
 
@@ -298,7 +298,7 @@ mod tests {
         let mut route = route();
         assert!(route.is_only_place(Lane::Bulk));
         route.configured = Some("c:1".into());
-        let said = |peer: &str| Said { client: None, peer: peer.into() };
+        let said = |peer: &str| Advertised { client: None, peer: peer.into() };
         assert!(route.hear(said("s:1")));
         assert!(!route.hear(said("s:1")));
         let mut dialed = Vec::new();

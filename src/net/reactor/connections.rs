@@ -180,8 +180,8 @@ impl Reactor {
                 clients: &self.connections,
                 outbox_end: 0,
                 script_steps_end,
-                audience: &mut self.audience,
-                wishes: &mut self.wishes,
+                pubsub: &mut self.pubsub,
+                snapshot_requests: &mut self.snapshot_requests,
                 scratch: &mut self.scratch,
             };
             let next = connection.serve(&mut turn, input, &mut self.shared, &mut self.pool);
@@ -196,10 +196,10 @@ impl Reactor {
             let held_bytes = connection.counted_bytes.max(connection.buffer_bytes());
             self.server.count_buffers(&mut connection);
             if connection.is_open() {
-                self.audience.has_read(&mut connection);
+                self.pubsub.has_read(&mut connection);
             } else {
                 // Unsubscribe now: the client may close the socket much later.
-                self.audience.forget(id);
+                self.pubsub.forget(id);
             }
             self.connections[slot_of(id)] = Some(connection);
             self.settle(id, next);
@@ -244,7 +244,7 @@ impl Reactor {
             Next::AwaitClient => self.sweep_within(clock::monotonic(), LOOK_INTERVAL),
             Next::Deliver => {
                 if let Some(connection) = connection_mut(&mut self.connections, id) {
-                    soil(connection, id, &mut self.dirty);
+                    mark_dirty(connection, id, &mut self.dirty);
                 }
             }
             Next::Again => self.enqueue(id),
@@ -268,7 +268,7 @@ impl Reactor {
         let Some(mut connection) = take_connection(&mut self.connections, id) else { return };
         self.connections.remove(slot_of(id));
         self.server.forget_buffers(&connection);
-        self.audience.forget(id);
+        self.pubsub.forget(id);
         self.server.observers.forget(id);
         self.surplus -= usize::from(connection.is_surplus);
         // Closing the descriptor would do; a failure here means that it is gone already.
@@ -383,7 +383,7 @@ pub(super) fn enqueue(connection: &mut Connection, id: u64, queue: &mut VecDeque
 
 /// Marks a connection as having output to flush.
 #[inline]
-pub(super) fn soil(connection: &mut Connection, id: u64, dirty: &mut Vec<u64>) {
+pub(super) fn mark_dirty(connection: &mut Connection, id: u64, dirty: &mut Vec<u64>) {
     if !connection.dirty {
         connection.dirty = true;
         dirty.push(id);

@@ -35,7 +35,7 @@ impl Reactor {
         let (default_quorum, mut closed) = (self.node.config().read_quorum, 0);
         for connection in self.connections.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut()) {
             if connection.is_open() && !connection.accepts_stale_reads(default_quorum) {
-                let watches = self.audience.has_watcher(connection.id());
+                let watches = self.pubsub.has_watcher(connection.id());
                 closed += usize::from(connection.notify_of_isolation(watches, &mut self.pool));
                 enqueue(connection, connection.id(), &mut self.queue);
             }

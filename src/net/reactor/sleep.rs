@@ -33,7 +33,9 @@ impl Reactor {
             return polled;
         }
         let timeout = self.sleep_for();
-        let Some(until) = self.pacing.deadline() else { return self.poll.poll(events, timeout) };
+        let Some(until) = self.group_commit.deadline() else {
+            return self.poll.poll(events, timeout);
+        };
         // mio rounds up to milliseconds, which is several syncs.
         let left = until.since(clock::monotonic()).min(timeout.unwrap_or(Duration::MAX));
         if !left.is_zero() {
@@ -70,17 +72,17 @@ impl Reactor {
         let deadline = self
             .node
             .deadline()
-            .min(self.pacing.deadline().unwrap_or(self.log.growth_ends(&self.node)))
+            .min(self.group_commit.deadline().unwrap_or(self.log.growth_ends(&self.node)))
             .min(self.snapshots.deadline())
             .min(self.peers.as_ref().map_or(never, Peers::deadline))
             .min(self.accept_at.unwrap_or(never))
             .min(self.retired_at.map_or(never, |at| at.after(RETIREMENT)))
             .min(self.sweep_at.unwrap_or(never))
-            .min(self.audience.deadline())
+            .min(self.pubsub.deadline())
             .min(self.server.users.logins.deadline())
             .min(self.backlog_at.unwrap_or(never))
             .min(self.slowed_until.unwrap_or(never));
-        if deadline == never && self.informant.is_none() {
+        if deadline == never && self.responder.is_none() {
             return None;
         }
         let now = clock::monotonic();

@@ -3,15 +3,15 @@
 use kvorum_protocol::Response;
 
 use super::Reactor;
-use super::connections::{connection_mut, soil};
+use super::connections::{connection_mut, mark_dirty};
 use crate::allocator::release_free_memory;
 use crate::core::{Now, ReplyTo};
 use crate::net::clock;
-use crate::net::snapshots::Wish;
+use crate::net::snapshots::SnapshotRequest;
 
 impl Reactor {
     /// Processes results from the snapshot thread.
-    pub(super) fn hear_of_snapshots(&mut self, now: &Now) {
+    pub(super) fn on_snapshot_results(&mut self, now: &Now) {
         for done in self.snapshot_thread.take_results() {
             self.snapshots.take_done(now, done, &mut self.node, &mut self.out.replies);
         }
@@ -25,17 +25,17 @@ impl Reactor {
 
     /// Advances the current snapshot, and compacts the log that snapshots cover.
     pub(super) fn take_snapshot(&mut self, now: &Now, is_idle: bool) {
-        for wish in self.wishes.drain(..) {
+        for wish in self.snapshot_requests.drain(..) {
             match wish {
-                Wish::Take(to) => self.snapshots.demand(to),
-                Wish::Save => self.snapshots.save(),
-                Wish::Read(to, read) => self.snapshot_reads.submit(to, read),
-                Wish::BeginStream(to, format) => {
+                SnapshotRequest::Take(to) => self.snapshots.demand(to),
+                SnapshotRequest::Save => self.snapshots.save(),
+                SnapshotRequest::Read(to, read) => self.snapshot_reads.submit(to, read),
+                SnapshotRequest::BeginStream(to, format) => {
                     if self.streams.begin(to, format, self.node.applied()) {
                         self.snapshots.save();
                     }
                 }
-                Wish::ReadStream(to, read) => self.streams.next(to, read, now.monotonic),
+                SnapshotRequest::ReadStream(to, read) => self.streams.next(to, read, now.monotonic),
             }
         }
         for (to, found) in self.snapshot_reads.take_results() {
@@ -63,6 +63,6 @@ impl Reactor {
         let Some(connection) = connection_mut(&mut self.connections, id) else { return };
         connection.complete(to.tag, response, None, self.node.applied(), &mut self.pool);
         self.server.latencies.complete(to.stamp);
-        soil(connection, id, &mut self.dirty);
+        mark_dirty(connection, id, &mut self.dirty);
     }
 }

@@ -30,7 +30,7 @@ impl Reactor {
 
     /// Reloads the users if they have changed, and resumes connections whose password check is
     /// done. Runs before requests are served.
-    pub(super) fn heed_users(&mut self, now: &Now) {
+    pub(super) fn on_user_changes(&mut self, now: &Now) {
         if self.server.users.are_outdated(&self.node) {
             self.read_users();
         }
@@ -49,7 +49,7 @@ impl Reactor {
         let all = self.connections.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut());
         for connection in all {
             let id = connection.id();
-            let watches = self.audience.has_watcher(id);
+            let watches = self.pubsub.has_watcher(id);
             if !connection.renew_access(&self.server.users, watches) {
                 log::info!("{}: closed: its user has changed", connection.client().peer);
                 connection.end();

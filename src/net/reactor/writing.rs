@@ -11,15 +11,15 @@ const PREFETCHED_WRITES_MAX: usize = 256;
 
 impl Reactor {
     /// Reports durable records to the core, and delivers its output.
-    pub(super) fn hear_log(&mut self, now: &Now) -> Result<(), Fatal> {
+    pub(super) fn on_log_progress(&mut self, now: &Now) -> Result<(), Fatal> {
         let Some(news) = self.log_thread.news().map_err(Fatal::Log)? else { return Ok(()) };
-        if self.informant.is_some() {
+        if self.responder.is_some() {
             self.server.latencies.go_on(clock::monotonic());
         }
         self.snapshots.note_log(news.appended_bytes, news.log_bytes);
         if let Some(tail) = self.log.take_news(&news, &mut self.node) {
             let tempo = self.log_thread.tempo();
-            self.pacing.note_sync(tempo.sync_time);
+            self.group_commit.note_sync(tempo.sync_time);
             self.wakefulness.window = tempo.window;
             let last = tail.last.max(self.node.lost_until());
             self.peers.iter_mut().for_each(|peers| peers.set_durable(LogTail { last, ..tail }));
@@ -28,7 +28,7 @@ impl Reactor {
             // The disk writes the next group while this one is applied and answered.
             self.submit(now);
         }
-        self.speak(now);
+        self.drain_output(now);
         self.end_backlog(self.node.write_room_bytes());
         Ok(())
     }
@@ -41,11 +41,11 @@ impl Reactor {
         }
         let writers = self.node.writers();
         let may_gather = !self.log.is_busy() && self.node.records().is_empty();
-        if may_gather && self.pacing.gathers(writers, clock::monotonic) {
+        if may_gather && self.group_commit.gathers(writers, clock::monotonic) {
             return;
         }
         if self.log.seal(now, &mut self.node, &mut self.out) {
-            self.pacing.note_seal(writers.waiting);
+            self.group_commit.note_seal(writers.waiting);
             self.deliver(now);
             // Send before waking the log thread: the path to a follower's disk is longer.
             self.flush_peers(now);

@@ -5,6 +5,6 @@ mod reads;
 mod streams;
 mod thread;
 
-pub use reads::{SnapshotReads, Wish};
+pub use reads::{SnapshotReads, SnapshotRequest};
 pub use streams::{Format, Streams};
 pub use thread::SnapshotThread;

@@ -30,7 +30,7 @@ const REST_AFTER: Duration = Duration::from_secs(60);
 
 /// A client's snapshot request.
 #[derive(Clone, Copy, Debug)]
-pub enum Wish {
+pub enum SnapshotRequest {
     /// Take a snapshot of at least the current state.
     Take(ReplyTo),
     /// Take a snapshot in the background, without a reply.

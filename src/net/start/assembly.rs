@@ -11,10 +11,10 @@ use super::error::ServeError;
 use super::places::Place;
 use super::ports::Ports;
 use crate::config::{self, Config, TlsMode};
-use crate::core::waiting::eviction::Evict;
+use crate::core::pending::eviction::Evict;
 use crate::core::{Node, NodeConfig};
 use crate::disk::Disk;
-use crate::net::clients::{Security, Server, Users};
+use crate::net::clients::{Security, ServerContext, Users};
 use crate::net::clock;
 use crate::net::logs::{AuditFile, AuditLog};
 use crate::net::peer::{PeersConfig, load_known};
@@ -79,7 +79,8 @@ impl Prepared {
         let is_tls_required = config.client_tls == TlsMode::Required;
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
         let users = Users::new(config.require_login, credentials.password, awaited);
-        let mut server = Server::new(config, identity, address, connections_max, audit, users);
+        let mut server =
+            ServerContext::new(config, identity, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.security = credentials.tls.clients.map(|tls| Security::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
@@ -101,7 +102,7 @@ impl Prepared {
             reactor.serve_resp(listener).map_err(ServeError::system("serve RESP"))?;
         }
         if let Some(http) = ports.http {
-            reactor.inform(http.informant);
+            reactor.inform(http.responder);
         }
         Ok(reactor)
     }

@@ -136,7 +136,7 @@ mod tests {
             tls_cert_file: Some(certificate.clone()),
             tls_key_file: Some(key.clone()),
             client_tls: TlsMode::Optional,
-            ..Config::new(&crate::config::LowConfig::default()).unwrap()
+            ..Config::new(&crate::config::RawConfig::default()).unwrap()
         };
         let mut certificates = Certificates::new(&config).unwrap();
         assert!(certificates.load().unwrap().clients.is_some());

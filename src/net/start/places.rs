@@ -8,7 +8,7 @@ use mio::net::TcpStream;
 use super::error::ServeError;
 use crate::config::{Config, LISTEN_DEFAULT, is_wildcard};
 use crate::core::Recovery;
-use crate::net::clients::Server;
+use crate::net::clients::ServerContext;
 
 /// This node's addresses.
 pub struct Place {
@@ -44,7 +44,7 @@ impl Place {
     }
 }
 
-impl Server {
+impl ServerContext {
     /// Prepares to serve a client. A single node with several addresses has none that suits every
     /// client, so `address` becomes the local address of this connection.
     #[inline]
@@ -143,11 +143,11 @@ fn beside(address: &str, other: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LowConfig;
+    use crate::config::RawConfig;
 
     #[test]
     fn nobody_is_told_a_wildcard() {
-        let mut config = Config::new(&LowConfig::default()).unwrap();
+        let mut config = Config::new(&RawConfig::default()).unwrap();
         for (entry, expected) in [
             ("1=a:1/a:2", "1=a:1/a:2"),
             ("1=0.0.0.0:1/a:2", "1=a:1/a:2"),

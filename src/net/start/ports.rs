@@ -9,7 +9,7 @@ use super::certificates::Certificates;
 use super::error::ServeError;
 use super::places::Place;
 use crate::config::Config;
-use crate::net::http::{self, Informant};
+use crate::net::http::{self, StatusResponder};
 use crate::net::listener::Listener;
 
 /// How long to retry an unresolvable listen address. When containers start together, DNS may lag
@@ -42,7 +42,7 @@ pub struct Ports {
 /// A port that answers over HTTP, on a thread of its own.
 pub struct HttpPort {
     /// The reactor's channel to the HTTP thread.
-    pub informant: Informant,
+    pub responder: StatusResponder,
     local: SocketAddr,
 }
 
@@ -120,7 +120,7 @@ impl HttpPort {
         let opened = local.and_then(|local| {
             log::info!("metrics, health and a page: http://{local}/");
             let expiry_s = certificates.map(|it| it.expiry_s.clone());
-            Ok(HttpPort { informant: http::open(listener, config, expiry_s)?, local })
+            Ok(HttpPort { responder: http::open(listener, config, expiry_s)?, local })
         });
         opened.map_err(ServeError::system("serve HTTP"))
     }

@@ -5,7 +5,7 @@ use kvorum_protocol::{LogTimeMs, MemberList, Term};
 use super::*;
 use crate::core::raft::log::LogEnd;
 use crate::core::state::State;
-use crate::core::state::charter::Charter;
+use crate::core::state::metadata::StateMetadata;
 use crate::core::{NodeConfig, Recovery, SessionBounds, SnapshotHead};
 use crate::snapshot::SnapshotError;
 
@@ -55,7 +55,7 @@ fn head(index: u64) -> SnapshotHead {
         members_index: LogIndex(1),
         terms: vec![(LogIndex(1), Term(1))],
         hash_seed: 1,
-        charter: Charter::default(),
+        metadata: StateMetadata::default(),
         state_hash: 0,
         keys: 0,
     }

@@ -34,7 +34,7 @@ fn key_of(item: &Item) -> Key {
 pub fn keys_are_those_of_the_model(state: &State, model: &Model) {
     let mut keys = BTreeMap::new();
     for database in 0..DATABASES {
-        state.store.each(state.charter.place(database), |item| {
+        state.store.each(state.metadata.place(database), |item| {
             keys.insert((database, text(item.key())), key_of(item));
         });
     }
@@ -60,7 +60,7 @@ pub fn each_lock_has_one_holder(state: &State, model: &Model) {
         let token = |id| look(&state.store, LogIndex(id), state.store.time()).unwrap().token;
         let leases = model.queue(&name).map(|(id, _)| (Some(LogIndex(id)), token(id)));
         let holders: Vec<_> = leases.filter(|(_, token)| *token > LogIndex(0)).collect();
-        let item = state.store.item(state.charter.place(name.0), name.1.as_bytes());
+        let item = state.store.item(state.metadata.place(name.0), name.1.as_bytes());
         let item = item.expect("no lease holds or waits for a lock without a key");
         assert!(holders.is_empty() || holders == [(item.lease(), item.created())], "{name:?}");
     }
@@ -85,7 +85,7 @@ pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
         hash_seed: 0,
         state_hash: state.hash(),
         keys: state.store.len() as u64,
-        charter: state.charter,
+        metadata: state.metadata,
     };
     let info = snapshot::write(disk.clone(), cluster, &head, state, |_| {}).unwrap();
     drop((state.sessions.end_walk(), state.store.end_walk()));

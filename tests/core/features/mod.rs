@@ -243,7 +243,7 @@ impl World {
         self.replica.time_ms += ms;
         let (state, time) = (&self.replica.state, LogTimeMs(self.replica.time_ms));
         let keys = state.store.due_items(time).filter(|item| {
-            let database = state.charter.database_at(item.database()).unwrap();
+            let database = state.metadata.database_at(item.database()).unwrap();
             let name = (database, String::from_utf8_lossy(item.key()).into_owned());
             self.model.is_protected(&name) || self.rng.random_bool(0.3)
         });
@@ -259,7 +259,7 @@ impl World {
         let Some((name, key)) = self.model.keys.iter().choose(&mut self.rng) else { return };
         let (name, version) = (name.clone(), LogIndex(key.version));
         self.story.push(format!("  evict {name:?}"));
-        let place = self.replica.state.charter.place(name.0);
+        let place = self.replica.state.metadata.place(name.0);
         self.remove(Reason::Evicted, &[(place, version, name.1.clone().into_bytes())]);
         if !self.model.is_protected(&name) {
             self.model.keys.remove(&name);
@@ -281,7 +281,7 @@ impl World {
         }
         self.model.end_entry();
         if self.rng.random_bool(0.2) {
-            self.replica.state.store.do_chores();
+            self.replica.state.store.do_maintenance();
         }
     }
 

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::str::FromStr;
 
 use kvorum::core::Options;
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{
     Change, Command, KeyList, Limits, LogIndex, Lsn, NodeId, Op, Quorum, Read, Role, resp,

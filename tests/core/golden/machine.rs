@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 use kvorum::core::state::history::Step;
 use kvorum::core::{
     Asker, Disagreement, Fetch, Instant, NextSegment, Node, NodeConfig, Now, Options, Output,

@@ -18,7 +18,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 use script::Script;
 
 test_each_file::test_each_path! { in "./tests/core/golden/node" as node => run_node }

@@ -57,7 +57,7 @@ impl Snapshot {
     /// # Panics
     /// When it is not the one that the head names.
     pub fn load(&self, bounds: SessionBounds) -> State {
-        let mut state = State::with_charter(self.head.charter, HASH_SEED, bounds);
+        let mut state = State::with_metadata(self.head.metadata, HASH_SEED, bounds);
         state.store.advance(self.head.end.index, self.head.end.time);
         let (_, rest) = section(&self.file);
         let (mut sessions, mut items) = section(rest);

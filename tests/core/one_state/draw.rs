@@ -178,7 +178,7 @@ impl Draw {
         let mut builder = TransactionBuilder::default();
         for _ in 0..self.rng.random_range(0..2) {
             let (database, key, value) = (self.database(), self.key(), self.value());
-            let place = state.charter.places[usize::from(database)];
+            let place = state.metadata.places[usize::from(database)];
             let found = state.store.item(place, &key);
             let expected = match self.rng.random_range(0..4) {
                 0 => Expected::Version(found.map_or(LogIndex(0), |item| item.version())),

@@ -85,7 +85,7 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
         |state, entry| {
             let mut outcome = apply(state, time, entry);
             while state.slice.is_midway() {
-                state.store.do_chores();
+                state.store.do_maintenance();
                 outcome = apply(state, time, entry);
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
@@ -106,7 +106,7 @@ fn place(index: LogIndex) -> usize {
 /// What a node does besides, at any time.
 fn work(state: &mut State, rng: &mut SmallRng) {
     match rng.random_range(0..8) {
-        0..3 => state.store.do_chores(),
+        0..3 => state.store.do_maintenance(),
         3 => state.store.rekey(HashSecret(rng.random())),
         4 => _ = state.store.order(rng.random_range(0..PLACES)),
         5 => state.slice.set_keys_max(rng.random_range(1..4)),
@@ -133,7 +133,7 @@ impl Walk {
             hash_seed: 0,
             state_hash: state.hash(),
             keys: state.store.len() as u64,
-            charter: state.charter,
+            metadata: state.metadata,
         };
         state.sessions.begin_walk(end.index);
         state.store.begin_walk(end.index);

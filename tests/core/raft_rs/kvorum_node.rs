@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum::core::seeded::Bug;
+use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{
     Answer, Instant, Node, NodeConfig, Now, Options, Output, Record, Recovery, ReplyTo,
     WriteOutcome,

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use kvorum::core::raft::log::LogEnd;
 use kvorum::core::state::State;
-use kvorum::core::state::charter::Charter;
 use kvorum::core::state::digest::{self, Sum};
+use kvorum::core::state::metadata::StateMetadata;
 use kvorum::core::state::sessions::Session;
 use kvorum::core::state::store::EncodedItem;
 use kvorum::core::{SessionBounds, SnapshotHead};
@@ -82,7 +82,7 @@ fn head(keys: u64, state_hash: u64) -> SnapshotHead {
         members_index: LogIndex(1),
         terms: vec![(LogIndex(1), Term(2))],
         hash_seed: 5,
-        charter: Charter::default(),
+        metadata: StateMetadata::default(),
         state_hash,
         keys,
     }

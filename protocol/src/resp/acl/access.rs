@@ -2,11 +2,11 @@
 
 use crate::resp::args::Arguments;
 use crate::resp::commands::flag::Flag;
-use crate::resp::commands::row::Row;
+use crate::resp::commands::spec::CommandSpec;
 
 /// Calls `each` with a command's channels and whether they are patterns, until it fails.
 pub(super) fn each_channel<'a, E>(
-    row: &Row,
+    row: &CommandSpec,
     args: Arguments<'a>,
     mut each: impl FnMut(usize, &'a [u8], bool) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -19,7 +19,7 @@ pub(super) fn each_channel<'a, E>(
 }
 
 /// Returns the prefix of the keys that a command reads without naming them.
-pub(super) fn prefix<'a>(row: &Row, args: Arguments<'a>) -> Option<&'a [u8]> {
+pub(super) fn prefix<'a>(row: &CommandSpec, args: Arguments<'a>) -> Option<&'a [u8]> {
     if row.has(Flag::AllKeys) {
         return Some(b"");
     }

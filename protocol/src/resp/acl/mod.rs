@@ -21,7 +21,7 @@ pub(super) use user::modifier_version;
 pub use user::{ModifierError, User};
 
 use super::args::Arguments;
-use super::commands::row::Row;
+use super::commands::spec::CommandSpec;
 use super::commands::words::is;
 use super::commands::{absent_rows, named, resolve};
 use super::encode::Reply;
@@ -137,7 +137,7 @@ impl Denial {
 /// Authorizes a RESP command, and returns the refusal, if any. `user` is `None` if the connection
 /// must still authenticate. Unknown commands pass here and fail in dispatch.
 #[must_use]
-pub fn judge(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
+pub fn authorize(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
     let row = resolve(args).ok()?;
     if row.is_for_all() {
         return None;
@@ -167,13 +167,13 @@ pub fn check_command(
 }
 
 /// Returns the command or subcommand of Redis that `args` name and kvorum lacks.
-fn absent_row(args: Arguments<'_>, cluster_version: u16) -> Option<Row> {
+fn absent_row(args: Arguments<'_>, cluster_version: u16) -> Option<CommandSpec> {
     let rows = || absent_rows(cluster_version);
     let mut name = args.get(0).to_vec();
     if name.contains(&b'|') {
         return None;
     }
-    let is_parent = |row: Row| row.parent_name().is_some_and(|parent| is(&name, parent));
+    let is_parent = |row: CommandSpec| row.parent_name().is_some_and(|parent| is(&name, parent));
     if args.len() > 1 && rows().any(is_parent) {
         name = [&name, args.get(1)].join(&b'|');
     }

@@ -8,7 +8,7 @@ use crate::resp::args::Args;
 use crate::resp::commands::flag::Flag;
 use crate::resp::commands::leases::owners::needs_owner;
 use crate::resp::commands::resolve;
-use crate::resp::commands::row::Run;
+use crate::resp::commands::spec::Handler;
 use crate::resp::spelled::Spelled;
 
 impl User {
@@ -117,7 +117,7 @@ fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
 /// Returns the arguments of a call, wrapped to run as `user`.
 fn words<'a>(user: &'a str, call: Call<'a>) -> Vec<&'a [u8]> {
     let only_reads =
-        resolve(Args::new().load(call)).is_ok_and(|row| matches!(row.run, Run::Look(_)));
+        resolve(Args::new().load(call)).is_ok_and(|row| matches!(row.run, Handler::Read(_)));
     let run: &[u8] = if only_reads { b"RUN_RO" } else { b"RUN" };
     [b"ACL", run, user.as_bytes()].into_iter().chain(call.iter()).collect()
 }

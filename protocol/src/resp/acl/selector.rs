@@ -7,7 +7,7 @@ use crate::cluster_version::{HARDENED, NEWEST};
 use crate::resp::args::Arguments;
 use crate::resp::commands::flag::Flag;
 use crate::resp::commands::key_spec::KeyUse;
-use crate::resp::commands::row::Row;
+use crate::resp::commands::spec::CommandSpec;
 use crate::resp::commands::{absent_rows, find};
 use crate::resp::glob;
 
@@ -145,7 +145,7 @@ impl Selector {
     /// Whether a command passes with its arguments.
     pub(super) fn permits<'a>(
         &self,
-        row: &Row,
+        row: &CommandSpec,
         args: Arguments<'a>,
         cluster_version: u16,
     ) -> Result<(), Obstacle<'a>> {
@@ -180,7 +180,7 @@ impl Selector {
         Ok(())
     }
 
-    fn permits_command(&self, row: &Row, args: Arguments<'_>) -> bool {
+    fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
         let last = self.rules.iter().rev().find_map(|rule| {
             let (sign, name) = rule.split_at(1);
             speaks_of(name, row, args).then_some(sign == "+")
@@ -291,7 +291,7 @@ fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), Modi
 }
 
 /// Returns whether a rule matches a command with these arguments.
-fn speaks_of(name: &str, row: &Row, args: Arguments<'_>) -> bool {
+fn speaks_of(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
     let parent = row.parent_name();
     if name.starts_with('@') {
         let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));

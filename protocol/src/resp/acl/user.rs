@@ -7,7 +7,7 @@ use super::{Denial, Reason};
 use crate::cluster_version::{COMMANDS, HARDENED, NEWEST};
 use crate::resp::args::Arguments;
 use crate::resp::commands::resolve;
-use crate::resp::commands::row::Row;
+use crate::resp::commands::spec::CommandSpec;
 
 /// The prefix of an argon2id hash. Its parameters follow.
 const ARGON2: &str = "$argon2id$";
@@ -243,7 +243,7 @@ impl User {
 
     pub(in crate::resp) fn permits_row(
         &self,
-        row: &Row,
+        row: &CommandSpec,
         args: Arguments<'_>,
         cluster_version: u16,
     ) -> Result<(), Denial> {

@@ -9,16 +9,22 @@
 
 use super::key_spec::KeySpec;
 use super::key_spec::KeyUse::{Inspect, Read, ReadUpdate, Update};
-use super::row::{ABOUT, About, Row, Run};
+use super::spec::{ABOUT, About, CommandSpec, Handler};
 use crate::cluster_version::HARDENED;
 
 /// Returns the commands and subcommands that rules may name under a cluster version, in addition to
 /// those of the command table. The rows describe the commands and cannot run them.
-pub(in crate::resp) fn absent_rows(cluster_version: u16) -> impl Iterator<Item = Row> {
+pub(in crate::resp) fn absent_rows(cluster_version: u16) -> impl Iterator<Item = CommandSpec> {
     let groups = if cluster_version >= HARDENED { GROUPS } else { &[] };
     groups.iter().flat_map(|&(categories, keys, names)| {
         let about = About { categories, keys, ..ABOUT };
-        let row = move |name| Row { name, arity: -1, run: Run::Subcommand, summary: "", about };
+        let row = move |name| CommandSpec {
+            name,
+            arity: -1,
+            run: Handler::Subcommand,
+            summary: "",
+            about,
+        };
         names.split(' ').map(row)
     })
 }

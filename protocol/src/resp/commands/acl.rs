@@ -8,10 +8,11 @@ use super::command::help;
 use super::flag::Flag;
 use super::leases::owners::Owned;
 use super::options::word;
-use super::row::{
-    ABOUT, About, Answered, Argument, Kind, Row, Run, Scene, Secrets, argument, many, optional,
-};
 use super::scripts::{look_as, run_as};
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
+    argument, many, optional,
+};
 use super::words::{hexadecimal, integer, is};
 use super::{all_in, resolve_in};
 use crate::cluster_version::COMMANDS;
@@ -21,8 +22,8 @@ use crate::resp::acl::{CATEGORIES, DEFAULT, User, modifier_version};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
+use crate::resp::effects::ServerEffect;
 use crate::resp::encode::Reply;
-use crate::resp::orders::Order;
 
 const ADMIN: About = About {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -42,19 +43,19 @@ const NAME: Argument = argument("username", Kind::String);
 const CALL: &[Argument] =
     &[NAME, argument("command", Kind::String), optional(many(argument("arg", Kind::String)))];
 
-pub(super) const ROWS: &[Row] = &[Row {
+pub(super) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "acl",
     arity: -2,
-    run: Run::Subcommand,
+    run: Handler::Subcommand,
     summary: "Commands about users and their rights.",
     about: About { categories: &["@slow"], flags: &[], subcommands: ACL, ..ADMIN },
 }];
 
-const ACL: &[Row] = &[
-    Row {
+const ACL: &[CommandSpec] = &[
+    CommandSpec {
         name: "acl|setuser",
         arity: -3,
-        run: Run::Alone(set_user),
+        run: Handler::Alone(set_user),
         summary: "Creates a user, or changes its passwords and rights.",
         about: About {
             arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
@@ -65,45 +66,45 @@ const ACL: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "acl|deluser",
         arity: -3,
-        run: Run::Alone(delete_users),
+        run: Handler::Alone(delete_users),
         summary: "Removes users, and closes their connections.",
         about: About { arguments: &[many(NAME)], ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "acl|list",
         arity: 2,
-        run: Run::Look(list),
+        run: Handler::Read(list),
         summary: "Returns all users with their rules.",
         about: ADMIN,
     },
-    Row {
+    CommandSpec {
         name: "acl|users",
         arity: 2,
-        run: Run::Look(users),
+        run: Handler::Read(users),
         summary: "Returns the names of all users.",
         about: ADMIN,
     },
-    Row {
+    CommandSpec {
         name: "acl|getuser",
         arity: 3,
-        run: Run::Look(get_user),
+        run: Handler::Read(get_user),
         summary: "Returns the rights of a user.",
         about: About { arguments: &[NAME], ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "acl|dryrun",
         arity: -4,
-        run: Run::Look(dry_run),
+        run: Handler::Read(dry_run),
         summary: "Says whether a user may run a command, without running it.",
         about: About { since: "7.0.0", arguments: CALL, ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "acl|run",
         arity: -5,
-        run: Run::Change(run_script),
+        run: Handler::Write(run_script),
         summary: "Runs a script with the rights of a user; nodes do so for users with limits.",
         about: About {
             flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
@@ -112,10 +113,10 @@ const ACL: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "acl|run_ro",
         arity: -5,
-        run: Run::Look(run_reading_script),
+        run: Handler::Read(run_reading_script),
         summary: "The same for a script that only reads.",
         about: About {
             flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
@@ -124,31 +125,31 @@ const ACL: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "acl|whoami",
         arity: 2,
-        run: Run::Barrier(who_am_i),
+        run: Handler::Barrier(who_am_i),
         summary: "Returns the user of the connection.",
         about: TELL,
     },
-    Row {
+    CommandSpec {
         name: "acl|cat",
         arity: -2,
-        run: Run::Answer(categories),
+        run: Handler::Answer(categories),
         summary: "Returns the categories, or the commands of one.",
         about: About { arguments: &[optional(argument("category", Kind::String))], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "acl|genpass",
         arity: -2,
-        run: Run::Barrier(generate),
+        run: Handler::Barrier(generate),
         summary: "Returns a random password in hexadecimal.",
         about: About { arguments: &[optional(argument("bits", Kind::Integer))], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "acl|log",
         arity: -2,
-        run: Run::Barrier(log),
+        run: Handler::Barrier(log),
         summary: "Returns what this node has denied lately.",
         about: About {
             arguments: &[optional(argument(
@@ -158,24 +159,24 @@ const ACL: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "acl|load",
         arity: 2,
-        run: Run::Answer(no_file),
+        run: Handler::Answer(no_file),
         summary: "Always an error: users are in the state, not in a file.",
         about: ADMIN,
     },
-    Row {
+    CommandSpec {
         name: "acl|save",
         arity: 2,
-        run: Run::Answer(no_file),
+        run: Handler::Answer(no_file),
         summary: "Always an error: users are saved as everything is.",
         about: ADMIN,
     },
-    Row {
+    CommandSpec {
         name: "acl|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { flags: &[Flag::Loading, Flag::Stale], ..TELL },
     },
@@ -405,7 +406,7 @@ fn run_reading_script<'a>(
     }
 }
 
-fn who_am_i<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn who_am_i<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.reply.bulk(scene.facts.client.user.as_bytes());
     Ok(())
 }
@@ -425,7 +426,7 @@ fn categories<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
             let category = known.ok_or(CommandError::Category(args.get(2)))?;
             let category = format!("@{category}");
             let all = all_in(reply.cluster_version);
-            let found: Vec<&Row> = all.filter(|row| row.is_in(&category)).collect();
+            let found: Vec<&CommandSpec> = all.filter(|row| row.is_in(&category)).collect();
             reply.array(found.len());
             found.iter().for_each(|row| reply.bulk(row.name.as_bytes()));
         }
@@ -437,7 +438,7 @@ fn categories<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 /// The longest password that `ACL GENPASS` makes, in bits, as in Redis.
 const PASSWORD_BITS_MAX: usize = 4096;
 
-fn generate<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn generate<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let bits = match args.len() {
         2 => 256,
         3 => {
@@ -458,11 +459,11 @@ fn generate<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 }
 
 /// `ACL LOG [count | RESET]`.
-fn log<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn log<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let count = match args.len() {
         2 => 10,
         3 if is(args.get(2), "RESET") => {
-            scene.after = After::Obey(Order::ForgetDenials);
+            scene.after = After::Obey(ServerEffect::ForgetDenials);
             scene.reply.simple("OK");
             return Ok(());
         }

@@ -3,7 +3,9 @@
 use super::bits::{offset, offset_of_field};
 use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
-use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, many, token};
+use super::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, token,
+};
 use super::strings::{READ, WRITE};
 use super::words::{integer, is};
 use crate::cluster_version::COUNTED_LOOPS;
@@ -18,11 +20,11 @@ const ENCODING: Argument = argument("encoding", Kind::String);
 const OFFSET: Argument = argument("offset", Kind::Integer);
 const GET: Argument = token("GET", "get-block", Kind::Block(&[ENCODING, OFFSET]));
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "bitfield",
         arity: -2,
-        run: Run::Change(bitfield),
+        run: Handler::Write(bitfield),
         summary: "Reads, sets and counts up numbers of any width within a value.",
         about: About {
             categories: &["@write", "@bitmap", "@slow"],
@@ -34,10 +36,10 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "bitfield_ro",
         arity: -2,
-        run: Run::Look(bitfield_ro),
+        run: Handler::Read(bitfield_ro),
         summary: "Reads numbers of any width within a value.",
         about: About {
             categories: &["@read", "@bitmap", "@fast"],

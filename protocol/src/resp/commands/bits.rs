@@ -4,7 +4,9 @@ use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
 use super::options::word;
-use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, many, optional};
+use super::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+};
 use super::strings::{READ, WRITE, store};
 use super::words::{integer, is};
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -39,35 +41,35 @@ const END: Argument = argument("end", Kind::Integer);
 const UNIT: Argument =
     optional(argument("unit", Kind::OneOf(&[word("byte", "BYTE"), word("bit", "BIT")])));
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "setbit",
         arity: 4,
-        run: Run::Change(setbit),
+        run: Handler::Write(setbit),
         summary: "Sets a bit of a value and returns the one before.",
         about: About { arguments: &[KEY, OFFSET, argument("value", Kind::Integer)], ..WRITE_BITS },
     },
-    Row {
+    CommandSpec {
         name: "getbit",
         arity: 3,
-        run: Run::Look(getbit),
+        run: Handler::Read(getbit),
         summary: "Returns a bit of a value.",
         about: About { arguments: &[KEY, OFFSET], ..READ_BITS },
     },
-    Row {
+    CommandSpec {
         name: "bitcount",
         arity: -2,
-        run: Run::Look(bitcount),
+        run: Handler::Read(bitcount),
         summary: "Counts the bits that are set in a part of a value.",
         about: About {
             arguments: &[KEY, optional(argument("range", Kind::Block(&[START, END, UNIT])))],
             ..COUNT_BITS
         },
     },
-    Row {
+    CommandSpec {
         name: "bitpos",
         arity: -3,
-        run: Run::Look(bitpos),
+        run: Handler::Read(bitpos),
         summary: "Finds the first bit that is set, or that is not.",
         about: About {
             since: "2.8.7",
@@ -85,10 +87,10 @@ pub(super) const ROWS: &[Row] = &[
             ..COUNT_BITS
         },
     },
-    Row {
+    CommandSpec {
         name: "bitop",
         arity: -4,
-        run: Run::Change(bitop),
+        run: Handler::Write(bitop),
         summary: "Stores what AND, OR, XOR or NOT make of values.",
         about: About {
             keys: &[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)],

@@ -6,8 +6,9 @@ use super::command::help;
 use super::connection::{CONNECTION, connection_name};
 use super::control::{KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNPAUSE, is_of_other_nodes};
 use super::flag::Flag;
-use super::row::{
-    About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional, token,
+use super::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    optional, token,
 };
 use super::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
 use crate::resp::args::Arguments;
@@ -23,10 +24,10 @@ pub(super) const CLIENT: About = About {
     ..CONNECTION
 };
 
-pub(super) const ROWS: &[Row] = &[Row {
+pub(super) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "client",
     arity: -2,
-    run: Run::Subcommand,
+    run: Handler::Subcommand,
     summary: "Commands about connections.",
     about: About {
         flags: &[],
@@ -38,11 +39,11 @@ pub(super) const ROWS: &[Row] = &[Row {
     },
 }];
 
-const SUBCOMMANDS: &[Row] = &[
-    Row {
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "client|setname",
         arity: 3,
-        run: Run::Barrier(set_name),
+        run: Handler::Barrier(set_name),
         summary: "Names the connection.",
         about: About {
             since: "2.6.9",
@@ -50,17 +51,17 @@ const SUBCOMMANDS: &[Row] = &[
             ..CLIENT
         },
     },
-    Row {
+    CommandSpec {
         name: "client|getname",
         arity: 2,
-        run: Run::Barrier(get_name),
+        run: Handler::Barrier(get_name),
         summary: "Returns the connection's name.",
         about: About { since: "2.6.9", ..CLIENT },
     },
-    Row {
+    CommandSpec {
         name: "client|setinfo",
         arity: 4,
-        run: Run::Barrier(set_info),
+        run: Handler::Barrier(set_info),
         summary: "Names the client's library.",
         about: About {
             since: "7.2.0",
@@ -74,24 +75,24 @@ const SUBCOMMANDS: &[Row] = &[
             ..CLIENT
         },
     },
-    Row {
+    CommandSpec {
         name: "client|id",
         arity: 2,
-        run: Run::Barrier(id),
+        run: Handler::Barrier(id),
         summary: "Returns the connection's number.",
         about: About { since: "5.0.0", ..CLIENT },
     },
-    Row {
+    CommandSpec {
         name: "client|info",
         arity: 2,
-        run: Run::Barrier(info),
+        run: Handler::Barrier(info),
         summary: "Tells about this connection.",
         about: About { since: "6.2.0", ..CLIENT },
     },
-    Row {
+    CommandSpec {
         name: "client|list",
         arity: -2,
-        run: Run::Barrier(list),
+        run: Handler::Barrier(list),
         summary: "Tells about the RESP connections of the node, one a line.",
         about: About {
             flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -119,10 +120,10 @@ const SUBCOMMANDS: &[Row] = &[
     CACHING,
     GETREDIR,
     TRACKINGINFO,
-    Row {
+    CommandSpec {
         name: "client|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { since: "5.0.0", ..CLIENT },
     },
@@ -135,14 +136,14 @@ pub(super) const TYPES: &[Argument] = &[
     token("PUBSUB", "pubsub", Kind::PureToken),
 ];
 
-fn set_name<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn set_name<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.session.set_name(Name::Connection, connection_name(args.get(2))?);
     scene.reply.simple("OK");
     Ok(())
 }
 
 /// `CLIENT GETNAME`: null when there is none.
-fn get_name<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn get_name<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     match scene.session.name() {
         "" => scene.reply.null(),
         name => scene.reply.bulk(name.as_bytes()),
@@ -151,7 +152,7 @@ fn get_name<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 }
 
 /// `CLIENT SETINFO LIB-NAME|LIB-VER value`.
-fn set_info<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn set_info<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let attribute = args.get(2);
     let (which, what) = if attribute.eq_ignore_ascii_case(b"LIB-NAME") {
         (Name::Library, "lib-name")
@@ -166,12 +167,12 @@ fn set_info<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-fn id<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn id<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.reply.unsigned(scene.facts.client.id);
     Ok(())
 }
 
-fn info<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn info<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let mut text = String::new();
     push_line(&mut text, &scene.facts.client, scene.session);
     scene.reply.verbatim(&text);
@@ -179,7 +180,7 @@ fn info<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 }
 
 /// `CLIENT LIST [TYPE normal|master|replica|pubsub] [ID id ...]`.
-fn list<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn list<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let filter = Filter::read(args)?;
     let mut text = String::new();
     let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {

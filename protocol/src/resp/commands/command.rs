@@ -2,8 +2,10 @@
 
 use super::flag::Flag;
 use super::key_spec::{Find, KeySpec, KeyUse};
-use super::row::{About, Answered, Argument, Kind, Row, Run, argument, many, optional, token};
 use super::server::SERVER;
+use super::spec::{
+    About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, optional, token,
+};
 use super::words::is;
 use super::{all_in, find, resolve_in, rows};
 use crate::resp::args::Arguments;
@@ -34,10 +36,10 @@ const ABOUT_CALL: About = About {
     ..COMMAND
 };
 
-pub(super) const ROWS: &[Row] = &[Row {
+pub(super) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "command",
     arity: -1,
-    run: Run::Answer(all),
+    run: Handler::Answer(all),
     summary: "Tells about all commands.",
     about: About {
         complexity: "O(N) where N is the number of commands",
@@ -46,32 +48,32 @@ pub(super) const ROWS: &[Row] = &[Row {
     },
 }];
 
-const SUBCOMMANDS: &[Row] = &[
-    Row {
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "command|count",
         arity: 2,
-        run: Run::Answer(count),
+        run: Handler::Answer(count),
         summary: "Returns the number of commands.",
         about: COMMAND,
     },
-    Row {
+    CommandSpec {
         name: "command|docs",
         arity: -2,
-        run: Run::Answer(docs),
+        run: Handler::Answer(docs),
         summary: "Returns what a person should know of commands.",
         about: About { since: "7.0.0", ..ABOUT_NAMED },
     },
-    Row {
+    CommandSpec {
         name: "command|info",
         arity: -2,
-        run: Run::Answer(info),
+        run: Handler::Answer(info),
         summary: "Returns what a client should know of commands.",
         about: ABOUT_NAMED,
     },
-    Row {
+    CommandSpec {
         name: "command|list",
         arity: -2,
-        run: Run::Answer(list),
+        run: Handler::Answer(list),
         summary: "Returns the names of commands.",
         about: About {
             since: "7.0.0",
@@ -88,31 +90,31 @@ const SUBCOMMANDS: &[Row] = &[
             ..COMMAND
         },
     },
-    Row {
+    CommandSpec {
         name: "command|getkeys",
         arity: -3,
-        run: Run::Answer(get_keys),
+        run: Handler::Answer(get_keys),
         summary: "Returns which words of a command are keys.",
         about: ABOUT_CALL,
     },
-    Row {
+    CommandSpec {
         name: "command|getkeysandflags",
         arity: -3,
-        run: Run::Answer(get_keys_and_flags),
+        run: Handler::Answer(get_keys_and_flags),
         summary: "The same, and what the command does with them.",
         about: About { since: "7.0.0", ..ABOUT_CALL },
     },
-    Row {
+    CommandSpec {
         name: "command|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { since: "5.0.0", ..COMMAND },
     },
 ];
 
 /// Returns the commands that the reply may describe, without their subcommands.
-fn commands(reply: &Reply<'_>) -> Vec<&'static Row> {
+fn commands(reply: &Reply<'_>) -> Vec<&'static CommandSpec> {
     rows().filter(|row| row.exists_in(reply.cluster_version)).collect()
 }
 
@@ -160,7 +162,7 @@ fn docs<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 
 /// `COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN word]`. Subcommands are among them, as in Redis.
 fn list<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let takes: Box<dyn Fn(&Row) -> bool> = match args.len() {
+    let takes: Box<dyn Fn(&CommandSpec) -> bool> = match args.len() {
         2 => Box::new(|_| true),
         5 if is(args.get(2), "FILTERBY") => {
             let word = args.get(4);
@@ -253,7 +255,7 @@ pub(super) fn help<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'
 
 /// Name, arity, flags, first key, last key, step, categories, tips, key specifications,
 /// subcommands.
-fn entry(reply: &mut Reply<'_>, row: &Row) {
+fn entry(reply: &mut Reply<'_>, row: &CommandSpec) {
     let about = &row.about;
     reply.array(10);
     reply.bulk(row.name.as_bytes());
@@ -318,7 +320,7 @@ fn search(reply: &mut Reply<'_>, kind: &str, numbers: &[(&str, i64)]) {
     numbers.iter().for_each(|(name, value)| number(reply, name, *value));
 }
 
-fn named_docs(reply: &mut Reply<'_>, rows: Vec<&Row>) {
+fn named_docs(reply: &mut Reply<'_>, rows: Vec<&CommandSpec>) {
     reply.map(rows.len());
     for row in rows {
         reply.bulk(row.name.as_bytes());
@@ -326,7 +328,7 @@ fn named_docs(reply: &mut Reply<'_>, rows: Vec<&Row>) {
     }
 }
 
-fn doc(reply: &mut Reply<'_>, row: &Row) {
+fn doc(reply: &mut Reply<'_>, row: &CommandSpec) {
     let about = &row.about;
     let subcommands = row.subcommands(reply.cluster_version);
     let lists = [!about.arguments.is_empty(), !subcommands.is_empty()];

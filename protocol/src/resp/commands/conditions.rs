@@ -7,7 +7,7 @@ use super::options::{
     Condition, EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Options, PX, PXAT, digest,
     lifetime,
 };
-use super::row::{ABOUT, About, Answered, KEY, Kind, Row, Run, argument, optional};
+use super::spec::{ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional};
 use super::strings::store;
 use super::words::integer;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -33,18 +33,18 @@ const DELETE: About = About {
     ..READ
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "digest",
         arity: 2,
-        run: Run::Look(tell_digest),
+        run: Handler::Read(tell_digest),
         summary: "Returns 64 bits of XXH3 of a value, in hexadecimal.",
         about: About { complexity: "O(N) where N is the length of the value", ..READ },
     },
-    Row {
+    CommandSpec {
         name: "delex",
         arity: -2,
-        run: Run::Change(delex),
+        run: Handler::Write(delex),
         summary: "Removes a key if its value is as expected.",
         about: About {
             arguments: &[
@@ -54,24 +54,24 @@ pub(super) const ROWS: &[Row] = &[
             ..DELETE
         },
     },
-    Row {
+    CommandSpec {
         name: "delifeq",
         arity: 3,
-        run: Run::Change(delifeq),
+        run: Handler::Write(delifeq),
         summary: "Removes a key if it has this value.",
         about: About { arguments: &[KEY, argument("value", Kind::String)], ..DELETE },
     },
-    Row {
+    CommandSpec {
         name: "version",
         arity: 2,
-        run: Run::Look(version),
+        run: Handler::Read(version),
         summary: "Returns the log index that last changed a key, 0 for an absent one.",
         about: READ,
     },
-    Row {
+    CommandSpec {
         name: "cas",
         arity: -4,
-        run: Run::Change(cas),
+        run: Handler::Write(cas),
         summary: "Stores a value if the key has this version, or returns the one it has.",
         about: About {
             flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],

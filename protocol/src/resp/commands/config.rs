@@ -4,8 +4,10 @@
 
 use super::command::help;
 use super::flag::Flag;
-use super::row::{About, Answered, Argument, Kind, Row, Run, Scene, argument, many};
 use super::server::SERVER;
+use super::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+};
 use super::words::{integer, is};
 use crate::cluster_version::HARDENED;
 use crate::command::Call;
@@ -15,16 +17,18 @@ use crate::notices::Notices;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
+use crate::resp::effects::{
+    LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
+};
 use crate::resp::encode::Reply;
 use crate::resp::facts::{Facts, Fsync};
 use crate::resp::glob;
-use crate::resp::orders::{LogLevel, NOTIFY_KEYSPACE_EVENTS, Order, SCRIPT_STEPS_MAX, Setting};
 use crate::size;
 
-pub(super) const ROWS: &[Row] = &[Row {
+pub(super) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "config",
     arity: -2,
-    run: Run::Subcommand,
+    run: Handler::Subcommand,
     summary: "Commands about the configuration.",
     about: About {
         flags: &[],
@@ -47,11 +51,11 @@ const PAIRS: &[Argument] = &[many(argument(
     Kind::Block(&[argument("parameter", Kind::String), argument("value", Kind::String)]),
 ))];
 
-const SUBCOMMANDS: &[Row] = &[
-    Row {
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "config|get",
         arity: -3,
-        run: Run::Barrier(get),
+        run: Handler::Barrier(get),
         summary: "Returns the settings whose names match a pattern.",
         about: About {
             since: "2.0.0",
@@ -60,10 +64,10 @@ const SUBCOMMANDS: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "config|set",
         arity: -4,
-        run: Run::Barrier(set),
+        run: Handler::Barrier(set),
         summary: "Changes replicated settings, or those of this node until it restarts.",
         about: About {
             since: "2.0.0",
@@ -72,10 +76,10 @@ const SUBCOMMANDS: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "config|replicate",
         arity: -4,
-        run: Run::Alone(replicate),
+        run: Handler::Alone(replicate),
         summary: "Changes replicated settings; the log entry that CONFIG SET makes for them.",
         about: About {
             cluster_version: HARDENED,
@@ -84,17 +88,17 @@ const SUBCOMMANDS: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "config|resetstat",
         arity: 2,
-        run: Run::Barrier(reset_statistics),
+        run: Handler::Barrier(reset_statistics),
         summary: "Begins the counters of INFO stats again.",
         about: About { since: "2.0.0", ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "config|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About {
             flags: &[Flag::Loading, Flag::Stale],
@@ -106,7 +110,7 @@ const SUBCOMMANDS: &[Row] = &[
 ];
 
 /// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
-fn get<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let mut settings = settings(scene.facts);
     settings.retain(|(name, _)| {
         args.from(2).any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
@@ -122,7 +126,7 @@ fn get<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 }
 
 /// `CONFIG SET parameter value [parameter value ...]`.
-fn set<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn set<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
@@ -145,7 +149,7 @@ fn set<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
             }
         }
     }
-    scene.after = After::Obey(Order::Configure(changes));
+    scene.after = After::Obey(ServerEffect::Configure(changes));
     scene.reply.simple("OK");
     Ok(())
 }
@@ -242,8 +246,8 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
     }))
 }
 
-fn reset_statistics<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
-    scene.after = After::Obey(Order::ResetStatistics);
+fn reset_statistics<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.after = After::Obey(ServerEffect::ResetStatistics);
     scene.reply.simple("OK");
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Connection commands: `PING`, `ECHO`, `SELECT`, `HELLO`, `AUTH`, `QUIT` and `RESET`.
 
 use super::flag::Flag;
-use super::row::{
-    ABOUT, About, Answered, Kind, Row, Run, Scene, Secrets, State, argument, optional, token,
+use super::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, State, argument,
+    optional, token,
 };
 use super::words::{database, is};
 use crate::request::Password;
@@ -11,9 +12,9 @@ use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::connection_state::{ConnectionState, Name, check_name};
 use crate::resp::dispatch::After;
+use crate::resp::effects::ServerEffect;
 use crate::resp::encode::{Reply, Version};
 use crate::resp::facts::{Facts, NodeRole};
-use crate::resp::orders::Order;
 
 /// The Redis version that kvorum reports. Clients choose their commands by it.
 pub const REDIS_VERSION: &str = "7.4.0";
@@ -46,11 +47,11 @@ const ENDING: About = About {
     ..CONNECTION
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "ping",
         arity: -1,
-        run: Run::Session(ping_subscriber, Some(State::Answer(ping))),
+        run: Handler::Session(ping_subscriber, Some(State::Answer(ping))),
         summary: "Answers PONG, or the message.",
         about: About {
             flags: &[Flag::Fast, Flag::ForSubscribers],
@@ -58,10 +59,10 @@ pub(super) const ROWS: &[Row] = &[
             ..CONNECTION
         },
     },
-    Row {
+    CommandSpec {
         name: "echo",
         arity: 2,
-        run: Run::Answer(echo),
+        run: Handler::Answer(echo),
         summary: "Returns its argument.",
         about: About {
             flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
@@ -69,17 +70,17 @@ pub(super) const ROWS: &[Row] = &[
             ..CONNECTION
         },
     },
-    Row {
+    CommandSpec {
         name: "select",
         arity: 2,
-        run: Run::Session(select, Some(State::Answer(selected))),
+        run: Handler::Session(select, Some(State::Answer(selected))),
         summary: "Chooses a database, from 0 to 15.",
         about: About { arguments: &[argument("index", Kind::Integer)], ..CONNECTION },
     },
-    Row {
+    CommandSpec {
         name: "hello",
         arity: -1,
-        run: Run::Barrier(hello),
+        run: Handler::Barrier(hello),
         summary: "Chooses the protocol version and tells about the server.",
         about: About {
             since: "6.0.0",
@@ -102,10 +103,10 @@ pub(super) const ROWS: &[Row] = &[
             ..FOR_ALL
         },
     },
-    Row {
+    CommandSpec {
         name: "auth",
         arity: -2,
-        run: Run::Barrier(auth),
+        run: Handler::Barrier(auth),
         summary: "Logs a user in.",
         about: About {
             arguments: &[
@@ -116,17 +117,17 @@ pub(super) const ROWS: &[Row] = &[
             ..FOR_ALL
         },
     },
-    Row {
+    CommandSpec {
         name: "quit",
         arity: -1,
-        run: Run::Barrier(quit),
+        run: Handler::Barrier(quit),
         summary: "Closes the connection after all replies are sent.",
         about: ENDING,
     },
-    Row {
+    CommandSpec {
         name: "reset",
         arity: 1,
-        run: Run::Barrier(reset),
+        run: Handler::Barrier(reset),
         summary: "Returns the connection to its first state.",
         about: About { since: "6.2.0", ..ENDING },
     },
@@ -193,7 +194,7 @@ pub fn credentials<'a>(args: Arguments<'a>) -> Option<(&'a [u8], Password<'a>)> 
     Some((user, Password(password)))
 }
 
-fn auth<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn auth<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let users = &scene.facts.users;
     match users.login {
         None => return Err(CommandError::Syntax),
@@ -239,7 +240,7 @@ fn read_hello(args: Arguments<'_>, mut version: Version) -> Result<Hello<'_>, Co
 }
 
 /// Changes nothing unless all arguments are valid and authentication succeeds.
-fn hello<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn hello<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let Hello { version, name, .. } = read_hello(args, scene.session.version())?;
     if scene.facts.users.login == Some(false) {
         return Err(CommandError::WrongPassword);
@@ -280,16 +281,16 @@ pub(super) fn connection_name(name: &[u8]) -> Result<&str, CommandError<'_>> {
     check_name(name).map_err(|error| CommandError::Name { what: "Client names", error })
 }
 
-fn quit<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn quit<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.reply.simple("OK");
     scene.after = After::Close;
     Ok(())
 }
 
-fn reset<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn reset<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let session = &scene.session;
     if session.is_subscribed() || session.tracking().is_some() || session.is_monitor() {
-        scene.after = After::Obey(Order::TellNothing);
+        scene.after = After::Obey(ServerEffect::TellNothing);
     }
     scene.session.reset();
     scene.reply.version = scene.session.version();

@@ -3,17 +3,18 @@
 use super::client::{CLIENT, TYPES};
 use super::flag::Flag;
 use super::options::word;
-use super::row::{
-    About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional, token,
+use super::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    optional, token,
 };
 use super::words::{integer, is};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::connection_state::{ConnectionState, Hearing};
 use crate::resp::dispatch::After;
+use crate::resp::effects::ServerEffect;
 use crate::resp::encode::Reply;
 use crate::resp::facts::ClientFacts;
-use crate::resp::orders::Order;
 
 const ADMIN: About = About {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -24,10 +25,10 @@ const ADMIN: About = About {
 pub(super) const SWITCH: &[Argument] =
     &[argument("enabled", Kind::OneOf(&[word("on", "ON"), word("off", "OFF")]))];
 
-pub(super) const KILL: Row = Row {
+pub(super) const KILL: CommandSpec = CommandSpec {
     name: "client|kill",
     arity: -3,
-    run: Run::Barrier(kill),
+    run: Handler::Barrier(kill),
     summary: "Closes RESP connections.",
     about: About {
         since: "2.4.0",
@@ -53,10 +54,10 @@ pub(super) const KILL: Row = Row {
     },
 };
 
-pub(super) const PAUSE: Row = Row {
+pub(super) const PAUSE: CommandSpec = CommandSpec {
     name: "client|pause",
     arity: -3,
-    run: Run::Barrier(pause),
+    run: Handler::Barrier(pause),
     summary: "Lets the commands of RESP connections wait, all or those that write.",
     about: About {
         since: "3.0.0",
@@ -68,34 +69,34 @@ pub(super) const PAUSE: Row = Row {
     },
 };
 
-pub(super) const UNPAUSE: Row = Row {
+pub(super) const UNPAUSE: CommandSpec = CommandSpec {
     name: "client|unpause",
     arity: 2,
-    run: Run::Barrier(unpause),
+    run: Handler::Barrier(unpause),
     summary: "Undoes CLIENT PAUSE.",
     about: About { since: "6.2.0", ..ADMIN },
 };
 
-pub(super) const NO_EVICT: Row = Row {
+pub(super) const NO_EVICT: CommandSpec = CommandSpec {
     name: "client|no-evict",
     arity: 3,
-    run: Run::Answer(switch),
+    run: Handler::Answer(switch),
     summary: "Does nothing: only a client that does not read is closed for want of memory.",
     about: About { since: "7.0.0", arguments: SWITCH, ..ADMIN },
 };
 
-pub(super) const NO_TOUCH: Row = Row {
+pub(super) const NO_TOUCH: CommandSpec = CommandSpec {
     name: "client|no-touch",
     arity: 3,
-    run: Run::Answer(switch),
+    run: Handler::Answer(switch),
     summary: "Does nothing: every read counts for LRU and LFU eviction.",
     about: About { since: "7.2.0", arguments: SWITCH, ..CLIENT },
 };
 
-pub(super) const REPLY: Row = Row {
+pub(super) const REPLY: CommandSpec = CommandSpec {
     name: "client|reply",
     arity: 3,
-    run: Run::Session(reply, None),
+    run: Handler::Session(reply, None),
     summary: "Chooses whether the connection gets replies.",
     about: About {
         since: "3.2.0",
@@ -182,7 +183,7 @@ impl<'a> Victims<'a> {
 }
 
 /// `CLIENT KILL address`, or `CLIENT KILL [ID id] [TYPE type] [ADDR address] ... [SKIPME yes|no]`.
-fn kill<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn kill<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let victims = Victims::read(args)?;
     if let Some(user) = victims.user.filter(|user| !(scene.facts.users.has)(user)) {
         return Err(CommandError::NoUser(user));
@@ -201,12 +202,12 @@ fn kill<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
         3 => scene.reply.simple("OK"),
         _ => scene.reply.unsigned(ids.len() as u64),
     }
-    scene.after = After::Obey(Order::Kill(ids));
+    scene.after = After::Obey(ServerEffect::Kill(ids));
     Ok(())
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE|ALL]`.
-fn pause<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn pause<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let writes_only = match args.len() {
         3 => false,
         4 if is(args.get(3), "ALL") => false,
@@ -217,13 +218,13 @@ fn pause<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     let timeout = integer(args.get(2)).map_err(|_| CommandError::Timeout)?;
     let for_ms =
         u64::try_from(timeout).map_err(|_| CommandError::Words("ERR timeout is negative"))?;
-    scene.after = After::Obey(Order::Pause { for_ms, writes_only });
+    scene.after = After::Obey(ServerEffect::Pause { for_ms, writes_only });
     scene.reply.simple("OK");
     Ok(())
 }
 
-fn unpause<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
-    scene.after = After::Obey(Order::Unpause);
+fn unpause<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.after = After::Obey(ServerEffect::Unpause);
     scene.reply.simple("OK");
     Ok(())
 }

@@ -4,7 +4,9 @@ use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::{READ, copied};
 use super::options::word;
-use super::row::{About, Answered, Argument, KEY, Kind, Row, Run, argument, optional, token};
+use super::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+};
 use super::words::{database, integer, is, short_integer};
 use crate::cluster_version::HARDENED;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -35,11 +37,11 @@ const FLUSH: About = About {
 
 const PATTERN: Argument = argument("pattern", Kind::Pattern);
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "keys",
         arity: 2,
-        run: Run::Look(keys_like),
+        run: Handler::Read(keys_like),
         summary: "Returns all keys that match a pattern. SCAN does so in parts.",
         about: About {
             categories: &["@keyspace", "@read", "@slow", "@dangerous"],
@@ -48,10 +50,10 @@ pub(super) const ROWS: &[Row] = &[
             ..LOOK
         },
     },
-    Row {
+    CommandSpec {
         name: "scan",
         arity: -2,
-        run: Run::Look(scan),
+        run: Handler::Read(scan),
         summary: "Returns some keys and a cursor for the next ones.",
         about: About {
             since: "2.8.0",
@@ -65,17 +67,17 @@ pub(super) const ROWS: &[Row] = &[
             ..LOOK
         },
     },
-    Row {
+    CommandSpec {
         name: "randomkey",
         arity: 1,
-        run: Run::Look(randomkey),
+        run: Handler::Read(randomkey),
         summary: "Returns any key.",
         about: LOOK,
     },
-    Row {
+    CommandSpec {
         name: "dbsize",
         arity: 1,
-        run: Run::Look(dbsize),
+        run: Handler::Read(dbsize),
         summary: "Returns the number of keys.",
         about: About {
             flags: &[Flag::ReadOnly, Flag::Fast],
@@ -84,24 +86,24 @@ pub(super) const ROWS: &[Row] = &[
             ..LOOK
         },
     },
-    Row {
+    CommandSpec {
         name: "flushdb",
         arity: -1,
-        run: Run::Change(flushdb),
+        run: Handler::Write(flushdb),
         summary: "Removes all keys of the database.",
         about: FLUSH,
     },
-    Row {
+    CommandSpec {
         name: "flushall",
         arity: -1,
-        run: Run::Change(flushall),
+        run: Handler::Write(flushall),
         summary: "Removes all keys of all databases.",
         about: FLUSH,
     },
-    Row {
+    CommandSpec {
         name: "move",
         arity: 3,
-        run: Run::Change(move_key),
+        run: Handler::Write(move_key),
         summary: "Moves a key to another database, where it must not exist.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
@@ -111,10 +113,10 @@ pub(super) const ROWS: &[Row] = &[
             ..LOOK
         },
     },
-    Row {
+    CommandSpec {
         name: "swapdb",
         arity: 3,
-        run: Run::Change(swapdb),
+        run: Handler::Write(swapdb),
         summary: "Exchanges the keys of two databases.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],

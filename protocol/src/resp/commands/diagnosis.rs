@@ -3,16 +3,17 @@
 use super::command::help;
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::row::{
-    ABOUT, About, Answered, KEY, Kind, Row, Run, Scene, argument, many, optional, token,
+use super::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, many,
+    optional, token,
 };
 use super::words::{integer, is};
 use crate::keyspace::Keyspace;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
+use crate::resp::effects::ServerEffect;
 use crate::resp::encode::Reply;
-use crate::resp::orders::Order;
 
 const FAMILY: About = About { categories: &["@slow"], group: "server", ..ABOUT };
 
@@ -24,42 +25,42 @@ const ADMIN: About = About {
 
 const HELP: About = About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "slowlog",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about commands that took the node long.",
         about: About { since: "2.2.12", subcommands: SLOWLOG, ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "latency",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about what has delayed the node; it keeps nothing of that.",
         about: About { since: "2.8.13", subcommands: LATENCY, ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "memory",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about memory.",
         about: About { since: "4.0.0", subcommands: MEMORY, ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "debug",
         arity: -2,
-        run: Run::Answer(debug),
+        run: Handler::Answer(debug),
         summary: "Always an error.",
         about: ADMIN,
     },
 ];
 
-const SLOWLOG: &[Row] = &[
-    Row {
+const SLOWLOG: &[CommandSpec] = &[
+    CommandSpec {
         name: "slowlog|get",
         arity: -2,
-        run: Run::Barrier(slowlog_get),
+        run: Handler::Barrier(slowlog_get),
         summary: "Returns the newest slow commands, 10 unless told otherwise, -1 for all.",
         about: About {
             since: "2.2.12",
@@ -67,48 +68,48 @@ const SLOWLOG: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "slowlog|len",
         arity: 2,
-        run: Run::Barrier(slowlog_len),
+        run: Handler::Barrier(slowlog_len),
         summary: "Returns how many slow commands are kept.",
         about: About { since: "2.2.12", ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "slowlog|reset",
         arity: 2,
-        run: Run::Barrier(slowlog_reset),
+        run: Handler::Barrier(slowlog_reset),
         summary: "Forgets the slow commands.",
         about: About { since: "2.2.12", ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "slowlog|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { since: "6.2.0", ..HELP },
     },
 ];
 
-const LATENCY: &[Row] = &[
-    Row {
+const LATENCY: &[CommandSpec] = &[
+    CommandSpec {
         name: "latency|latest",
         arity: 2,
-        run: Run::Answer(nothing),
+        run: Handler::Answer(nothing),
         summary: "Returns the last delay of each kind: none.",
         about: About { since: "2.8.13", ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "latency|history",
         arity: 3,
-        run: Run::Answer(nothing),
+        run: Handler::Answer(nothing),
         summary: "Returns the delays of a kind: none.",
         about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "latency|reset",
         arity: -2,
-        run: Run::Answer(zero),
+        run: Handler::Answer(zero),
         summary: "Forgets delays, and returns of how many kinds: 0.",
         about: About {
             since: "2.8.13",
@@ -116,17 +117,17 @@ const LATENCY: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "latency|graph",
         arity: 3,
-        run: Run::Answer(graph),
+        run: Handler::Answer(graph),
         summary: "Always an error: there is nothing to draw.",
         about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "latency|histogram",
         arity: -2,
-        run: Run::Answer(histogram),
+        run: Handler::Answer(histogram),
         summary: "Returns how long commands took: nothing.",
         about: About {
             since: "7.0.0",
@@ -134,27 +135,27 @@ const LATENCY: &[Row] = &[
             ..ADMIN
         },
     },
-    Row {
+    CommandSpec {
         name: "latency|doctor",
         arity: 2,
-        run: Run::Answer(latency_doctor),
+        run: Handler::Answer(latency_doctor),
         summary: "Says where to look for delays.",
         about: About { since: "2.8.13", ..ADMIN },
     },
-    Row {
+    CommandSpec {
         name: "latency|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { since: "2.8.13", ..HELP },
     },
 ];
 
-const MEMORY: &[Row] = &[
-    Row {
+const MEMORY: &[CommandSpec] = &[
+    CommandSpec {
         name: "memory|usage",
         arity: -3,
-        run: Run::Look(usage),
+        run: Handler::Read(usage),
         summary: "Returns how many bytes of memory a key takes, about.",
         about: About {
             flags: &[Flag::ReadOnly],
@@ -165,38 +166,38 @@ const MEMORY: &[Row] = &[
             ..FAMILY
         },
     },
-    Row {
+    CommandSpec {
         name: "memory|stats",
         arity: 2,
-        run: Run::Barrier(memory_stats),
+        run: Handler::Barrier(memory_stats),
         summary: "Returns what the node's memory is used for.",
         about: About { since: "4.0.0", ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "memory|doctor",
         arity: 2,
-        run: Run::Barrier(memory_doctor),
+        run: Handler::Barrier(memory_doctor),
         summary: "Says whether the node is short of memory.",
         about: About { since: "4.0.0", ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "memory|purge",
         arity: 2,
-        run: Run::Answer(done),
+        run: Handler::Answer(done),
         summary: "Does nothing: free memory is given back within 30 seconds.",
         about: About { since: "4.0.0", ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "memory|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { since: "4.0.0", ..HELP },
     },
 ];
 
 /// `SLOWLOG GET [count]`.
-fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let entries = scene.facts.slow_log.entries();
     let count = match args.len() {
         2 => 10,
@@ -225,13 +226,13 @@ fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-fn slowlog_len<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn slowlog_len<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.reply.unsigned(scene.facts.slow_log.entries().len() as u64);
     Ok(())
 }
 
-fn slowlog_reset<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
-    scene.after = After::Obey(Order::ForgetSlow);
+fn slowlog_reset<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.after = After::Obey(ServerEffect::ForgetSlow);
     scene.reply.simple("OK");
     Ok(())
 }
@@ -298,7 +299,7 @@ fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
 }
 
 /// Reports the subset of Redis's fields that applies to kvorum.
-fn memory_stats<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn memory_stats<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let stats = &scene.facts.stats;
     let a_key = stats.used_memory.checked_div(stats.keys).unwrap_or(0);
     let figures = [
@@ -315,7 +316,7 @@ fn memory_stats<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-fn memory_doctor<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn memory_doctor<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let (used, most) = (scene.facts.stats.used_memory, scene.facts.server.memory_max);
     scene.reply.verbatim(&match most {
         None => format!("{used} bytes are used; there is no limit (--memory-max).\n"),

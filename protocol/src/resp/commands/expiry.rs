@@ -3,8 +3,8 @@
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::delete_one;
-use super::row::{
-    ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, optional, token,
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
 use super::words::{Unit, integer, is};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
@@ -40,18 +40,18 @@ const CONDITION: Argument = optional(argument(
     ]),
 ));
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "expire",
         arity: -3,
-        run: Run::Change(expire),
+        run: Handler::Write(expire),
         summary: "Lets a key end after some seconds.",
         about: About { arguments: &[KEY, argument("seconds", Kind::Integer), CONDITION], ..WRITE },
     },
-    Row {
+    CommandSpec {
         name: "pexpire",
         arity: -3,
-        run: Run::Change(pexpire),
+        run: Handler::Write(pexpire),
         summary: "Lets a key end after some milliseconds.",
         about: About {
             since: "2.6.0",
@@ -59,10 +59,10 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "expireat",
         arity: -3,
-        run: Run::Change(expireat),
+        run: Handler::Write(expireat),
         summary: "Lets a key end at a time, in seconds since 1970.",
         about: About {
             since: "1.2.0",
@@ -70,10 +70,10 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "pexpireat",
         arity: -3,
-        run: Run::Change(pexpireat),
+        run: Handler::Write(pexpireat),
         summary: "Lets a key end at a time, in milliseconds since 1970.",
         about: About {
             since: "2.6.0",
@@ -81,38 +81,38 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "persist",
         arity: 2,
-        run: Run::Change(persist),
+        run: Handler::Write(persist),
         summary: "Takes the deadline from a key.",
         about: About { since: "2.2.0", ..WRITE },
     },
-    Row {
+    CommandSpec {
         name: "ttl",
         arity: 2,
-        run: Run::Look(ttl),
+        run: Handler::Read(ttl),
         summary: "Returns how many seconds a key has left: -1 without a deadline, -2 when absent.",
         about: READ,
     },
-    Row {
+    CommandSpec {
         name: "pttl",
         arity: 2,
-        run: Run::Look(pttl),
+        run: Handler::Read(pttl),
         summary: "Returns how many milliseconds a key has left.",
         about: About { since: "2.6.0", ..READ },
     },
-    Row {
+    CommandSpec {
         name: "expiretime",
         arity: 2,
-        run: Run::Look(expiretime),
+        run: Handler::Read(expiretime),
         summary: "Returns when a key ends, in seconds since 1970.",
         about: About { since: "7.0.0", ..READ },
     },
-    Row {
+    CommandSpec {
         name: "pexpiretime",
         arity: 2,
-        run: Run::Look(pexpiretime),
+        run: Handler::Read(pexpiretime),
         summary: "Returns when a key ends, in milliseconds since 1970.",
         about: About { since: "7.0.0", ..READ },
     },

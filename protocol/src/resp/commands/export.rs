@@ -1,7 +1,7 @@
 //! `EXPORT` and `BACKUP`, which make a point-in-time copy of all data.
 
 use super::flag::Flag;
-use super::row::{ABOUT, About, Kind, Row, Run, argument, optional, token};
+use super::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, optional, token};
 use super::words::is;
 use crate::cluster_version::HARDENED;
 use crate::command::Call;
@@ -21,11 +21,11 @@ const FAMILY: About = About {
     ..ABOUT
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "export",
         arity: -2,
-        run: Run::Request(export),
+        run: Handler::Request(export),
         summary: "Starts an export of all keys as JSON lines, or returns its next part.",
         about: About {
             flags: &[Flag::ReadOnly, Flag::NoScript, Flag::NoMulti, Flag::AllKeys],
@@ -44,10 +44,10 @@ pub(super) const ROWS: &[Row] = &[
             ..FAMILY
         },
     },
-    Row {
+    CommandSpec {
         name: "backup",
         arity: 1,
-        run: Run::Request(backup),
+        run: Handler::Request(backup),
         summary: "Takes a snapshot and returns its index; its permission also allows the download.",
         about: About {
             flags: &[

@@ -13,8 +13,10 @@
 use super::command::help;
 use super::flag::Flag;
 use super::options::word;
-use super::row::{ABOUT, About, Answered, Argument, Kind, Row, Run, argument, optional, token};
 use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_place, kill};
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, token,
+};
 use super::words::{integer, is};
 use crate::keyspace::{FUNCTIONS, Function, Keyspace, KeyspaceMut, Library, Script, within};
 use crate::resp::acl::User;
@@ -41,35 +43,35 @@ const GROW: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript]
 const CALL: &[Argument] =
     &[argument("function", Kind::String), scripts::CALL[1], scripts::CALL[2], scripts::CALL[3]];
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "fcall",
         arity: -3,
-        run: Run::Change(fcall),
+        run: Handler::Write(fcall),
         summary: "Runs a function.",
         about: About { arguments: CALL, since: "7.0.0", ..EVAL },
     },
-    Row {
+    CommandSpec {
         name: "fcall_ro",
         arity: -3,
-        run: Run::Look(fcall_ro),
+        run: Handler::Read(fcall_ro),
         summary: "Runs a function that only reads.",
         about: About { arguments: CALL, ..EVAL_RO },
     },
-    Row {
+    CommandSpec {
         name: "function",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about functions.",
         about: About { categories: &["@slow"], subcommands: FUNCTION, ..FAMILY },
     },
 ];
 
-const FUNCTION: &[Row] = &[
-    Row {
+const FUNCTION: &[CommandSpec] = &[
+    CommandSpec {
         name: "function|load",
         arity: -3,
-        run: Run::Change(load),
+        run: Handler::Write(load),
         summary: "Keeps a library of functions, and returns its name.",
         about: About {
             arguments: &[
@@ -79,17 +81,17 @@ const FUNCTION: &[Row] = &[
             ..GROW
         },
     },
-    Row {
+    CommandSpec {
         name: "function|delete",
         arity: 3,
-        run: Run::Change(delete),
+        run: Handler::Write(delete),
         summary: "Removes a library with its functions.",
         about: About { arguments: &[argument("library-name", Kind::String)], ..WRITE },
     },
-    Row {
+    CommandSpec {
         name: "function|flush",
         arity: -2,
-        run: Run::Change(flush),
+        run: Handler::Write(flush),
         summary: "Removes all libraries.",
         about: About {
             arguments: &[optional(argument(
@@ -99,10 +101,10 @@ const FUNCTION: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "function|list",
         arity: -2,
-        run: Run::Look(list),
+        run: Handler::Read(list),
         summary: "Tells about the libraries.",
         about: About {
             arguments: &[
@@ -112,24 +114,24 @@ const FUNCTION: &[Row] = &[
             ..READ
         },
     },
-    Row {
+    CommandSpec {
         name: "function|stats",
         arity: 2,
-        run: Run::Look(stats),
+        run: Handler::Read(stats),
         summary: "Returns how many libraries and functions there are.",
         about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
     },
-    Row {
+    CommandSpec {
         name: "function|dump",
         arity: 2,
-        run: Run::Look(dump),
+        run: Handler::Read(dump),
         summary: "Returns all libraries as FUNCTION RESTORE takes them.",
         about: READ,
     },
-    Row {
+    CommandSpec {
         name: "function|restore",
         arity: -3,
-        run: Run::Change(restore),
+        run: Handler::Write(restore),
         summary: "Brings back the libraries of a dump.",
         about: About {
             arguments: &[
@@ -146,17 +148,17 @@ const FUNCTION: &[Row] = &[
             ..GROW
         },
     },
-    Row {
+    CommandSpec {
         name: "function|kill",
         arity: 2,
-        run: Run::Answer(kill),
+        run: Handler::Answer(kill),
         summary: "Always an error: a function cannot be killed, and ends at the step limit.",
         about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
     },
-    Row {
+    CommandSpec {
         name: "function|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
     },

@@ -3,8 +3,9 @@
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::requests::{key, keys, logged_keys, read, write};
-use super::row::{
-    ABOUT, About, Answered, KEY, Kind, Quick, Row, Run, State, argument, many, optional, token,
+use super::spec::{
+    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, Quick, State, argument, many,
+    optional, token,
 };
 use super::words::{database, is};
 use crate::command::Op;
@@ -36,18 +37,18 @@ const DELETE: About = About {
     ..ABOUT
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "del",
         arity: -2,
-        run: Run::Quick(QUICK_DELETE, State::Change(delete)),
+        run: Handler::FastPath(QUICK_DELETE, State::Change(delete)),
         summary: "Removes keys, all at one point of the log.",
         about: DELETE,
     },
-    Row {
+    CommandSpec {
         name: "unlink",
         arity: -2,
-        run: Run::Quick(QUICK_DELETE, State::Change(delete)),
+        run: Handler::FastPath(QUICK_DELETE, State::Change(delete)),
         summary: "The same as DEL.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
@@ -56,10 +57,13 @@ pub(super) const ROWS: &[Row] = &[
             ..DELETE
         },
     },
-    Row {
+    CommandSpec {
         name: "exists",
         arity: -2,
-        run: Run::Quick(Quick { fits: is_read, request: exists_request }, State::Look(exists)),
+        run: Handler::FastPath(
+            Quick { fits: is_read, request: exists_request },
+            State::Look(exists),
+        ),
         summary: "Counts how many of the keys exist.",
         about: About {
             keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
@@ -68,17 +72,17 @@ pub(super) const ROWS: &[Row] = &[
             ..READ
         },
     },
-    Row {
+    CommandSpec {
         name: "type",
         arity: 2,
-        run: Run::Quick(Quick { fits: is_read, request: kind_request }, State::Look(kind)),
+        run: Handler::FastPath(Quick { fits: is_read, request: kind_request }, State::Look(kind)),
         summary: "Returns 'string', or 'none' for an absent key.",
         about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], arguments: &[KEY], ..READ },
     },
-    Row {
+    CommandSpec {
         name: "touch",
         arity: -2,
-        run: Run::Look(exists),
+        run: Handler::Read(exists),
         summary: "Counts how many of the keys exist.",
         about: About {
             keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
@@ -88,10 +92,10 @@ pub(super) const ROWS: &[Row] = &[
             ..READ
         },
     },
-    Row {
+    CommandSpec {
         name: "copy",
         arity: -3,
-        run: Run::Change(copy),
+        run: Handler::Write(copy),
         summary: "Copies a value and its deadline to another key.",
         about: About {
             flags: &[Flag::Write, Flag::DenyOom],
@@ -107,17 +111,17 @@ pub(super) const ROWS: &[Row] = &[
             ..DELETE
         },
     },
-    Row {
+    CommandSpec {
         name: "rename",
         arity: 3,
-        run: Run::Change(rename),
+        run: Handler::Write(rename),
         summary: "Gives a key another name; what had that name goes.",
         about: RENAME,
     },
-    Row {
+    CommandSpec {
         name: "renamenx",
         arity: 3,
-        run: Run::Change(renamenx),
+        run: Handler::Write(renamenx),
         summary: "Gives a key another name that no key has.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],

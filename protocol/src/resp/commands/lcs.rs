@@ -3,7 +3,7 @@
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
-use super::row::{About, Answered, KEY, Kind, Row, Run, argument, optional, token};
+use super::spec::{About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token};
 use super::strings::READ;
 use super::words::{integer, is};
 use crate::keyspace::Keyspace;
@@ -12,10 +12,10 @@ use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
 
-pub(super) const ROWS: &[Row] = &[Row {
+pub(super) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "lcs",
     arity: -3,
-    run: Run::Look(lcs),
+    run: Handler::Read(lcs),
     summary: "Finds the longest common subsequence of two values.",
     about: About {
         flags: &[Flag::ReadOnly],

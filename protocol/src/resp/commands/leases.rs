@@ -5,7 +5,9 @@ pub(in crate::resp) mod owners;
 use super::command::help;
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many};
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many,
+};
 use super::strings::store;
 use super::words::integer;
 use crate::keyspace::{Keyspace, KeyspaceMut, LEASES, Leases};
@@ -35,18 +37,18 @@ const ID: Argument = argument("id", Kind::Integer);
 const TTL: Argument = argument("ttl-ms", Kind::Integer);
 const VALUE: Argument = argument("value", Kind::String);
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "lease",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about leases, with which keys end together.",
         about: About { categories: &["@slow"], subcommands: LEASE, ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "lock",
         arity: 4,
-        run: Run::Change(lock),
+        run: Handler::Write(lock),
         summary: "Takes a lock, or waits for its turn. Returns a lease and a token; 0: it waits.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Insert)],
@@ -56,18 +58,18 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
-const LEASE: &[Row] = &[
-    Row {
+const LEASE: &[CommandSpec] = &[
+    CommandSpec {
         name: "lease|grant",
         arity: 3,
-        run: Run::Change(grant),
+        run: Handler::Write(grant),
         summary: "Grants a lease, which ends when it is not renewed in time, and returns its id.",
         about: About { arguments: &[TTL], ..GROW },
     },
-    Row {
+    CommandSpec {
         name: "lease|keepalive",
         arity: -3,
-        run: Run::Change(keepalive),
+        run: Handler::Write(keepalive),
         summary: "Renews leases, and returns the time to live of each: 0 when it has ended.",
         about: About {
             complexity: "O(N) where N is the number of leases",
@@ -75,10 +77,10 @@ const LEASE: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "lease|revoke",
         arity: 3,
-        run: Run::Change(revoke),
+        run: Handler::Write(revoke),
         summary: "Ends a lease: removes its keys, releases its lock, or stops waiting for one.",
         about: About {
             complexity: "O(N) where N is the number of its keys",
@@ -86,10 +88,10 @@ const LEASE: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "lease|set",
         arity: -5,
-        run: Run::Change(set),
+        run: Handler::Write(set),
         summary: "Stores values that end with a lease; none if it has ended.",
         about: About {
             keys: &[KeySpec::range(3, -1, 2, KeyUse::Overwrite)],
@@ -98,10 +100,10 @@ const LEASE: &[Row] = &[
             ..GROW
         },
     },
-    Row {
+    CommandSpec {
         name: "lease|attach",
         arity: -4,
-        run: Run::Change(attach),
+        run: Handler::Write(attach),
         summary: "Lets keys end with a lease, until they are changed. Returns how many exist.",
         about: About {
             keys: &[KeySpec::range(3, -1, 1, KeyUse::Update)],
@@ -110,17 +112,17 @@ const LEASE: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "lease|info",
         arity: 3,
-        run: Run::Look(info),
+        run: Handler::Read(info),
         summary: "Returns what is known of a lease; null when it has ended.",
         about: About { arguments: &[ID], ..FAMILY },
     },
-    Row {
+    CommandSpec {
         name: "lease|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
     },

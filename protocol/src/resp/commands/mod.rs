@@ -1,10 +1,10 @@
-//! The command table. A command is one `Row` and one function, side by side in the file of its
-//! family. Name lookup, subcommands, arity checks, `COMMAND`, `COMMAND DOCS` and `HELP` are all
+//! The command table. A command is one `CommandSpec` and one function, side by side in the file of
+//! its family. Name lookup, subcommands, arity checks, `COMMAND`, `COMMAND DOCS` and `HELP` are all
 //! derived from the table.
 //!
-//! To add a command, add its `Row` and its function. To add a family, add its file and list it in
-//! `FAMILIES`. An unreleased command must name the next cluster version in
-//! `About::cluster_version`. `row` defines the table's types, and `requests` builds requests from
+//! To add a command, add its `CommandSpec` and its function. To add a family, add its file and list
+//! it in `FAMILIES`. An unreleased command must name the next cluster version in
+//! `About::cluster_version`. `spec` defines the table's types, and `requests` builds requests from
 //! arguments.
 
 mod absent;
@@ -27,17 +27,17 @@ pub(super) mod key_spec;
 mod keys;
 mod lcs;
 pub(super) mod leases;
-mod lists;
 mod numbers;
 mod object;
 mod observation;
 mod options;
 mod publish;
+mod range;
 mod replication;
 mod requests;
-pub(super) mod row;
 mod scripts;
 mod server;
+pub(super) mod spec;
 mod strings;
 mod tracking;
 mod transactions;
@@ -51,9 +51,9 @@ pub use connection::REDIS_VERSION;
 pub use connection::credentials;
 pub use export::{ExportCommand, ExportOptions};
 pub use keys::delete_one;
-pub use lists::lists_keys;
 pub(super) use publish::check_channel;
 pub use publish::is_subscription;
+pub use range::lists_keys;
 pub(super) use replication::host_and_port;
 
 use super::args::{Args, Arguments};
@@ -61,9 +61,9 @@ use super::command_error::CommandError;
 use super::observed::CommandNumber;
 use crate::cluster_version::{COMMANDS, NEWEST};
 use crate::command::Call;
-use row::{Row, Run};
+use spec::{CommandSpec, Handler};
 
-const FAMILIES: [&[Row]; 26] = [
+const FAMILIES: [&[CommandSpec]; 26] = [
     strings::ROWS,
     numbers::ROWS,
     conditions::ROWS,
@@ -72,7 +72,7 @@ const FAMILIES: [&[Row]; 26] = [
     bitfield::ROWS,
     keys::ROWS,
     databases::ROWS,
-    lists::ROWS,
+    range::ROWS,
     object::ROWS,
     expiry::ROWS,
     connection::ROWS,
@@ -122,9 +122,9 @@ const HEAD_BYTES: usize = size_of::<u64>();
 const PLACES: usize = (2 * COUNT).next_power_of_two();
 
 /// A hash table with linear probing, built at compile time. Each slot holds the [`head`] of a
-/// command's name, its number and its `Row`.
-static INDEX: [Option<(u64, u16, &Row)>; PLACES] = INDEX_VALUE;
-const INDEX_VALUE: [Option<(u64, u16, &Row)>; PLACES] = {
+/// command's name, its number and its `CommandSpec`.
+static INDEX: [Option<(u64, u16, &CommandSpec)>; PLACES] = INDEX_VALUE;
+const INDEX_VALUE: [Option<(u64, u16, &CommandSpec)>; PLACES] = {
     let mut index = [None; PLACES];
     let (mut number, mut family) = (1, 0);
     while family < FAMILIES.len() {
@@ -166,25 +166,28 @@ const fn place(head: u64) -> usize {
 }
 
 /// All commands, without their subcommands.
-fn rows() -> impl Iterator<Item = &'static Row> {
+fn rows() -> impl Iterator<Item = &'static CommandSpec> {
     FAMILIES.into_iter().flatten()
 }
 
 /// Returns the commands and subcommands that exist under a cluster version.
-fn all_in(cluster_version: u16) -> impl Iterator<Item = &'static Row> {
+fn all_in(cluster_version: u16) -> impl Iterator<Item = &'static CommandSpec> {
     by_number().filter(move |row| row.exists_in(cluster_version))
 }
 
 /// Returns the lowercase name and summary of each command that reads or writes the keyspace,
 /// directly or through a subcommand. For clients of the other protocols.
 pub fn data_commands() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let is_data = |row: &Row| matches!(row.run, Run::Look(_) | Run::Change(_) | Run::Quick(..));
-    let has_data = move |row: &&Row| is_data(row) || row.about.subcommands.iter().any(is_data);
+    let is_data = |row: &CommandSpec| {
+        matches!(row.run, Handler::Read(_) | Handler::Write(_) | Handler::FastPath(..))
+    };
+    let has_data =
+        move |row: &&CommandSpec| is_data(row) || row.about.subcommands.iter().any(is_data);
     rows().filter(has_data).map(|row| (row.name, row.summary))
 }
 
 /// All commands and their subcommands, in the order of their numbers.
-pub(super) fn by_number() -> impl Iterator<Item = &'static Row> {
+pub(super) fn by_number() -> impl Iterator<Item = &'static CommandSpec> {
     rows().flat_map(|row| std::iter::once(row).chain(row.about.subcommands))
 }
 
@@ -238,13 +241,13 @@ pub(crate) fn cluster_version_of(call: Call<'_>) -> u16 {
 
 /// The command of this name.
 #[inline]
-fn command(name: &[u8]) -> Option<&'static Row> {
+fn command(name: &[u8]) -> Option<&'static CommandSpec> {
     numbered(name).map(|(_, row)| row)
 }
 
 /// The command of this name, and its number.
 #[inline]
-fn numbered(name: &[u8]) -> Option<(u16, &'static Row)> {
+fn numbered(name: &[u8]) -> Option<(u16, &'static CommandSpec)> {
     let head = head(name);
     let mut place = place(head);
     loop {
@@ -260,13 +263,13 @@ fn numbered(name: &[u8]) -> Option<(u16, &'static Row)> {
 }
 
 /// Returns the position of the subcommand with this name.
-fn subcommand(row: &Row, name: &[u8]) -> Option<usize> {
-    let is_named = |sub: &Row| sub.last_word().as_bytes().eq_ignore_ascii_case(name);
+fn subcommand(row: &CommandSpec, name: &[u8]) -> Option<usize> {
+    let is_named = |sub: &CommandSpec| sub.last_word().as_bytes().eq_ignore_ascii_case(name);
     row.about.subcommands.iter().position(is_named)
 }
 
 /// Returns the command with this full name, `get` or `client|id`, under a cluster version.
-pub(super) fn find(full_name: &[u8], cluster_version: u16) -> Option<&'static Row> {
+pub(super) fn find(full_name: &[u8], cluster_version: u16) -> Option<&'static CommandSpec> {
     let row = match full_name.iter().position(|byte| *byte == b'|') {
         Some(at) => {
             let row = command(&full_name[..at])?;
@@ -280,7 +283,7 @@ pub(super) fn find(full_name: &[u8], cluster_version: u16) -> Option<&'static Ro
 /// Finds the command that `args` name (there is at least one) and compares their number with its
 /// arity.
 #[inline(always)]
-pub(super) fn resolve(args: Arguments<'_>) -> Result<&'static Row, CommandError<'_>> {
+pub(super) fn resolve(args: Arguments<'_>) -> Result<&'static CommandSpec, CommandError<'_>> {
     resolve_in(args, NEWEST)
 }
 
@@ -290,7 +293,7 @@ pub(super) fn resolve(args: Arguments<'_>) -> Result<&'static Row, CommandError<
 pub(super) fn resolve_in(
     args: Arguments<'_>,
     cluster_version: u16,
-) -> Result<&'static Row, CommandError<'_>> {
+) -> Result<&'static CommandSpec, CommandError<'_>> {
     resolve_numbered(args, cluster_version).map(|(_, row)| row)
 }
 
@@ -299,7 +302,7 @@ pub(super) fn resolve_in(
 pub(super) fn resolve_numbered(
     args: Arguments<'_>,
     cluster_version: u16,
-) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
+) -> Result<(CommandNumber, &'static CommandSpec), CommandError<'_>> {
     let (number, row) = named(args, cluster_version)?;
     if row.takes(args.len()) { Ok((number, row)) } else { Err(CommandError::WrongArity(row.name)) }
 }
@@ -309,7 +312,7 @@ pub(super) fn resolve_numbered(
 pub(super) fn named(
     args: Arguments<'_>,
     cluster_version: u16,
-) -> Result<(CommandNumber, &'static Row), CommandError<'_>> {
+) -> Result<(CommandNumber, &'static CommandSpec), CommandError<'_>> {
     let found = numbered(args.get(0)).filter(|(_, row)| row.exists_in(cluster_version));
     let (mut number, mut row) = found.ok_or(CommandError::UnknownCommand(args))?;
     if !row.about.subcommands.is_empty() && args.len() > 1 {

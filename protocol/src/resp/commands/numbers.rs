@@ -1,6 +1,6 @@
 //! Counter commands: `INCR`, `DECR` and their variants.
 
-use super::row::{About, Answered, KEY, Kind, Row, Run, argument};
+use super::spec::{About, Answered, CommandSpec, Handler, KEY, Kind, argument};
 use super::strings::COUNTER;
 use super::words::integer;
 use crate::keyspace::KeyspaceMut;
@@ -10,39 +10,39 @@ use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
 use crate::resp::extended::Extended;
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "incr",
         arity: 2,
-        run: Run::Change(incr),
+        run: Handler::Write(incr),
         summary: "Adds one to a number; an absent key counts as 0.",
         about: COUNTER,
     },
-    Row {
+    CommandSpec {
         name: "decr",
         arity: 2,
-        run: Run::Change(decr),
+        run: Handler::Write(decr),
         summary: "Takes one from a number; an absent key counts as 0.",
         about: COUNTER,
     },
-    Row {
+    CommandSpec {
         name: "incrby",
         arity: 3,
-        run: Run::Change(incrby),
+        run: Handler::Write(incrby),
         summary: "Adds to a number; an absent key counts as 0.",
         about: About { arguments: &[KEY, argument("increment", Kind::Integer)], ..COUNTER },
     },
-    Row {
+    CommandSpec {
         name: "decrby",
         arity: 3,
-        run: Run::Change(decrby),
+        run: Handler::Write(decrby),
         summary: "Subtracts from a number; an absent key counts as 0.",
         about: About { arguments: &[KEY, argument("decrement", Kind::Integer)], ..COUNTER },
     },
-    Row {
+    CommandSpec {
         name: "incrbyfloat",
         arity: 3,
-        run: Run::Change(incrbyfloat),
+        run: Handler::Write(incrbyfloat),
         summary: "Adds to a number that may have a fraction; an absent key counts as 0.",
         about: About {
             since: "2.6.0",

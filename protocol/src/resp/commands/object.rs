@@ -4,17 +4,17 @@ use super::command::help;
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::keys::READ;
-use super::row::{About, Answered, KEY, Row, Run};
+use super::spec::{About, Answered, CommandSpec, Handler, KEY};
 use super::words::integer;
 use crate::keyspace::Keyspace;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::encode::Reply;
 
-pub(super) const ROWS: &[Row] = &[Row {
+pub(super) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "object",
     arity: -2,
-    run: Run::Subcommand,
+    run: Handler::Subcommand,
     summary: "Commands about how values are kept.",
     about: About {
         flags: &[],
@@ -36,39 +36,39 @@ const ABOUT_KEY: About = About {
     ..READ
 };
 
-const SUBCOMMANDS: &[Row] = &[
-    Row {
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "object|encoding",
         arity: 3,
-        run: Run::Look(encoding),
+        run: Handler::Read(encoding),
         summary: "Returns the encoding that Redis would choose for a value.",
         about: ABOUT_KEY,
     },
-    Row {
+    CommandSpec {
         name: "object|freq",
         arity: 3,
-        run: Run::Look(freq),
+        run: Handler::Read(freq),
         summary: "Always an error for a key that exists: access counts are not reported.",
         about: About { since: "4.0.0", ..ABOUT_KEY },
     },
-    Row {
+    CommandSpec {
         name: "object|idletime",
         arity: 3,
-        run: Run::Look(idletime),
+        run: Handler::Read(idletime),
         summary: "Always an error for a key that exists: times of use are not kept.",
         about: ABOUT_KEY,
     },
-    Row {
+    CommandSpec {
         name: "object|refcount",
         arity: 3,
-        run: Run::Look(refcount),
+        run: Handler::Read(refcount),
         summary: "Returns 1: values are not shared.",
         about: ABOUT_KEY,
     },
-    Row {
+    CommandSpec {
         name: "object|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About {
             flags: &[Flag::Loading, Flag::Stale],

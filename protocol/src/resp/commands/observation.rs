@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use super::flag::Flag;
-use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument, optional};
+use super::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, optional,
+};
 use super::words::integer;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
-use crate::resp::orders::Order;
+use crate::resp::effects::ServerEffect;
 
 const FAMILY: About = About {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -17,26 +19,26 @@ const FAMILY: About = About {
     ..ABOUT
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "monitor",
         arity: 1,
-        run: Run::Barrier(monitor),
+        run: Handler::Barrier(monitor),
         summary: "Shows every command that clients send to this node, until RESET.",
         about: FAMILY,
     },
-    Row {
+    CommandSpec {
         name: "hotkeys",
         arity: -1,
-        run: Run::Barrier(hot_keys),
+        run: Handler::Barrier(hot_keys),
         summary: "Returns the keys that clients of this node use most, by samples.",
         about: About { arguments: &[optional(argument("count", Kind::Integer))], ..FAMILY },
     },
 ];
 
-fn monitor<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn monitor<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.session.begin_to_monitor();
-    scene.after = After::Obey(Order::Monitor);
+    scene.after = After::Obey(ServerEffect::Monitor);
     scene.reply.simple("OK");
     Ok(())
 }
@@ -45,7 +47,7 @@ fn monitor<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 const HOT_KEYS_DEFAULT: usize = 10;
 
 /// `HOTKEYS [count]`: replies with each key, its database and its estimated requests per second.
-fn hot_keys<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn hot_keys<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let count = match args.len() {
         1 => HOT_KEYS_DEFAULT,
         2 => usize::try_from(integer(args.get(1))?).map_err(|_| CommandError::Syntax)?,

@@ -1,6 +1,6 @@
 //! The condition and expiry options of commands that write a value.
 
-use super::row::{Argument, Kind, argument, optional, token};
+use super::spec::{Argument, Kind, argument, optional, token};
 use super::words::{Unit, deadline, is};
 use crate::keyspace::Found;
 use crate::resp::args::Arguments;

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use super::command::help;
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::row::{
-    ABOUT, About, Answered, Argument, Kind, Row, Run, Scene, argument, many, optional,
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    optional,
 };
 use crate::error::DecodeError;
 use crate::keyspace::KeyspaceMut;
@@ -16,10 +17,10 @@ use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::connection_state::ConnectionState;
 use crate::resp::dispatch::After;
+use crate::resp::effects::ServerEffect;
 use crate::resp::encode::Reply;
 use crate::resp::facts::ClientFacts;
 use crate::resp::glob;
-use crate::resp::orders::Order;
 use crate::resp::subscriptions::SubscriptionKind;
 
 const PUBLISH: About = About {
@@ -60,18 +61,18 @@ const CHANNEL: Argument = argument("channel", Kind::String);
 const PATTERN: Argument = argument("pattern", Kind::Pattern);
 const SHARD_CHANNEL: Argument = argument("shardchannel", Kind::String);
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "publish",
         arity: 3,
-        run: Run::Publish(publish),
+        run: Handler::Publish(publish),
         summary: "Sends a message to the subscribers of a channel, on all nodes.",
         about: PUBLISH,
     },
-    Row {
+    CommandSpec {
         name: "spublish",
         arity: 3,
-        run: Run::Publish(spublish),
+        run: Handler::Publish(spublish),
         summary: "Sends a message to the subscribers of a shard channel, on all nodes.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::NotKey)],
@@ -80,24 +81,24 @@ pub(super) const ROWS: &[Row] = &[
             ..PUBLISH
         },
     },
-    Row {
+    CommandSpec {
         name: "subscribe",
         arity: -2,
-        run: Run::Barrier(|args, scene| listen(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, scene| listen(SubscriptionKind::Channel, args, scene)),
         summary: "Listens to the messages of channels.",
         about: LISTEN,
     },
-    Row {
+    CommandSpec {
         name: "unsubscribe",
         arity: -1,
-        run: Run::Barrier(|args, scene| stop(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, scene| stop(SubscriptionKind::Channel, args, scene)),
         summary: "Undoes SUBSCRIBE, for all channels unless some are named.",
         about: About { arguments: &[optional(many(CHANNEL))], ..STOP },
     },
-    Row {
+    CommandSpec {
         name: "psubscribe",
         arity: -2,
-        run: Run::Barrier(|args, scene| listen(SubscriptionKind::Pattern, args, scene)),
+        run: Handler::Barrier(|args, scene| listen(SubscriptionKind::Pattern, args, scene)),
         summary: "Listens to the messages of all channels whose names match patterns.",
         about: About {
             flags: &[
@@ -112,24 +113,24 @@ pub(super) const ROWS: &[Row] = &[
             ..LISTEN
         },
     },
-    Row {
+    CommandSpec {
         name: "punsubscribe",
         arity: -1,
-        run: Run::Barrier(|args, scene| stop(SubscriptionKind::Pattern, args, scene)),
+        run: Handler::Barrier(|args, scene| stop(SubscriptionKind::Pattern, args, scene)),
         summary: "Undoes PSUBSCRIBE, for all patterns unless some are named.",
         about: About { arguments: &[optional(many(PATTERN))], ..STOP },
     },
-    Row {
+    CommandSpec {
         name: "ssubscribe",
         arity: -2,
-        run: Run::Barrier(|args, scene| listen(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, scene| listen(SubscriptionKind::ShardChannel, args, scene)),
         summary: "Listens to the messages of shard channels.",
         about: About { keys: SHARDED, since: "7.0.0", arguments: &[many(SHARD_CHANNEL)], ..LISTEN },
     },
-    Row {
+    CommandSpec {
         name: "sunsubscribe",
         arity: -1,
-        run: Run::Barrier(|args, scene| stop(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, scene| stop(SubscriptionKind::ShardChannel, args, scene)),
         summary: "Undoes SSUBSCRIBE, for all shard channels unless some are named.",
         about: About {
             keys: SHARDED,
@@ -138,10 +139,10 @@ pub(super) const ROWS: &[Row] = &[
             ..STOP
         },
     },
-    Row {
+    CommandSpec {
         name: "pubsub",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about who listens.",
         about: About {
             flags: &[],
@@ -162,46 +163,46 @@ const TELL: About = About {
     ..LISTEN
 };
 
-const SUBCOMMANDS: &[Row] = &[
-    Row {
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "pubsub|channels",
         arity: -2,
-        run: Run::Barrier(|args, scene| channels(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, scene| channels(SubscriptionKind::Channel, args, scene)),
         summary: "Returns the channels to which connections of this node listen.",
         about: About { arguments: &[optional(PATTERN)], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "pubsub|numsub",
         arity: -2,
-        run: Run::Barrier(|args, scene| numsub(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, scene| numsub(SubscriptionKind::Channel, args, scene)),
         summary: "Returns how many connections of this node listen to each channel.",
         about: About { arguments: &[optional(many(CHANNEL))], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "pubsub|numpat",
         arity: 2,
-        run: Run::Barrier(numpat),
+        run: Handler::Barrier(numpat),
         summary: "Returns how many patterns connections of this node listen to.",
         about: About { arguments: &[], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "pubsub|shardchannels",
         arity: -2,
-        run: Run::Barrier(|args, scene| channels(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, scene| channels(SubscriptionKind::ShardChannel, args, scene)),
         summary: "The same as PUBSUB CHANNELS for shard channels.",
         about: About { since: "7.0.0", arguments: &[optional(PATTERN)], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "pubsub|shardnumsub",
         arity: -2,
-        run: Run::Barrier(|args, scene| numsub(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, scene| numsub(SubscriptionKind::ShardChannel, args, scene)),
         summary: "The same as PUBSUB NUMSUB for shard channels.",
         about: About { since: "7.0.0", arguments: &[optional(many(SHARD_CHANNEL))], ..TELL },
     },
-    Row {
+    CommandSpec {
         name: "pubsub|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About {
             flags: &[Flag::Loading, Flag::Stale],
@@ -257,7 +258,11 @@ fn check_length(
     if name.len() <= limit { Ok(()) } else { Err(CommandError::OverLimit(error)) }
 }
 
-fn listen<'a>(kind: SubscriptionKind, args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn listen<'a>(
+    kind: SubscriptionKind,
+    args: Arguments<'a>,
+    scene: &mut CommandContext<'_>,
+) -> Answered<'a> {
     args.from(1).try_for_each(|name| match kind {
         SubscriptionKind::Pattern => check_length(name, "pattern", CHANNEL_PATTERN_BYTES_MAX),
         SubscriptionKind::Channel | SubscriptionKind::ShardChannel => check_channel(name),
@@ -281,11 +286,15 @@ fn listen<'a>(kind: SubscriptionKind, args: Arguments<'a>, scene: &mut Scene<'_>
         }
         confirm(kind, word, Some(name), scene);
     }
-    scene.after = After::Obey(Order::Subscribe(kind, names));
+    scene.after = After::Obey(ServerEffect::Subscribe(kind, names));
     Ok(())
 }
 
-fn stop<'a>(kind: SubscriptionKind, args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn stop<'a>(
+    kind: SubscriptionKind,
+    args: Arguments<'a>,
+    scene: &mut CommandContext<'_>,
+) -> Answered<'a> {
     let word = match kind {
         SubscriptionKind::Channel => "unsubscribe",
         SubscriptionKind::Pattern => "punsubscribe",
@@ -302,11 +311,16 @@ fn stop<'a>(kind: SubscriptionKind, args: Arguments<'a>, scene: &mut Scene<'_>) 
     if names.is_empty() {
         confirm(kind, word, None, scene);
     }
-    scene.after = After::Obey(Order::Unsubscribe(kind, names));
+    scene.after = After::Obey(ServerEffect::Unsubscribe(kind, names));
     Ok(())
 }
 
-fn confirm(kind: SubscriptionKind, word: &str, name: Option<&[u8]>, scene: &mut Scene<'_>) {
+fn confirm(
+    kind: SubscriptionKind,
+    word: &str,
+    name: Option<&[u8]>,
+    scene: &mut CommandContext<'_>,
+) {
     scene.reply.push(3);
     scene.reply.bulk(word.as_bytes());
     match name {
@@ -317,13 +331,13 @@ fn confirm(kind: SubscriptionKind, word: &str, name: Option<&[u8]>, scene: &mut 
 }
 
 /// Calls `each` for the session of every RESP connection of this node.
-fn each_session(scene: &Scene<'_>, each: &mut dyn FnMut(&ConnectionState)) {
+fn each_session(scene: &CommandContext<'_>, each: &mut dyn FnMut(&ConnectionState)) {
     each(scene.session);
     (scene.facts.other_clients)(&mut |_: ClientFacts<'_>, session: &ConnectionState| each(session));
 }
 
 /// Returns this node's subscribed channels or patterns, with their subscriber counts.
-fn listeners(kind: SubscriptionKind, scene: &Scene<'_>) -> BTreeMap<Vec<u8>, u64> {
+fn listeners(kind: SubscriptionKind, scene: &CommandContext<'_>) -> BTreeMap<Vec<u8>, u64> {
     let mut listeners = BTreeMap::new();
     each_session(scene, &mut |session| {
         for name in session.subscriptions(kind) {
@@ -337,7 +351,7 @@ fn listeners(kind: SubscriptionKind, scene: &Scene<'_>) -> BTreeMap<Vec<u8>, u64
 fn channels<'a>(
     kind: SubscriptionKind,
     args: Arguments<'a>,
-    scene: &mut Scene<'_>,
+    scene: &mut CommandContext<'_>,
 ) -> Answered<'a> {
     if args.len() > 3 {
         return Err(CommandError::SubcommandArity { subcommand: args.get(1), command: "PUBSUB" });
@@ -350,7 +364,11 @@ fn channels<'a>(
 }
 
 /// `PUBSUB NUMSUB [channel ...]`.
-fn numsub<'a>(kind: SubscriptionKind, args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn numsub<'a>(
+    kind: SubscriptionKind,
+    args: Arguments<'a>,
+    scene: &mut CommandContext<'_>,
+) -> Answered<'a> {
     let mut counts = vec![0; args.len() - 2];
     each_session(scene, &mut |session| {
         if session.subscription_count(kind) > 0 {
@@ -367,7 +385,7 @@ fn numsub<'a>(kind: SubscriptionKind, args: Arguments<'a>, scene: &mut Scene<'_>
     Ok(())
 }
 
-fn numpat<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn numpat<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let patterns = listeners(SubscriptionKind::Pattern, scene).len();
     scene.reply.unsigned(patterns as u64);
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::flag::Flag;
 use super::requests::number;
-use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument};
+use super::spec::{ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument};
 use crate::limits::Limits;
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
@@ -20,11 +20,11 @@ const CLUSTER: About = About {
     ..ABOUT
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "wait",
         arity: 3,
-        run: Run::Request(wait),
+        run: Handler::Request(wait),
         summary: "Waits until so many other nodes hold the connection's last write durably.",
         about: About {
             since: "3.0.0",
@@ -35,10 +35,10 @@ pub(super) const ROWS: &[Row] = &[
             ..WAIT
         },
     },
-    Row {
+    CommandSpec {
         name: "waitaof",
         arity: 4,
-        run: Run::Request(waitaof),
+        run: Handler::Request(waitaof),
         summary: "The same, and whether this node holds it durably.",
         about: About {
             since: "7.2.0",
@@ -50,24 +50,24 @@ pub(super) const ROWS: &[Row] = &[
             ..WAIT
         },
     },
-    Row {
+    CommandSpec {
         name: "readonly",
         arity: 1,
-        run: Run::Barrier(readonly),
+        run: Handler::Barrier(readonly),
         summary: "This node's own state answers the connection's reads, whatever its age.",
         about: CLUSTER,
     },
-    Row {
+    CommandSpec {
         name: "readwrite",
         arity: 1,
-        run: Run::Barrier(readwrite),
+        run: Handler::Barrier(readwrite),
         summary: "Undoes READONLY: reads are as the server is configured.",
         about: CLUSTER,
     },
-    Row {
+    CommandSpec {
         name: "role",
         arity: 1,
-        run: Run::Barrier(role),
+        run: Handler::Barrier(role),
         summary: "Returns the node's role in the cluster.",
         about: About {
             flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
@@ -113,13 +113,13 @@ fn wait_for<'a>(
     Ok(Action::Wait { wait: Wait { here, others, timeout_ms }, shape })
 }
 
-fn readonly<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn readonly<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.session.set_read_only(true);
     scene.reply.simple("OK");
     Ok(())
 }
 
-fn readwrite<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn readwrite<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.session.set_read_only(false);
     scene.reply.simple("OK");
     Ok(())
@@ -127,7 +127,7 @@ fn readwrite<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
 
 /// `master`, offset, replicas; or `slave`, the leader's host and port, the state, the offset.
 /// The offset is the commit index.
-fn role<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn role<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let (cluster, reply) = (&scene.facts.cluster, &mut scene.reply);
     if cluster.role == NodeRole::Leader {
         reply.array(3);

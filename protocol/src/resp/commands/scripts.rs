@@ -21,7 +21,9 @@ use super::functions::{fcall_as, fcall_ro_as};
 use super::key_spec::{KeySpec, KeyUse};
 use super::options::word;
 use super::resolve;
-use super::row::{ABOUT, About, Answered, Argument, KEY, Kind, Row, Run, argument, many, optional};
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+};
 use super::words::{hexadecimal, integer, is};
 use crate::keyspace::{Keyspace, KeyspaceMut, LIBRARY, Script, within};
 use crate::limits::{EVALUATED_SCRIPTS_MAX, SCRIPT_BYTES_MAX_WHEN_FULL};
@@ -75,39 +77,39 @@ pub(super) const CALL: &[Argument] = &[
 
 const CALL_BY_NAME: &[Argument] = &[argument("sha1", Kind::String), CALL[1], CALL[2], CALL[3]];
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "eval",
         arity: -3,
-        run: Run::Change(eval),
+        run: Handler::Write(eval),
         summary: "Runs a script in Lua.",
         about: EVAL,
     },
-    Row {
+    CommandSpec {
         name: "evalsha",
         arity: -3,
-        run: Run::Change(evalsha),
+        run: Handler::Write(evalsha),
         summary: "Runs a script that was loaded, by the SHA-1 of its source.",
         about: About { arguments: CALL_BY_NAME, ..EVAL },
     },
-    Row {
+    CommandSpec {
         name: "eval_ro",
         arity: -3,
-        run: Run::Look(eval_ro),
+        run: Handler::Read(eval_ro),
         summary: "Runs a script that only reads.",
         about: EVAL_RO,
     },
-    Row {
+    CommandSpec {
         name: "evalsha_ro",
         arity: -3,
-        run: Run::Look(evalsha_ro),
+        run: Handler::Read(evalsha_ro),
         summary: "Runs a script that only reads and was loaded, by the SHA-1 of its source.",
         about: About { arguments: CALL_BY_NAME, ..EVAL_RO },
     },
-    Row {
+    CommandSpec {
         name: "script",
         arity: -2,
-        run: Run::Subcommand,
+        run: Handler::Subcommand,
         summary: "Commands about the scripts that are kept.",
         about: About { categories: &["@slow"], subcommands: SCRIPT, ..FAMILY },
     },
@@ -115,11 +117,11 @@ pub(super) const ROWS: &[Row] = &[
 
 const ABOUT_SCRIPTS: About = About { flags: &[Flag::NoScript], ..FAMILY };
 
-const SCRIPT: &[Row] = &[
-    Row {
+const SCRIPT: &[CommandSpec] = &[
+    CommandSpec {
         name: "script|load",
         arity: 3,
-        run: Run::Change(load),
+        run: Handler::Write(load),
         summary: "Keeps a script, and returns the SHA-1 by which EVALSHA calls it.",
         about: About {
             flags: &[Flag::DenyOom, Flag::NoScript, Flag::Stale],
@@ -128,10 +130,10 @@ const SCRIPT: &[Row] = &[
             ..ABOUT_SCRIPTS
         },
     },
-    Row {
+    CommandSpec {
         name: "script|exists",
         arity: -3,
-        run: Run::Look(exist),
+        run: Handler::Read(exist),
         summary: "Returns for each name whether there is such a script.",
         about: About {
             complexity: "O(N) where N is the number of names",
@@ -139,10 +141,10 @@ const SCRIPT: &[Row] = &[
             ..ABOUT_SCRIPTS
         },
     },
-    Row {
+    CommandSpec {
         name: "script|flush",
         arity: -2,
-        run: Run::Change(flush),
+        run: Handler::Write(flush),
         summary: "Forgets all scripts.",
         about: About {
             arguments: &[optional(argument(
@@ -152,17 +154,17 @@ const SCRIPT: &[Row] = &[
             ..ABOUT_SCRIPTS
         },
     },
-    Row {
+    CommandSpec {
         name: "script|kill",
         arity: 2,
-        run: Run::Answer(kill),
+        run: Handler::Answer(kill),
         summary: "Always an error: a script cannot be killed, and ends at the step limit.",
         about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..ABOUT_SCRIPTS },
     },
-    Row {
+    CommandSpec {
         name: "script|help",
         arity: 2,
-        run: Run::Answer(help),
+        run: Handler::Answer(help),
         summary: "Lists the subcommands.",
         about: About { flags: &[Flag::Loading, Flag::Stale], since: "5.0.0", ..FAMILY },
     },

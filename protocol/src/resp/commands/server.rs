@@ -1,7 +1,10 @@
 //! Server commands: `INFO`, `BGSAVE`, `LASTSAVE` and `TIME`.
 
 use super::flag::Flag;
-use super::row::{ABOUT, About, Answered, Kind, Row, Run, Scene, argument, many, optional, token};
+use super::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
+    token,
+};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::dispatch::After;
@@ -14,11 +17,11 @@ pub(super) const SERVER: About = About {
     ..ABOUT
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "info",
         arity: -1,
-        run: Run::Barrier(info),
+        run: Handler::Barrier(info),
         summary: "Returns the state and the statistics of the server.",
         about: About {
             flags: &[Flag::Loading, Flag::Stale],
@@ -27,10 +30,10 @@ pub(super) const ROWS: &[Row] = &[
             ..SERVER
         },
     },
-    Row {
+    CommandSpec {
         name: "bgsave",
         arity: -1,
-        run: Run::Barrier(bgsave),
+        run: Handler::Barrier(bgsave),
         summary: "Begins a snapshot of the node.",
         about: About {
             flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
@@ -39,29 +42,29 @@ pub(super) const ROWS: &[Row] = &[
             ..SERVER
         },
     },
-    Row {
+    CommandSpec {
         name: "lastsave",
         arity: 1,
-        run: Run::Barrier(lastsave),
+        run: Handler::Barrier(lastsave),
         summary: "Returns when the last snapshot of the node was finished.",
         about: About { categories: &["@admin", "@fast", "@dangerous"], ..SERVER },
     },
-    Row {
+    CommandSpec {
         name: "time",
         arity: 1,
-        run: Run::Barrier(time),
+        run: Handler::Barrier(time),
         summary: "Returns the server's clock.",
         about: About { since: "2.6.0", ..SERVER },
     },
 ];
 
-fn info<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn info<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     info::print(args, scene.facts, &mut scene.reply);
     Ok(())
 }
 
 /// `BGSAVE [SCHEDULE]`. `SCHEDULE` has no effect, because no other job delays a snapshot.
-fn bgsave<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn bgsave<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     if args.len() > 2 || args.from(1).any(|word| !word.eq_ignore_ascii_case(b"SCHEDULE")) {
         return Err(CommandError::Syntax);
     }
@@ -73,13 +76,13 @@ fn bgsave<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
     Ok(())
 }
 
-fn lastsave<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn lastsave<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.reply.unsigned(scene.facts.stats.snapshots.saved_at_s);
     Ok(())
 }
 
 /// Seconds, and microseconds of the second.
-fn time<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn time<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let now = scene.facts.server.unix_time_us;
     scene.reply.array(2);
     scene.reply.bulk((now / 1_000_000).to_string().as_bytes());

@@ -7,8 +7,9 @@ use super::options::{
     EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Lifetime, Options, PX, PXAT, lifetime, word,
 };
 use super::requests::{key, keys, logged_pairs, read, write};
-use super::row::{
-    ABOUT, About, Answered, Argument, KEY, Kind, Quick, Row, Run, State, argument, many, optional,
+use super::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, Quick, State, argument,
+    many, optional,
 };
 use super::words::{Unit, deadline, integer, is};
 use crate::command::{Command, Op};
@@ -49,18 +50,18 @@ pub(super) const COUNTER: About = About {
 
 pub(super) const VALUE: Argument = argument("value", Kind::String);
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "get",
         arity: 2,
-        run: Run::Quick(Quick { fits: |_| true, request: get_request }, State::Look(get)),
+        run: Handler::FastPath(Quick { fits: |_| true, request: get_request }, State::Look(get)),
         summary: "Returns the value of a key.",
         about: READ,
     },
-    Row {
+    CommandSpec {
         name: "set",
         arity: -3,
-        run: Run::Quick(
+        run: Handler::FastPath(
             Quick { fits: |count| count == 3, request: set_request },
             State::Change(set),
         ),
@@ -80,10 +81,10 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "setnx",
         arity: 3,
-        run: Run::Change(setnx),
+        run: Handler::Write(setnx),
         summary: "Stores a value if the key is absent.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Create)],
@@ -91,10 +92,10 @@ pub(super) const ROWS: &[Row] = &[
             ..COUNTER
         },
     },
-    Row {
+    CommandSpec {
         name: "setex",
         arity: 4,
-        run: Run::Change(setex),
+        run: Handler::Write(setex),
         summary: "Stores a value that ends after some seconds.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Overwrite)],
@@ -103,10 +104,10 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "psetex",
         arity: 4,
-        run: Run::Change(psetex),
+        run: Handler::Write(psetex),
         summary: "Stores a value that ends after some milliseconds.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Overwrite)],
@@ -115,17 +116,17 @@ pub(super) const ROWS: &[Row] = &[
             ..WRITE
         },
     },
-    Row {
+    CommandSpec {
         name: "getset",
         arity: 3,
-        run: Run::Change(getset),
+        run: Handler::Write(getset),
         summary: "Stores a value and returns the one before.",
         about: About { arguments: &[KEY, VALUE], ..COUNTER },
     },
-    Row {
+    CommandSpec {
         name: "getdel",
         arity: 2,
-        run: Run::Change(getdel),
+        run: Handler::Write(getdel),
         summary: "Removes a key and returns its value.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
@@ -134,10 +135,10 @@ pub(super) const ROWS: &[Row] = &[
             ..COUNTER
         },
     },
-    Row {
+    CommandSpec {
         name: "getex",
         arity: -2,
-        run: Run::Change(getex),
+        run: Handler::Write(getex),
         summary: "Returns a value and gives its key another deadline.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
@@ -146,10 +147,10 @@ pub(super) const ROWS: &[Row] = &[
             ..COUNTER
         },
     },
-    Row {
+    CommandSpec {
         name: "mget",
         arity: -2,
-        run: Run::Quick(
+        run: Handler::FastPath(
             Quick { fits: |count| count <= KEYS_PER_READ_MAX, request: mget_request },
             State::Look(mget),
         ),
@@ -161,34 +162,37 @@ pub(super) const ROWS: &[Row] = &[
             ..READ
         },
     },
-    Row {
+    CommandSpec {
         name: "mset",
         arity: -3,
-        run: Run::Quick(
+        run: Handler::FastPath(
             Quick { fits: |count| count <= 2 * KEYS_PER_REQUEST_MAX, request: mset_request },
             State::Change(mset),
         ),
         summary: "Stores several values atomically.",
         about: MSET,
     },
-    Row {
+    CommandSpec {
         name: "msetnx",
         arity: -3,
-        run: Run::Change(msetnx),
+        run: Handler::Write(msetnx),
         summary: "Stores several values if none of the keys exists.",
         about: About { keys: &[KeySpec::range(1, -1, 2, KeyUse::Create)], ..MSET },
     },
-    Row {
+    CommandSpec {
         name: "strlen",
         arity: 2,
-        run: Run::Quick(Quick { fits: |_| true, request: strlen_request }, State::Look(strlen)),
+        run: Handler::FastPath(
+            Quick { fits: |_| true, request: strlen_request },
+            State::Look(strlen),
+        ),
         summary: "Returns the length of a value in bytes.",
         about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], since: "2.2.0", ..READ },
     },
-    Row {
+    CommandSpec {
         name: "append",
         arity: 3,
-        run: Run::Change(append),
+        run: Handler::Write(append),
         summary: "Lengthens a value, or makes it.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Insert)],
@@ -197,24 +201,24 @@ pub(super) const ROWS: &[Row] = &[
             ..COUNTER
         },
     },
-    Row {
+    CommandSpec {
         name: "getrange",
         arity: 4,
-        run: Run::Look(getrange),
+        run: Handler::Read(getrange),
         summary: "Returns a part of a value.",
         about: PART,
     },
-    Row {
+    CommandSpec {
         name: "substr",
         arity: 4,
-        run: Run::Look(getrange),
+        run: Handler::Read(getrange),
         summary: "The same as GETRANGE.",
         about: About { since: "1.0.0", ..PART },
     },
-    Row {
+    CommandSpec {
         name: "setrange",
         arity: 4,
-        run: Run::Change(setrange),
+        run: Handler::Write(setrange),
         summary: "Replaces a part of a value; it grows as far as it must.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Update)],

@@ -6,7 +6,7 @@ use crate::cluster_version::COUNTED_LOOPS;
 use crate::limits::Limits;
 use crate::resp::decode::{Decoded, Decoder};
 
-fn with_subcommands() -> impl Iterator<Item = &'static Row> {
+fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
     rows().flat_map(|row| std::iter::once(row).chain(row.about.subcommands))
 }
 
@@ -52,7 +52,7 @@ fn subcommands_are_named_after_their_command_and_have_none() {
             assert_eq!(sub.name, format!("{}|{}", row.name, sub.last_word()));
             assert!(sub.about.subcommands.is_empty(), "{}", sub.name);
         }
-        let is_empty = matches!(row.run, Run::Subcommand) && row.about.subcommands.is_empty();
+        let is_empty = matches!(row.run, Handler::Subcommand) && row.about.subcommands.is_empty();
         assert!(!is_empty, "{} does nothing", row.name);
     }
 }

@@ -5,20 +5,22 @@ use std::collections::BTreeSet;
 use super::client::CLIENT;
 use super::control::SWITCH;
 use super::options::word;
-use super::row::{About, Answered, Kind, Row, Run, Scene, argument, many, optional, token};
+use super::spec::{
+    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, token,
+};
 use super::words::{integer, is};
 use crate::resp::args::Arguments;
 use crate::resp::command_error::CommandError;
 use crate::resp::connection_state::ConnectionState;
 use crate::resp::dispatch::After;
+use crate::resp::effects::ServerEffect;
 use crate::resp::facts::ClientFacts;
-use crate::resp::orders::Order;
 use crate::resp::tracking::{Tracking, TrackingMode};
 
-pub(super) const TRACKING: Row = Row {
+pub(super) const TRACKING: CommandSpec = CommandSpec {
     name: "client|tracking",
     arity: -3,
-    run: Run::Barrier(tracking),
+    run: Handler::Barrier(tracking),
     summary: "Tells the connection, or another one, when keys change whose values it has read.",
     about: About {
         since: "6.0.0",
@@ -36,10 +38,10 @@ pub(super) const TRACKING: Row = Row {
     },
 };
 
-pub(super) const CACHING: Row = Row {
+pub(super) const CACHING: CommandSpec = CommandSpec {
     name: "client|caching",
     arity: 3,
-    run: Run::Barrier(caching),
+    run: Handler::Barrier(caching),
     summary: "Says whether the keys of the next command are tracked, with OPTIN or OPTOUT.",
     about: About {
         since: "6.0.0",
@@ -48,24 +50,24 @@ pub(super) const CACHING: Row = Row {
     },
 };
 
-pub(super) const GETREDIR: Row = Row {
+pub(super) const GETREDIR: CommandSpec = CommandSpec {
     name: "client|getredir",
     arity: 2,
-    run: Run::Barrier(getredir),
+    run: Handler::Barrier(getredir),
     summary: "Returns the connection that is told of keys instead: 0: none, -1: no tracking.",
     about: About { since: "6.0.0", ..CLIENT },
 };
 
-pub(super) const TRACKINGINFO: Row = Row {
+pub(super) const TRACKINGINFO: CommandSpec = CommandSpec {
     name: "client|trackinginfo",
     arity: 2,
-    run: Run::Barrier(trackinginfo),
+    run: Handler::Barrier(trackinginfo),
     summary: "Returns what CLIENT TRACKING and CLIENT CACHING have said.",
     about: About { since: "6.2.0", ..CLIENT },
 };
 
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
-fn tracking<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn tracking<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let (mut redirect, mut prefixes) = (None, Vec::new());
     let (mut broadcasts, mut opts_in, mut opts_out, mut skips_own) = (false, false, false, false);
     let mut words = args.from(3);
@@ -106,20 +108,20 @@ fn tracking<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
         return Err(CommandError::Syntax);
     };
     scene.session.track(tracking.clone());
-    scene.after = After::Obey(Order::Track(tracking));
+    scene.after = After::Obey(ServerEffect::Track(tracking));
     scene.reply.simple("OK");
     Ok(())
 }
 
 /// Parses the id of an existing connection.
-fn redirection<'a>(word: &'a [u8], scene: &Scene<'_>) -> Result<u64, CommandError<'a>> {
+fn redirection<'a>(word: &'a [u8], scene: &CommandContext<'_>) -> Result<u64, CommandError<'a>> {
     let number = u64::try_from(integer(word)?).ok();
     number
         .filter(|number| is_there(*number, scene))
         .ok_or(CommandError::Words("ERR The client ID you want redirect to does not exist"))
 }
 
-fn is_there(number: u64, scene: &Scene<'_>) -> bool {
+fn is_there(number: u64, scene: &CommandContext<'_>) -> bool {
     let mut is_there = scene.facts.client.id == number;
     (scene.facts.other_clients)(&mut |client: ClientFacts<'_>, _: &ConnectionState| {
         is_there |= client.id == number;
@@ -187,7 +189,7 @@ fn all_prefixes(
 }
 
 /// `CLIENT CACHING YES|NO`.
-fn caching<'a>(args: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn caching<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let Some(Tracking { mode, .. }) = scene.session.tracking() else {
         return Err(CommandError::Words(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
@@ -217,12 +219,12 @@ pub(super) fn redirected_to(session: &ConnectionState) -> i64 {
     redirect.map_or(-1, |number| i64::try_from(number).expect("connections are counted"))
 }
 
-fn getredir<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn getredir<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     scene.reply.signed(redirected_to(scene.session));
     Ok(())
 }
 
-fn trackinginfo<'a>(_: Arguments<'a>, scene: &mut Scene<'_>) -> Answered<'a> {
+fn trackinginfo<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
     let none = Tracking::default();
     let tracking = scene.session.tracking();
     let has_said = scene.session.has_said_caching();

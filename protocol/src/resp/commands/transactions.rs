@@ -3,7 +3,7 @@
 use super::connection::CONNECTION;
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::row::{About, Answered, KEY, Row, Run, State, many};
+use super::spec::{About, Answered, CommandSpec, Handler, KEY, State, many};
 use crate::command::{Call, Command, Op};
 use crate::keyspace::Keyspace;
 use crate::limits::Limits;
@@ -31,18 +31,18 @@ const TRANSACTION: About = About {
     ..CONNECTION
 };
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
         name: "multi",
         arity: 1,
-        run: Run::Session(multi, None),
+        run: Handler::Session(multi, None),
         summary: "Queues the commands behind it until EXEC.",
         about: About { since: "1.2.0", ..TRANSACTION },
     },
-    Row {
+    CommandSpec {
         name: "exec",
         arity: 1,
-        run: Run::SessionRequest(exec, None),
+        run: Handler::SessionRequest(exec, None),
         summary: "Carries out the queued commands, all at one point of the log.",
         about: About {
             flags: &[
@@ -58,10 +58,10 @@ pub(super) const ROWS: &[Row] = &[
             ..TRANSACTION
         },
     },
-    Row {
+    CommandSpec {
         name: "discard",
         arity: 1,
-        run: Run::Session(discard, None),
+        run: Handler::Session(discard, None),
         summary: "Forgets the queued commands.",
         about: About {
             since: "2.0.0",
@@ -69,10 +69,10 @@ pub(super) const ROWS: &[Row] = &[
             ..TRANSACTION
         },
     },
-    Row {
+    CommandSpec {
         name: "watch",
         arity: -2,
-        run: Run::SessionRequest(watch, Some(State::Look(versions))),
+        run: Handler::SessionRequest(watch, Some(State::Look(versions))),
         summary: "Lets EXEC do nothing if one of the keys has changed by then.",
         about: About {
             keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
@@ -82,10 +82,10 @@ pub(super) const ROWS: &[Row] = &[
             ..TRANSACTION
         },
     },
-    Row {
+    CommandSpec {
         name: "unwatch",
         arity: 1,
-        run: Run::Session(unwatch, Some(State::Answer(done))),
+        run: Handler::Session(unwatch, Some(State::Answer(done))),
         summary: "Forgets the watched keys.",
         about: About {
             flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],

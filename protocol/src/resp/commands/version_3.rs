@@ -3,10 +3,10 @@
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::row::Row;
+use super::spec::CommandSpec;
 use crate::cluster_version::HARDENED;
 
-impl Row {
+impl CommandSpec {
     /// Returns the key specifications that `COMMAND` reports under a cluster version.
     pub(super) fn reported_keys(&self, cluster_version: u16) -> &'static [KeySpec] {
         if cluster_version >= HARDENED {

@@ -4,8 +4,8 @@
 //! [`Plan::next_sending`] yields, and reports replies ([`heard`](Plan::heard)), connection failures
 //! ([`lost`](Plan::lost)) and the passing of time ([`expire`](Plan::expire)).
 //!
-//! The rules are those of a [`Course`](crate::client::route::Course), with state per server instead
-//! of per request:
+//! The rules are those of a [`RetryState`](crate::client::route::RetryState), with state per server
+//! instead of per request:
 //!
 //! - **The stream** is the requests for the leader, in queue order: writes, and reads with
 //!   [`ReadFrom::Leader`]. It goes to one server at a time. If that server fails or is not the

@@ -30,7 +30,7 @@ pub(super) fn refuses(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
     }
     parts.store.is_full = false;
     entry.memory_limit.get().is_some_and(|(when_full, limit)| {
-        parts.charter.version >= HARDENED
+        parts.metadata.version >= HARDENED
             && parts.store.data_bytes() >= limit
             && refuses_at_limit(parts, entry, when_full, limit)
     })

@@ -6,7 +6,7 @@ use kvorum_protocol::resp::run;
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, SessionSequence};
 
 use super::{Entry, Memory, Parts, change, remove};
-use crate::core::seeded::Bug;
+use crate::core::injected_bugs::Bug;
 use crate::core::state::State;
 use crate::core::state::outcome::{Applied, Outcome};
 use crate::core::state::sessions::Known;
@@ -31,13 +31,13 @@ fn apply_oddly(bug: Bug, state: &mut State, entry: &Entry<'_>) -> Option<Applied
     match (bug, entry.command.op) {
         (Bug::ChecksIgnored, Op::Transaction(transaction)) => {
             let (_, mut parts) = Parts::of(state);
-            Some(parts.run(entry, |door, args, reply| {
+            Some(parts.run(entry, |writer, args, reply| {
                 reply.extend_from_slice(
                     format!("*{}\r\n", transaction.calls(true).len()).as_bytes(),
                 );
                 for call in transaction.calls(true) {
-                    door.select(call.database());
-                    run(door, call, args, reply);
+                    writer.select(call.database());
+                    run(writer, call, args, reply);
                 }
             }))
         }
@@ -51,11 +51,11 @@ fn apply_oddly(bug: Bug, state: &mut State, entry: &Entry<'_>) -> Option<Applied
             let (_, mut parts) = Parts::of(state);
             for removed in removal.iter() {
                 match id_of(removed.key).filter(|_| removed.database == LEASES) {
-                    Some(lease) => _ = parts.door(entry.index).revoke(lease),
+                    Some(lease) => _ = parts.writer(entry.index).revoke(lease),
                     None => remove(&mut parts, entry.index, removal.reason(), &removed),
                 }
             }
-            parts.door(entry.index).hand_over();
+            parts.writer(entry.index).hand_over();
             Some(Applied::Nothing)
         }
         (Bug::RemovesByNameAlone, Op::Remove(removal)) => {

@@ -16,10 +16,10 @@ use kvorum_protocol::keyspace::Keyspace as _;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use super::terms;
-use crate::core::state::door::Door;
+use crate::core::state::keyspace::KeyspaceWriter;
 use crate::core::state::store::leases::{Lock, Terms, id_of};
 
-impl Door<'_> {
+impl KeyspaceWriter<'_> {
     /// Gives a lock to a new lease, or queues the lease. Returns whether it holds the lock.
     pub(super) fn request_lock(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool {
         let lock = Lock { place: self.place(), key, value };

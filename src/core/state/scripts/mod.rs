@@ -2,13 +2,13 @@
 //!
 //! All nodes run the same script on the same state, and must come to the same end. So it sees
 //! nothing else: it begins with the same memory (`lua`), its time is log time, and its limits are
-//! counted in steps and bytes. What it changes is a `draft` until it has ended within them.
+//! counted in steps and bytes. What it changes is a `overlay` until it has ended within them.
 
 mod base;
-mod draft;
 mod json;
 mod lua;
 mod numbers;
+mod overlay;
 mod pattern;
 mod scan_index;
 mod shebang;
@@ -23,8 +23,8 @@ use kvorum_protocol::resp::{Args, OUT_OF_MEMORY, ScriptKeys, Writes};
 use rustix::io::Errno;
 
 use base::Base;
-use draft::Draft;
 use lua::{Ended, Machine, Start};
+use overlay::WriteOverlay;
 use shebang::{LibraryHead, Shebang};
 
 use crate::core::state::digest::mix;
@@ -100,8 +100,8 @@ impl Scripts {
     }
 
     /// Returns a random seed. It includes the steps left, so that no two scripts get the same.
-    fn seed(&self, chance: u64) -> u64 {
-        mix(chance ^ PATTERN, self.steps_left().unsigned_abs() | 1)
+    fn seed(&self, random: u64) -> u64 {
+        mix(random ^ PATTERN, self.steps_left().unsigned_abs() | 1)
     }
 
     /// How many steps all scripts have taken.
@@ -155,7 +155,7 @@ impl Scripts {
     pub fn look(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
         let look = ScriptKeys::Look(keys, keys.database());
-        self.run(script, source, Some(look), keys.chance(), &Cell::new(0), out);
+        self.run(script, source, Some(look), keys.random(), &Cell::new(0), out);
     }
 
     /// Runs a read-only script in a log entry. Unlike a read it must not see the order of this
@@ -166,8 +166,9 @@ impl Scripts {
         }
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
         let (version, effort) = (keys.version(), Cell::new(0));
-        let mut draft = Draft::new(Base::read(keys), version, self.seed(version.0), &effort);
-        let keys = ScriptKeys::Change(&mut draft, Writes::None);
+        let mut overlay =
+            WriteOverlay::new(Base::read(keys), version, self.seed(version.0), &effort);
+        let keys = ScriptKeys::Change(&mut overlay, Writes::None);
         self.run(script, source, Some(keys), version.0, &effort, out);
     }
 
@@ -184,19 +185,19 @@ impl Scripts {
             lua::put_error(out, &[OUT_OF_MEMORY.as_bytes()]);
             return false;
         };
-        let ended = with_draft(keys, (version, self.seed(version.0)), writes, |keys, effort| {
+        let ended = with_overlay(keys, (version, self.seed(version.0)), writes, |keys, effort| {
             self.run(script, source, Some(keys), version.0, effort, out)
         });
         ended != Ended::NotCompiled
     }
 
-    /// Runs a script, or only compiles it without `keys`. `chance` seeds its random numbers.
+    /// Runs a script, or only compiles it without `keys`. `random` seeds its random numbers.
     fn run(
         &self,
         script: &Script<'_>,
         source: &[u8],
         keys: Option<ScriptKeys<'_>>,
-        chance: u64,
+        random: u64,
         effort: &Cell<usize>,
         out: &mut Vec<u8>,
     ) -> Ended {
@@ -204,7 +205,7 @@ impl Scripts {
             Box::new(Machine::new().expect("no address space is left for scripts (ulimit -v)"))
         });
         let (steps, cluster_version) = (self.steps_left(), self.cluster_version.get());
-        let start = Start { cluster_version, steps, random: self.seed(chance) };
+        let start = Start { cluster_version, steps, random: self.seed(random) };
         let (ended, left) =
             self.bound_reply(out, |out| machine.run(script, source, keys, effort, start, out));
         self.machine.set(Some(machine));
@@ -240,19 +241,19 @@ impl Scripts {
 }
 
 /// Lets a script change a draft of the state, which is kept if the script answers.
-fn with_draft(
+fn with_overlay(
     keys: &mut dyn KeyspaceMut,
     (version, seed): (LogIndex, u64),
     writes: Writes,
     run: impl FnOnce(ScriptKeys<'_>, &Cell<usize>) -> Ended,
 ) -> Ended {
     let (database, effort) = (keys.database(), Cell::new(0));
-    let mut draft = Draft::new(Base::Write(keys), version, seed, &effort);
-    let ended = run(ScriptKeys::Change(&mut draft, writes), &effort);
+    let mut overlay = WriteOverlay::new(Base::Write(keys), version, seed, &effort);
+    let ended = run(ScriptKeys::Change(&mut overlay, writes), &effort);
     if ended == Ended::Answered {
-        draft.keep();
+        overlay.keep();
     } else {
-        drop(draft);
+        drop(overlay);
     }
     keys.select(database);
     ended

@@ -18,7 +18,8 @@ impl Store {
             && self.next_waiting(item.database(), item.key()).is_none()
     }
 
-    /// Returns whether [maintenance](Store::do_chores) is about to free memory without eviction.
+    /// Returns whether [maintenance](Store::do_maintenance) is about to free memory without
+    /// eviction.
     #[must_use]
     pub fn is_reclaiming(&self) -> bool {
         (self.former.is_some() || self.sweeping.is_some()) && self.walk.is_none()

@@ -24,7 +24,7 @@ use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::size_class::size_class;
-use crate::loan::{Lent, Loan, Sharers};
+use crate::zero_copy::{Lent, RefCount, SpliceState};
 
 const HEADER_BYTES: usize = 12;
 const ALIGN: usize = align_of::<Tail>();
@@ -172,8 +172,8 @@ impl Fields {
 /// Tracks the other readers of a large value. The value is immutable while there are any.
 #[derive(Default)]
 struct Tail {
-    sharers: Sharers,
-    loan: Loan,
+    sharers: RefCount,
+    loan: SpliceState,
 }
 
 /// An item as it was when it was [shared](Item::share), unaffected by later writes to its key.
@@ -498,7 +498,7 @@ impl Drop for Item {
             if !tail.sharers.leave() {
                 return;
             }
-            if tail.loan.is_out() && !Loan::recall(self.value_mut()) {
+            if tail.loan.is_out() && !SpliceState::recall(self.value_mut()) {
                 return;
             }
         }

@@ -8,7 +8,8 @@
 //!
 //! A key has *expired* if its deadline is not after the state's log time. It is invisible, but its
 //! item stays until a log entry removes it, so that all nodes hold the same items. A key that was
-//! *flushed* with its database is invisible too, and is removed in the background ([`chores`]).
+//! *flushed* with its database is invisible too, and is removed in the background
+//! ([`maintenance`]).
 
 use kvorum_protocol::keyspace::PLACES;
 use kvorum_protocol::limits::DATABASES;
@@ -33,7 +34,6 @@ use shard::Shard;
 use usage::Usage;
 use walk::Walk;
 
-pub mod chores;
 mod databases;
 mod deadlines;
 mod encoded;
@@ -43,6 +43,7 @@ mod item;
 mod key_set;
 pub mod leases;
 mod load;
+pub mod maintenance;
 mod order;
 mod recount;
 mod rekeying;

@@ -1,9 +1,9 @@
 //! Ordered key indexes, for commands that list keys.
 //!
 //! A database gets an index on the first request. The index is built a few shards at a time in the
-//! background ([`chores`](super::chores)) and receives inserts and removals meanwhile, so each
-//! shard is scanned only once. Without such requests, the only cost is checking whether an index
-//! exists.
+//! background ([`maintenance`](super::maintenance)) and receives inserts and removals meanwhile, so
+//! each shard is scanned only once. Without such requests, the only cost is checking whether an
+//! index exists.
 
 use std::ops::ControlFlow;
 
@@ -93,7 +93,7 @@ impl Orders {
 
     /// Whether there is anything to do for [`Store::put_in_order`].
     #[inline]
-    pub(super) fn has_chores(&self) -> bool {
+    pub(super) fn needs_maintenance(&self) -> bool {
         !self.flushed.is_empty() || self.indexes.iter().any(|index| index.next_shard < SHARDS)
     }
 
@@ -112,7 +112,7 @@ impl Store {
             let index = Index { database, keys: KeySet::default(), next_shard: 0 };
             self.orders.indexes.push(index);
             let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
-            while is_small && self.is_settled() && self.orders.has_chores() {
+            while is_small && self.is_settled() && self.orders.needs_maintenance() {
                 self.put_in_order();
             }
         }
@@ -216,7 +216,7 @@ mod tests {
         }
         let (bytes, mut slices) = (store.bytes(), 0);
         while !store.order(0) {
-            store.do_chores();
+            store.do_maintenance();
             slices += 1;
         }
         assert!(slices > KEYS / 4096, "{slices}");
@@ -228,8 +228,8 @@ mod tests {
         assert!(store.order(0), "there is nothing to put in order");
         assert_eq!(listed(&store), 1);
         slices = 0;
-        while store.has_chores() {
-            store.do_chores();
+        while store.needs_maintenance() {
+            store.do_maintenance();
             slices += 1;
         }
         assert!(slices > KEYS / 4096, "{slices}");

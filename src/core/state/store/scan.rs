@@ -90,17 +90,17 @@ impl Store {
         item.database() == database && self.exists(item)
     }
 
-    /// Returns each shard once, starting at the one that the random value `chance` selects.
-    fn shards_from(&self, chance: u64) -> impl Iterator<Item = &Shard> {
-        let first = usize::try_from(chance % SHARDS as u64).expect("below SHARDS");
+    /// Returns each shard once, starting at the one that the random value `random` selects.
+    fn shards_from(&self, random: u64) -> impl Iterator<Item = &Shard> {
+        let first = usize::try_from(random % SHARDS as u64).expect("below SHARDS");
         self.shards[first..].iter().chain(&self.shards[..first])
     }
 
-    /// Returns all items in table order, starting at the position that `chance` selects.
-    pub fn some(&self, chance: u64) -> impl Iterator<Item = &Item> {
-        let shards = self.shards_from(chance).filter(|shard| !shard.is_empty());
+    /// Returns all items in table order, starting at the position that `random` selects.
+    pub fn some(&self, random: u64) -> impl Iterator<Item = &Item> {
+        let shards = self.shards_from(random).filter(|shard| !shard.is_empty());
         shards.flat_map(move |shard| {
-            let start = usize::try_from(chance >> 16).unwrap_or(0) % shard.buckets();
+            let start = usize::try_from(random >> 16).unwrap_or(0) % shard.buckets();
             let buckets = (start..shard.buckets()).chain(0..start);
             buckets.filter_map(|bucket| shard.at(bucket))
         })
@@ -112,19 +112,19 @@ impl Store {
         self.hasher.hash_of(item)
     }
 
-    /// Returns the key of a database that the random value `chance` selects, or `None` if it is
+    /// Returns the key of a database that the random value `random` selects, or `None` if it is
     /// empty.
     #[must_use]
-    pub fn any(&self, database: u8, chance: u64) -> Option<&Item> {
+    pub fn any(&self, database: u8, random: u64) -> Option<&Item> {
         if !self.has_items(database) {
             return None;
         }
         let exists = |item: &&Item| self.exists_in(database, item);
         let former = self.former.iter().flat_map(|former| former.shards.iter());
-        for shard in self.shards_from(chance).chain(former) {
+        for shard in self.shards_from(random).chain(former) {
             let there = shard.iter().filter(exists).count();
             if there > 0 {
-                let which = usize::try_from((chance >> 16) % there as u64).expect("below a count");
+                let which = usize::try_from((random >> 16) % there as u64).expect("below a count");
                 return shard.iter().filter(exists).nth(which);
             }
         }

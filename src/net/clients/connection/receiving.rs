@@ -8,7 +8,7 @@ use kvorum_protocol::{Read::Get, Request};
 use mio::net::TcpStream;
 
 use super::{Connection, Protocol, Security};
-use crate::net::clients::settings::Server;
+use crate::net::clients::context::ServerContext;
 use crate::net::clients::turn::Pause;
 use crate::tls::Stream;
 
@@ -63,7 +63,11 @@ impl Connection {
     }
 
     /// Returns the key if `input` begins with a short GET.
-    pub fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut Server) -> Option<&'a [u8]> {
+    pub fn key_of_get<'a>(
+        &self,
+        input: &'a [u8],
+        server: &'a mut ServerContext,
+    ) -> Option<&'a [u8]> {
         let limits = server.limits();
         let input = &input[..input.len().min(GLANCE_BYTES)];
         match self.protocol {

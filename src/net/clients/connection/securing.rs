@@ -7,8 +7,8 @@ use kvorum_protocol::ErrorCode;
 
 use super::{Connection, Ending, Next, Protocol};
 use crate::core::Instant;
+use crate::net::clients::detect_protocol::{TOO_MANY_OF_USER, begins_tls, refusal};
 use crate::net::clients::observers::DONE;
-use crate::net::clients::opening::{TOO_MANY_OF_USER, begins_tls, refusal};
 use crate::net::clients::outbox::OutboxPool;
 use crate::net::clients::turn::{Pause, Served, Turn};
 use crate::net::clients::users::Login;

@@ -14,10 +14,10 @@ use kvorum_protocol::{ErrorCode, Response, resp};
 use super::securing::Security;
 use super::{Connection, Ending, Next, Protocol};
 use crate::core::Instant;
+use crate::net::clients::context::ServerContext;
+use crate::net::clients::detect_protocol::refusal;
 use crate::net::clients::held::Held;
-use crate::net::clients::opening::refusal;
 use crate::net::clients::outbox::OutboxPool;
-use crate::net::clients::settings::Server;
 use crate::net::clients::turn::{OUTBOX_BYTES_SOFT, Pause, Turn};
 
 /// A client counts as stalled after this many checks without progress.
@@ -70,7 +70,7 @@ impl Connection {
 
     /// Whether the client must read before it is served again. While the total output is over its
     /// limit, every client must read all of its replies.
-    pub(super) fn has_to_read(&self, server: &Server) -> bool {
+    pub(super) fn has_to_read(&self, server: &ServerContext) -> bool {
         self.unsent_bytes() > self.outbox_bytes_max()
             || self.unsent_bytes() > 0 && server.has_no_room_for(&self.client)
     }

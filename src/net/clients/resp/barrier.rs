@@ -2,17 +2,17 @@
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
 
 use kvorum_protocol::resp::{
-    After, Arguments, Facts, Order, Setting, Shape, code_of_refusal, credentials, encode, execute,
-    is_subscription, replicate_call,
+    After, Arguments, Facts, ServerEffect, Setting, Shape, code_of_refusal, credentials, encode,
+    execute, is_subscription, replicate_call,
 };
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
 use super::RespSide;
 use crate::net::clients::catch_up::Step;
 use crate::net::clients::control::obey;
+use crate::net::clients::detect_protocol::{TOO_MANY_OF_USER, refusal};
 use crate::net::clients::facts::with_facts;
-use crate::net::clients::opening::{TOO_MANY_OF_USER, refusal};
-use crate::net::clients::requests::{ClientState, Outcome, Terms};
+use crate::net::clients::requests::{ClientState, Outcome, RequestOptions};
 use crate::net::clients::turn::{Pause, Turn};
 use crate::net::clients::users::Login;
 
@@ -59,7 +59,10 @@ impl RespSide {
             turn.server.latencies.refuse_with(code);
         }
         // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
-        let is_told = matches!(after, After::Obey(Order::Subscribe(..) | Order::Unsubscribe(..)));
+        let is_told = matches!(
+            after,
+            After::Obey(ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..))
+        );
         if !self.state.hears() && !is_told {
             out.truncate(start);
         }
@@ -69,7 +72,7 @@ impl RespSide {
         }
         match after {
             After::Continue => Ok(()),
-            After::Obey(Order::Configure(settings)) if needs_entry(&settings, turn) => {
+            After::Obey(ServerEffect::Configure(settings)) if needs_entry(&settings, turn) => {
                 out.truncate(start);
                 self.replicate_settings(client, turn, settings, out)
             }
@@ -120,12 +123,16 @@ impl RespSide {
         let (version, tag, mut scratch) = (self.listener(), self.slots.next_tag(), Vec::new());
         let write =
             Request::Write(Command::new(Op::Call(replicate_call(&replicated, &mut scratch))));
-        let terms = Terms { is_judged: true, ..Terms::default() };
-        let outcome = client.carry_out(turn, tag, &write, &terms, |refusal, _| {
+        let terms = RequestOptions { is_judged: true, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, &write, &terms, |refusal, _| {
             version.inspect(|version| encode(out, *version, Shape::Written, refusal));
         });
         self.slots.settle(outcome, (version, Shape::Written))?;
-        if outcome == Outcome::Waiting { obey(client, turn, Order::Configure(own)) } else { Ok(()) }
+        if outcome == Outcome::Waiting {
+            obey(client, turn, ServerEffect::Configure(own))
+        } else {
+            Ok(())
+        }
     }
 }
 

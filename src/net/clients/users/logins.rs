@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::hashes::{Done, Job};
 use crate::core::Instant;
-use crate::net::clients::shares::network;
+use crate::net::clients::quotas::network;
 
 /// The delay after the first wrong password and of every repeat, and the longest delay.
 const DELAY_MIN: Duration = Duration::from_millis(100);

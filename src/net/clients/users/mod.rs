@@ -17,7 +17,7 @@ use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::acl::{DEFAULT, Denials, User};
 use sha2::Sha256;
 
-use super::shares::Share;
+use super::quotas::Share;
 use crate::core::Node;
 
 pub use hashes::{HashThread, sha256};

@@ -11,9 +11,9 @@ use super::Access;
 use super::hashes::{Job, check_modifier};
 use super::logins::{Answer, Digest, Ticket, Verdict};
 use crate::core::Instant;
+use crate::net::clients::context::ServerContext;
+use crate::net::clients::quotas::Share;
 use crate::net::clients::requests::ClientState;
-use crate::net::clients::settings::Server;
-use crate::net::clients::shares::Share;
 use crate::net::clients::turn::Turn;
 
 /// A connection's request to the password hash thread.
@@ -53,7 +53,7 @@ impl ClientState {
 
     /// Authorizes a RESP command before it is executed or queued. Returns the refusal, if any.
     #[inline]
-    pub fn judge(
+    pub fn authorize(
         &self,
         turn: &mut Turn<'_>,
         args: Arguments<'_>,
@@ -63,7 +63,7 @@ impl ClientState {
             return None;
         }
         let user = self.access.account.as_ref().map(|account| &account.user);
-        let refusal = acl::judge(user, args);
+        let refusal = acl::authorize(user, args);
         if let Some(Refusal::Denied(denial)) = &refusal {
             let context = if is_queued { Context::Multi } else { Context::TopLevel };
             self.note_denial(turn, denial, context);
@@ -137,7 +137,12 @@ impl ClientState {
     }
 
     /// Switches to an authenticated user, unless it has too many connections.
-    pub fn become_user(&mut self, server: &mut Server, access: Access, now: Instant) -> Login {
+    pub fn become_user(
+        &mut self,
+        server: &mut ServerContext,
+        access: Access,
+        now: Instant,
+    ) -> Login {
         let is_already = self.access.has_logged_in && self.access.user() == access.user();
         let share = if is_already {
             self.access.share.take()

@@ -14,7 +14,7 @@ use crate::resp::acl::User;
 use crate::resp::args::{Args, Arguments};
 use crate::resp::command_error::CommandError;
 use crate::resp::commands::resolve_in;
-use crate::resp::commands::row::{Answered, Row, Run};
+use crate::resp::commands::spec::{Answered, CommandSpec, Handler};
 use crate::resp::commands::words::is;
 use crate::resp::encode::Reply;
 use crate::types::LogIndex;
@@ -42,14 +42,14 @@ pub fn uses_leases(request: &Request<'_>) -> bool {
 }
 
 /// Whether a command grants a lease or uses one.
-pub(in crate::resp) fn needs_owner(row: &Row) -> bool {
-    row.name == "lock" || row.name.starts_with("lease|") && !matches!(row.run, Run::Answer(_))
+pub(in crate::resp) fn needs_owner(row: &CommandSpec) -> bool {
+    row.name == "lock" || row.name.starts_with("lease|") && !matches!(row.run, Handler::Answer(_))
 }
 
 /// A lease command with the user that sent it.
 pub(in crate::resp::commands) struct Owned<'a> {
     name: &'a [u8],
-    row: &'static Row,
+    row: &'static CommandSpec,
     args: Arguments<'a>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> Owned<'a> {
         keys: &mut dyn KeyspaceMut,
         reply: &mut Reply<'_>,
     ) -> Answered<'a> {
-        let Run::Change(run) = self.row.run else { return self.look(user, keys, reply) };
+        let Handler::Write(run) = self.row.run else { return self.look(user, keys, reply) };
         self.authorize(user, keys)?;
         run(self.args, keys, reply)?;
         if self.grants() {
@@ -88,7 +88,7 @@ impl<'a> Owned<'a> {
         keys: &dyn Keyspace,
         reply: &mut Reply<'_>,
     ) -> Answered<'a> {
-        let Run::Look(run) = self.row.run else {
+        let Handler::Read(run) = self.row.run else {
             return Err(CommandError::NotHere(self.args.get(0)));
         };
         self.authorize(user, keys)?;

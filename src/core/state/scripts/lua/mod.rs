@@ -39,7 +39,7 @@ pub use values::put_error;
 
 /// Buffers for the library functions, reused across scripts.
 #[derive(Default)]
-struct Room {
+struct Buffers {
     /// The arguments of a command.
     args: Args,
     /// The command's reply.
@@ -100,7 +100,7 @@ pub struct Machine {
     image: Box<[u8]>,
     /// Cache of compiled scripts, most recently used first.
     compiled: Vec<Compiled>,
-    room: Room,
+    room: Buffers,
     /// The functions registered by the last compiled library.
     pub functions: Vec<Function>,
 }
@@ -133,7 +133,7 @@ impl Machine {
             cluster_version: NEWEST,
             lua,
             compiled: Vec::new(),
-            room: Room::default(),
+            room: Buffers::default(),
             functions: Vec::new(),
         })
     }
@@ -155,7 +155,7 @@ impl Machine {
             self.image = self.arena.image();
             self.compiled.clear();
         }
-        let Room { args, reply, text } = std::mem::take(&mut self.room);
+        let Buffers { args, reply, text } = std::mem::take(&mut self.room);
         let (before, has_keys, is_resp3, depth) = (out.len(), keys.is_some(), false, 0);
         let functions = Vec::new();
         let mut run = Run {
@@ -187,7 +187,7 @@ impl Machine {
             buffer.clear();
             buffer.shrink_to(ROOM_KEPT_BYTES);
         }
-        self.room = Room { args, reply, text };
+        self.room = Buffers { args, reply, text };
         self.room.args.trim();
         if ended == Ended::Over {
             out.truncate(before);

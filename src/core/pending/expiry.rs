@@ -1,0 +1,193 @@
+//! Expiry of keys and leases: the leader's removal entries, and reads that meet an expired key.
+//!
+//! Log time determines which keys exist, and every batch carries one. The leader only has to
+//! advance log time when a client could notice: a read that finds a key expired by the leader's
+//! clock waits for an entry with a later log time, as it would for its own write. An idle cluster
+//! without TTLs writes nothing.
+
+use std::time::Duration;
+
+use kvorum_protocol::command::{Reason, Removal, Removed};
+use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
+
+use crate::core::injected_bugs::inject_bug;
+use crate::core::node::Node;
+use crate::core::raft::RaftRole;
+use crate::core::state::store::leases::id_of;
+use crate::core::state::store::{Item, KeyHash};
+use crate::core::time::{Instant, Now};
+
+/// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
+/// clients are served between entries. The number of TTLs set since the last entry is added, so
+/// that removal keeps up with any expiry rate.
+const REMOVED_SOFT: usize = 384;
+
+/// The base number while clients are writing, because their replies wait for the same turn.
+const REMOVED_BESIDE_WRITES: usize = 96;
+
+/// Additional keys per entry for each second that the oldest key is overdue. A slow disk commits
+/// few entries per second.
+const REMOVED_MORE_A_SECOND: u64 = 32;
+
+/// Maximum number of keys that one entry removes.
+const REMOVED_MAX: usize = 4096;
+
+/// Soft limit on the bytes of key names in one entry.
+const REMOVED_BYTES_SOFT: usize = 64 << 10;
+
+/// Delay before retrying a removal that could not be appended.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+impl Node {
+    /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
+    /// previous removal entry is in flight.
+    pub(in crate::core) fn ends_at(&self) -> Instant {
+        let first = self.state.store.first_end().filter(|_| self.may_remove(self.removal));
+        let look = self.lease_clock_at();
+        let Some(first) = first else { return look };
+        let left = Duration::from_millis(first.0.saturating_sub(self.state.read_time.0));
+        let left = if self.removes_later { left.max(RETRY_PAUSE) } else { left };
+        self.ticked_at.after(left).min(look)
+    }
+
+    /// Whether this node may append a removal entry, given the previous one at `last`.
+    pub(in crate::core) fn may_remove(&self, last: LogIndex) -> bool {
+        self.is_ready() && !self.is_transferring() && last <= self.log.applied()
+    }
+
+    /// Appends an entry that removes expired keys and leases.
+    pub(in crate::core) fn end_due_keys(&mut self, now: &Now) {
+        self.ticked_at = now.monotonic;
+        let time = self.state.read_time;
+        let leases_until = self.tick_lease_clock();
+        self.removes_later = leases_until.is_none() && self.state.store.counts_leases();
+        let first = self.state.store.first_end().filter(|first| *first <= time);
+        if first.is_some() && !self.may_remove(self.removal) {
+            return;
+        }
+        let new_deadlines = self.state.store.take_new_deadlines();
+        let Some(first) = first else { return };
+        let has_writes = self.log.next_index() > self.removal.next();
+        let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
+        let (mut bytes, mut lease_keys) = (0, 0);
+        // A lease expires atomically, however many keys it has.
+        let leases = leases_until.into_iter().flat_map(|time| self.state.store.due_leases(time));
+        let leases = leases.take_while(|item| {
+            let fits = lease_keys < removed_max;
+            lease_keys +=
+                1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
+            fits
+        });
+        let due = leases.chain(self.state.store.due_items(time)).take(removed_max);
+        let due = due.take_while(|item| {
+            bytes += item.key().len();
+            bytes <= REMOVED_BYTES_SOFT + item.key().len()
+        });
+        let removed = due.map(|item| {
+            let (database, version) = (item.database(), item.version());
+            Removed { database, version, key: item.key() }
+        });
+        // Keys of a flushed database are reclaimed without an entry.
+        let mut removed = removed.peekable();
+        if removed.peek().is_none() {
+            return;
+        }
+        let mut list = Vec::new();
+        let removal = Removal::encode(Reason::Ended, removed, &mut list);
+        match self.push_own(&Command::new(Op::Remove(removal))) {
+            Some(index) => self.removal = index,
+            None => self.removes_later = true,
+        }
+        if lease_keys > 0 {
+            // The entry's log time decides whether a lease has expired. It must be the time of this
+            // tick, and not the time after a long command, whose pause is not recorded yet.
+            self.seal_open(self.raft.term(), now);
+        }
+    }
+
+    /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
+    pub(in crate::core) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
+        let bytes = self.log.open_bytes() + command.encoded_len();
+        self.capacity.holds(bytes).then(|| self.log.push(command))
+    }
+
+    /// Returns the index that a read on the leader must wait for so that it sees no expired key: 0
+    /// if it need not wait, and `None` if the log currently has no capacity for the entry. `hash`
+    /// is the hash of its key, if known.
+    #[inline]
+    pub(in crate::core) fn time_for(
+        &mut self,
+        read: &Read<'_>,
+        hash: Option<KeyHash>,
+    ) -> Option<LogIndex> {
+        let (store, time) = (&self.state.store, self.state.read_time);
+        let sees_due = match read {
+            _ if !store.has_deadlines() => false,
+            Read::Get(key) | Read::Length(key) => {
+                let hash = hash.unwrap_or_else(|| store.hash(key));
+                let deadline = self.state.item_hashed(hash, key).and_then(Item::deadline);
+                deadline.is_some_and(|deadline| deadline <= time)
+            }
+            _ => store.ends_by(time),
+        };
+        self.time_behind(sees_due)
+    }
+
+    /// Like `time_for`, for reads on followers, which may access any key.
+    pub(in crate::core) fn time_for_any(&mut self) -> Option<LogIndex> {
+        self.time_behind(self.state.store.ends_by(self.state.read_time))
+    }
+
+    #[inline]
+    fn time_behind(&mut self, sees_due: bool) -> Option<LogIndex> {
+        let may_see_due = sees_due || self.lacks_entries();
+        inject_bug!(self, EndsWithoutEntry, may_see_due = false);
+        inject_bug!(self, ShowsDueKeys, may_see_due = false);
+        if may_see_due { self.bring_time_forward() } else { Some(LogIndex(0)) }
+    }
+
+    /// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
+    /// wait for these, and their TTLs are not known in advance. The oldest cluster version has no
+    /// TTLs.
+    #[inline]
+    fn lacks_entries(&self) -> bool {
+        let RaftRole::Leader { first_index } = self.raft.role() else { return false };
+        (self.is_between_slices() || self.log.applied().next() < first_index)
+            && self.state.metadata.version > cluster_version::OLDEST
+    }
+
+    /// Returns an entry whose log time will be at least the current time: the last one of the open
+    /// batch, or a new empty one. Returns `None` while the log has no capacity. On a full disk,
+    /// which may last, returns 0, so that the read is served at the existing log time.
+    fn bring_time_forward(&mut self) -> Option<LogIndex> {
+        self.clocks.promise(self.state.read_time);
+        if self.log.open_bytes() > 0 {
+            return Some(LogIndex(self.log.next_index().0 - 1));
+        }
+        self.push_expiry(None).or_else(|| self.capacity.is_last().then_some(LogIndex(0)))
+    }
+}
+
+/// Returns the maximum number of keys for one entry, when the oldest is overdue by `late_ms`.
+fn removed_max(has_writes: bool, new_deadlines: usize, late_ms: u64) -> usize {
+    let least = new_deadlines + if has_writes { REMOVED_BESIDE_WRITES } else { REMOVED_SOFT };
+    let more = late_ms.saturating_mul(REMOVED_MORE_A_SECOND) / 1000;
+    usize::try_from(more).unwrap_or(REMOVED_MAX).saturating_add(least).min(REMOVED_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longer_keys_are_due_the_more_of_them_go_at_once() {
+        let late = |ms| removed_max(false, 0, ms);
+        assert_eq!([0, 999, 2000].map(late), [384, 415, 448]);
+        assert_eq!([3_600_000, u64::MAX].map(late), [REMOVED_MAX; 2]);
+    }
+
+    #[test]
+    fn beside_writes_fewer_go_but_more_than_come() {
+        assert_eq!([0, 800].map(|new| removed_max(true, new, 0)), [96, 896]);
+    }
+}

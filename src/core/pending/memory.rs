@@ -1,0 +1,97 @@
+//! Memory admission at the leader (`--memory-max`).
+//!
+//! The leader counts each write that is not applied yet with its encoded size, and lets only a
+//! margin of such writes into the log at a time. With eviction, writers wait while the memory is
+//! over the limit by that margin. Without it, they are refused at the limit.
+//!
+//! A command may store much more than its encoded size. That is caught where it is applied
+//! (`state/apply/memory.rs`), with the limit that the leader records in each batch.
+
+use kvorum_protocol::Command;
+use kvorum_protocol::batch::{MemoryLimit, WhenFull};
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::resp::MemoryNeed;
+
+use crate::core::node::{Node, WriteOutcome};
+use crate::core::output::{Refusal, ReplyTo};
+use crate::core::pending::eviction::Evict;
+use crate::core::pending::forwards::NOBODY;
+
+/// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
+const MARGIN_PART: u64 = 16;
+const MARGIN_BYTES_MIN: u64 = 256 << 10;
+
+/// Returns the margin for a memory limit.
+pub(super) fn margin(memory_max: u64) -> u64 {
+    (memory_max / MARGIN_PART).max(MARGIN_BYTES_MIN)
+}
+
+impl Node {
+    /// Returns the outcome of a write that has to wait for memory or is refused, else `None`.
+    pub(super) fn lacks_memory(
+        &self,
+        max: u64,
+        to: ReplyTo,
+        command: &Command<'_>,
+    ) -> Option<WriteOutcome> {
+        // All writes share the margin, or a flood of deletes or messages would starve the others.
+        // A write that a follower has forwarded cannot wait.
+        if self.memory_room(max) == 0 && to.connection != NOBODY.connection {
+            return Some(WriteOutcome::Later);
+        }
+        let (can_evict, projected) = (self.can_evict(), self.projected_memory());
+        let fits = match can_evict {
+            true => projected < max.saturating_add(margin(max)),
+            false => projected + command.encoded_len() as u64 <= max,
+        };
+        if fits {
+            return None;
+        }
+        match MemoryNeed::of(&command.op) {
+            MemoryNeed::None => None,
+            _ if can_evict => Some(WriteOutcome::Later),
+            MemoryNeed::Script if self.records_memory_limit() => None,
+            MemoryNeed::Script | MemoryNeed::Always => {
+                Some(WriteOutcome::Refused(Refusal::MemoryLimit))
+            }
+        }
+    }
+
+    /// Returns how many more bytes of writes the margin takes.
+    pub(super) fn memory_room(&self, max: u64) -> u64 {
+        margin(max).saturating_sub(self.pending_bytes())
+    }
+
+    /// Returns the size of the state if all admitted writes were new to it.
+    pub(super) fn projected_memory(&self) -> u64 {
+        self.state.bytes() as u64 + self.pending_bytes()
+    }
+
+    /// Returns the bytes of the log that are not yet applied or not yet durable.
+    fn pending_bytes(&self) -> u64 {
+        let sealed = self.log.undecided_bytes().max(self.log.staged_bytes());
+        (sealed + self.log.unapplied_bytes() + self.log.open_bytes()) as u64
+    }
+
+    fn records_memory_limit(&self) -> bool {
+        self.state.metadata.version.max(self.raised) >= HARDENED
+    }
+
+    /// Returns the limit for the batch that is sealed next. It is in terms of the data size that
+    /// all nodes agree on: the present size plus the leader's headroom.
+    pub(in crate::core) fn batch_memory_limit(&self) -> MemoryLimit {
+        let Some(max) = self.config.memory_max.filter(|_| self.records_memory_limit()) else {
+            return MemoryLimit::default();
+        };
+        let used = self.state.bytes() as u64;
+        // The second margin is for what writes store beyond their encoded size.
+        let with_eviction = max.saturating_add(margin(max)).max(used).saturating_add(margin(max));
+        let (when_full, bound) = match self.config.evict {
+            _ if !self.can_evict() => (WhenFull::Refuse, max),
+            Evict::Ttl => (WhenFull::EvictVolatile, with_eviction),
+            _ => (WhenFull::EvictAny, with_eviction),
+        };
+        let limit = self.state.store.data_bytes().saturating_add(bound).saturating_sub(used);
+        MemoryLimit::new(limit, when_full)
+    }
+}

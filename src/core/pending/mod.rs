@@ -1,0 +1,28 @@
+//! Pending requests, which wait for log capacity, for replication, or for confirmation that a read
+//! is linearizable.
+//!
+//! - `writes` admits and answers writes, which wait in the `write_queue`.
+//! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
+//!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
+//!   applied (`read_queue`).
+//! - `version_upgrade` raises the cluster version for commands that need it; `expiry` removes
+//!   expired keys; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
+//! - `lease_clock` keeps time in which no renewal was possible from counting against leases.
+//! - `forwards` sends pub/sub messages and settings from a follower to the leader.
+//! - [`replica_wait`] implements `WAIT` and `WAITAOF`.
+//! - `lookup` executes reads against the state.
+
+pub mod eviction;
+mod expiry;
+pub(in crate::core) mod forwards;
+pub(in crate::core) mod lease_clock;
+mod lookup;
+mod memory;
+pub(in crate::core) mod read_index;
+pub(in crate::core) mod read_queue;
+pub(in crate::core) mod read_rounds;
+mod reads;
+pub mod replica_wait;
+mod version_upgrade;
+pub(in crate::core) mod write_queue;
+mod writes;

@@ -1,0 +1,219 @@
+//! Reads that wait until the state has reached an index.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use kvorum_protocol::command::{Call, Transaction};
+use kvorum_protocol::{KeyList, LogIndex, Read};
+
+use crate::core::output::ReplyTo;
+use crate::core::pending::read_rounds::Condition;
+use crate::core::time::Instant;
+
+/// A read that may be answered once its index is applied, from exactly that state.
+#[derive(Debug)]
+pub struct PendingRead {
+    /// The destination of the reply.
+    pub to: ReplyTo,
+    /// The read.
+    pub read: OwnedRead,
+    /// The leadership confirmation that the read also needs, if any.
+    pub condition: Option<Condition>,
+    /// When the read times out.
+    pub deadline: Instant,
+}
+
+/// A [`Read`] that outlives the buffer it was read from.
+#[derive(Debug)]
+pub struct OwnedRead {
+    kind: ReadKind,
+    keys: Box<[u8]>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ReadKind {
+    Get,
+    GetMany,
+    Exists,
+    Length,
+    Call,
+    Transaction,
+}
+
+impl OwnedRead {
+    /// Copies the keys.
+    pub fn new(read: &Read<'_>) -> OwnedRead {
+        let (kind, keys) = match *read {
+            Read::Get(key) => (ReadKind::Get, key),
+            Read::GetMany(keys) => (ReadKind::GetMany, keys.as_bytes()),
+            Read::Exists(keys) => (ReadKind::Exists, keys.as_bytes()),
+            Read::Length(key) => (ReadKind::Length, key),
+            Read::Call(call) => (ReadKind::Call, call.as_bytes()),
+            Read::Transaction(transaction) => (ReadKind::Transaction, transaction.as_bytes()),
+        };
+        OwnedRead { kind, keys: keys.into() }
+    }
+
+    /// Bytes of the keys.
+    pub fn key_bytes(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the borrowed form of the read.
+    pub fn borrow(&self) -> Read<'_> {
+        let list =
+            || KeyList::decode_for_read(&self.keys).expect("it was a list when it was stored");
+        match self.kind {
+            ReadKind::Get => Read::Get(&self.keys),
+            ReadKind::GetMany => Read::GetMany(list()),
+            ReadKind::Exists => Read::Exists(list()),
+            ReadKind::Length => Read::Length(&self.keys),
+            ReadKind::Call => Read::Call(Call::written(&self.keys)),
+            ReadKind::Transaction => {
+                let transaction = Transaction::decode(&self.keys);
+                Read::Transaction(transaction.expect("it was one when it was stored"))
+            }
+        }
+    }
+}
+
+/// Minimum interval between scans for timed-out requests, and so the maximum delay of a timeout.
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Schedules scans for timed-out requests. Scans are slow and deadlines may be dense, so not every
+/// deadline gets its own scan.
+#[derive(Debug)]
+pub struct Look {
+    /// At most `LOOK_INTERVAL` after the earliest deadline.
+    at: Instant,
+}
+
+impl Default for Look {
+    fn default() -> Look {
+        Look { at: Instant::NEVER }
+    }
+}
+
+impl Look {
+    /// Registers a deadline.
+    #[inline]
+    pub fn note(&mut self, deadline: Instant) {
+        self.at = self.at.min(deadline);
+    }
+
+    /// Returns the time of the next scan.
+    pub fn deadline(&self) -> Instant {
+        self.at
+    }
+
+    /// Schedules the next scan, given the earliest deadline that remains.
+    pub fn again(&mut self, earliest: Instant, now: Instant) {
+        self.at = earliest.max(now.after(LOOK_INTERVAL));
+        if earliest == Instant::NEVER {
+            self.at = Instant::NEVER;
+        }
+    }
+}
+
+/// Reads that wait for an index.
+#[derive(Debug, Default)]
+pub struct PendingReads {
+    /// By the index each waits for. Invariant: no queue is empty.
+    reads: BTreeMap<LogIndex, VecDeque<PendingRead>>,
+    /// How many reads all queues hold.
+    len: usize,
+    /// Bytes of the keys that they ask for.
+    key_bytes: usize,
+    look: Look,
+}
+
+impl PendingReads {
+    /// Queues a read until `index` is applied.
+    pub fn push(&mut self, index: LogIndex, read: PendingRead) {
+        self.look.note(read.deadline);
+        self.key_bytes += read.read.key_bytes();
+        self.reads.entry(index).or_default().push_back(read);
+        self.len += 1;
+    }
+
+    /// The lowest index that a read waits for.
+    #[inline]
+    pub fn first_index(&self) -> Option<LogIndex> {
+        if self.reads.is_empty() {
+            return None;
+        }
+        self.reads.first_key_value().map(|(index, _)| *index)
+    }
+
+    /// Takes the next read that waits for an index up to `applied`.
+    pub fn take(&mut self, applied: LogIndex) -> Option<PendingRead> {
+        let mut first = self.reads.first_entry().filter(|first| *first.key() <= applied)?;
+        let read = first.get_mut().pop_front().expect("no queue is empty");
+        if first.get().is_empty() {
+            first.remove();
+        }
+        self.len -= 1;
+        self.key_bytes -= read.read.key_bytes();
+        Some(read)
+    }
+
+    /// Returns the number of pending reads.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Bytes of the keys that all waiting reads ask for.
+    #[inline]
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    /// Returns when [`time_out`](PendingReads::time_out) is next due.
+    pub fn deadline(&self) -> Instant {
+        self.look.deadline()
+    }
+
+    /// Fails the reads that have timed out.
+    pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
+        if self.deadline() > now {
+            return;
+        }
+        let mut earliest = Instant::NEVER;
+        self.retain(|read| {
+            let is_late = read.deadline <= now;
+            match is_late {
+                true => refuse(read.to),
+                false => earliest = earliest.min(read.deadline),
+            }
+            !is_late
+        });
+        self.look.again(earliest, now);
+    }
+
+    /// Fails the reads that need a leadership confirmation, after leadership is lost.
+    pub fn void_conditional(&mut self, mut refuse: impl FnMut(ReplyTo)) {
+        self.retain(|read| {
+            if read.condition.is_some() {
+                refuse(read.to);
+            }
+            read.condition.is_none()
+        });
+    }
+
+    fn retain(&mut self, mut keep: impl FnMut(&PendingRead) -> bool) {
+        let (mut len, mut key_bytes) = (0, 0);
+        self.reads.retain(|_, queue| {
+            queue.retain(|read| {
+                let is_kept = keep(read);
+                if is_kept {
+                    len += 1;
+                    key_bytes += read.read.key_bytes();
+                }
+                is_kept
+            });
+            !queue.is_empty()
+        });
+        (self.len, self.key_bytes) = (len, key_bytes);
+    }
+}

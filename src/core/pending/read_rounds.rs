@@ -1,0 +1,210 @@
+//! Reads on the leader. They execute immediately, and their replies are held until a heartbeat
+//! round that started after their arrival confirms leadership (Raft paper, section 8; thesis,
+//! section 6.4). One round confirms all reads of a turn.
+//!
+//! Executing before the round preserves the order on a connection: a later write cannot affect the
+//! read. It is also linearizable: if a majority still followed this leader after the read arrived,
+//! no newer leader can have acknowledged a write before it arrived.
+
+use std::collections::VecDeque;
+
+use kvorum_protocol::{LogIndex, NodeId};
+
+use crate::core::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::core::pending::read_queue::LOOK_INTERVAL;
+use crate::core::time::Instant;
+use crate::core::values::Values;
+
+/// The confirmation that a read needs: a number of voters, in this round or a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// The round.
+    pub round: u64,
+    /// How many voters.
+    pub voters: Needed,
+}
+
+/// How many voters have to confirm something, the leader included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needed {
+    /// A majority of the voters at the time of confirmation. A majority of an earlier list could
+    /// miss the election of another leader.
+    Majority,
+    /// This many.
+    Count(usize),
+}
+
+/// A follower's read index request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// The follower.
+    pub by: NodeId,
+    /// The request ID.
+    pub id: u64,
+    /// The read index to return.
+    pub index: LogIndex,
+}
+
+/// The replies that wait for one condition.
+#[derive(Debug)]
+struct Held {
+    condition: Condition,
+    replies: Vec<(Reply, Instant)>,
+    /// The bytes that the replies refer to.
+    values: Values,
+    asked: Vec<Asked>,
+    /// The earliest deadline of the replies.
+    earliest: Instant,
+}
+
+/// The rounds of one leadership.
+#[derive(Debug, Default)]
+pub struct Rounds {
+    /// The last round that was begun.
+    begun: u64,
+    /// In arrival order.
+    held: VecDeque<Held>,
+    replies: usize,
+    value_bytes: usize,
+    /// A released `Held`, kept to reuse its buffers.
+    spare: Option<Held>,
+}
+
+impl Rounds {
+    /// Returns the condition for a read that arrives now. Rounds already started cannot confirm it.
+    pub fn condition(&self, voters: Needed) -> Condition {
+        Condition { round: self.begun + 1, voters }
+    }
+
+    /// Returns the group of replies for `condition`, creating it if necessary.
+    fn held(&mut self, condition: Condition) -> &mut Held {
+        let at = self.held.iter().rposition(|held| held.condition == condition);
+        let at = at.unwrap_or_else(|| {
+            let mut held = self.spare.take().unwrap_or_else(|| Held {
+                condition,
+                replies: Vec::new(),
+                values: Values::default(),
+                asked: Vec::new(),
+                earliest: Instant::NEVER,
+            });
+            held.condition = condition;
+            held.earliest = Instant::NEVER;
+            self.held.push_back(held);
+            self.held.len() - 1
+        });
+        &mut self.held[at]
+    }
+
+    /// Holds a reply until `condition` is met. `write` builds the reply.
+    pub fn hold(
+        &mut self,
+        condition: Condition,
+        to: ReplyTo,
+        deadline: Instant,
+        write: impl FnOnce(&mut Values) -> Answer,
+    ) -> Answer {
+        let held = self.held(condition);
+        let before = held.values.total_bytes();
+        let answer = write(&mut held.values);
+        held.replies.push((Reply { to, answer }, deadline));
+        held.earliest = held.earliest.min(deadline);
+        let bytes = held.values.total_bytes() - before;
+        self.replies += 1;
+        self.value_bytes += bytes;
+        answer
+    }
+
+    /// Holds a follower's read index until `condition` is met.
+    pub fn hold_asked(&mut self, condition: Condition, asked: Asked) {
+        self.held(condition).asked.push(asked);
+    }
+
+    /// Starts a round and returns its number, if any reply is waiting for a new one.
+    pub fn begin(&mut self) -> Option<u64> {
+        let waits = self.held.iter().any(|held| held.condition.round > self.begun);
+        if !waits {
+            return None;
+        }
+        self.begun += 1;
+        Some(self.begun)
+    }
+
+    /// The last round that was begun.
+    pub fn begun(&self) -> u64 {
+        self.begun
+    }
+
+    /// Releases the replies whose condition `is_confirmed`. Returns true if `out` fills up first.
+    pub fn release(
+        &mut self,
+        out: &mut Output,
+        value_bytes_max: usize,
+        is_confirmed: impl Fn(Condition) -> bool,
+        mut answer_asked: impl FnMut(Asked),
+    ) -> bool {
+        let mut at = 0;
+        while at < self.held.len() {
+            if !is_confirmed(self.held[at].condition) {
+                at += 1;
+                continue;
+            }
+            if out.values.total_bytes() >= value_bytes_max {
+                return true;
+            }
+            let mut held = self.held.remove(at).expect("within the length");
+            self.replies -= held.replies.len();
+            self.value_bytes -= held.values.total_bytes();
+            let moved = out.values.append(&mut held.values);
+            let replies = held.replies.drain(..).map(|(reply, _)| reply);
+            out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
+            held.asked.drain(..).for_each(&mut answer_asked);
+            self.spare = Some(held);
+        }
+        false
+    }
+
+    /// Whether no replies are held.
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// How many answers are held back.
+    pub fn len(&self) -> usize {
+        self.replies
+    }
+
+    /// The bytes of their values.
+    pub fn value_bytes(&self) -> usize {
+        self.value_bytes
+    }
+
+    /// Returns the earliest deadline.
+    pub fn deadline(&self) -> Instant {
+        self.held.iter().map(|held| held.earliest).min().unwrap_or(Instant::NEVER)
+    }
+
+    /// Fails the reads that have timed out.
+    pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
+        for held in self.held.iter_mut().filter(|held| held.earliest <= now) {
+            held.earliest = Instant::NEVER;
+            held.replies.retain(|(reply, deadline)| {
+                if *deadline <= now {
+                    refuse(reply.to);
+                    self.replies -= 1;
+                    return false;
+                }
+                held.earliest = held.earliest.min((*deadline).max(now.after(LOOK_INTERVAL)));
+                true
+            });
+        }
+    }
+
+    /// Fails all held reads after leadership is lost.
+    pub fn void(self, mut refuse: impl FnMut(ReplyTo, Refusal)) {
+        for held in self.held {
+            for (reply, _) in held.replies {
+                refuse(reply.to, Refusal::NoLeader);
+            }
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! The read path on leaders and followers.
+
+use std::time::Duration;
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::resp::lists_keys;
+use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
+
+use crate::core::injected_bugs::inject_bug;
+use crate::core::node::{Asker, Node, POLL_VALUES_BYTES_SOFT, ReadOutcome};
+use crate::core::output::{Answer, Output, Refusal, Reply};
+use crate::core::pending::lookup::{look_up, look_up_into, value_bytes};
+use crate::core::pending::read_index::Kind;
+use crate::core::pending::read_queue::{OwnedRead, PendingRead};
+use crate::core::pending::read_rounds::{Asked, Condition, Needed};
+use crate::core::raft::RaftRole;
+use crate::core::raft::log::EntryId;
+use crate::core::raft::progress::Progress;
+use crate::core::raft::quorum::{majority, reached_by};
+use crate::core::state::State;
+use crate::core::time::{Instant, Now};
+use crate::core::values::value_response;
+
+/// Maximum number of pending reads across all connections.
+const WAITING_READS_MAX: usize = 1 << 18;
+
+/// No further read is queued once the keys and held values of pending reads reach this size.
+const WAITING_READS_BYTES_SOFT: usize = 32 << 20;
+
+impl Node {
+    /// Answers a read, or defers it until its quorum is reached and [`Asker::after`] is applied, so
+    /// that it sees that write and no later write of its connection. Replies are built in
+    /// `scratch`.
+    ///
+    /// # Errors
+    /// The reason for rejecting the read.
+    #[inline(always)]
+    pub fn read<'a>(
+        &'a mut self,
+        now: &Now,
+        asker: &Asker,
+        read: &Read<'_>,
+        scratch: &'a mut Vec<u8>,
+    ) -> Result<ReadOutcome<'a>, Refusal> {
+        if !self.is_plain_get(asker, read)
+            && let Some(deferred) = self.defer(now, asker, read)
+        {
+            return deferred;
+        }
+        if let Read::Get(key) = read {
+            let hash = asker.hash.unwrap_or_else(|| self.state.store.hash(key));
+            let found = self.state.found(hash, key);
+            self.reads_found += u64::from(found.is_some());
+            self.reads_missed += u64::from(found.is_none());
+            return Ok(ReadOutcome::Ready(value_response(found), found));
+        }
+        scratch.clear();
+        look_up(&self.state, read, scratch).map(|response| ReadOutcome::Ready(response, None))
+    }
+
+    /// Whether a read is a GET that need not wait. The fast path around [`defer`](Node::defer).
+    #[inline]
+    fn is_plain_get(&self, asker: &Asker, read: &Read<'_>) -> bool {
+        let needs_nobody = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
+            Quorum::Count(1) => !self.raft.voters().is_empty(),
+            Quorum::Majority => {
+                self.is_lone_voter() && self.is_ready() && !self.state.store.has_deadlines()
+            }
+            Quorum::All | Quorum::Count(_) => false,
+        };
+        let is_applied = asker.after.max(self.first_readable()) <= self.log.applied()
+            && !self.applying.is_paused;
+        matches!(read, Read::Get(_)) && needs_nobody && is_applied && !self.is_loading()
+    }
+
+    /// Defers or rejects a read. Returns `None` if it can be answered now.
+    fn defer(
+        &mut self,
+        now: &Now,
+        asker: &Asker,
+        read: &Read<'_>,
+    ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
+        if self.is_loading() || !self.has_order_for(read) {
+            return Some(Ok(ReadOutcome::Later));
+        }
+        let quorum = asker.options.quorum.unwrap_or(self.config.read_quorum);
+        let voters = match self.quorum_size(quorum) {
+            Ok(voters) => voters,
+            Err(refusal) => return Some(Err(refusal)),
+        };
+        let is_local = quorum == Quorum::Count(1);
+        // A leader that is the only voter needs no confirmation.
+        let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
+        let mut after = asker.after.max(self.first_readable());
+        // Another member may already have applied and returned later entries.
+        if !is_local && self.is_between_slices() {
+            after = after.max(self.log.committed());
+        }
+        if !is_confirmed || (!is_local && !self.is_ready()) {
+            let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
+            let deadline = now.monotonic.after(timeout);
+            let RaftRole::Leader { first_index } = self.raft.role() else {
+                return Some(self.ask_and_wait(quorum, voters, asker, read, deadline));
+            };
+            inject_bug!(self, ReadsBeforeNoop, first_index = LogIndex(0));
+            after = after.max(first_index);
+            if quorum != Quorum::Majority {
+                // Every entry on a voter that still follows this leader came from this log.
+                after = after.max(LogIndex(self.log.next_index().0 - 1));
+            }
+            inject_bug!(self, ReadsWithoutRound, is_confirmed = true);
+            if !is_confirmed {
+                let needed = match quorum {
+                    Quorum::Majority => Needed::Majority,
+                    Quorum::All | Quorum::Count(_) => Needed::Count(voters),
+                };
+                inject_bug!(self, ReadsOneVoterLess, needed = Needed::Count(voters - 1));
+                let Some(time) = self.time_for(read, asker.hash) else {
+                    return Some(Ok(ReadOutcome::Later));
+                };
+                after = after.max(time);
+                return Some(self.hold(needed, after, asker, read, deadline));
+            }
+        }
+        if !is_local {
+            let Some(time) = self.time_for(read, asker.hash) else {
+                return Some(Ok(ReadOutcome::Later));
+            };
+            after = after.max(time);
+        }
+        if after > self.log.applied() {
+            let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
+            return Some(self.wait_for(after, asker, read, now.monotonic.after(timeout), None));
+        }
+        None
+    }
+
+    /// Whether the ordered key index that a read needs is ready. If not, starts building it.
+    #[inline]
+    pub fn has_order_for(&mut self, read: &Read<'_>) -> bool {
+        match read {
+            Read::Get(_) | Read::GetMany(_) | Read::Exists(_) | Read::Length(_) => true,
+            Read::Call(call) => self.has_order_of(*call),
+            Read::Transaction(reads) => reads.calls(true).all(|call| self.has_order_of(call)),
+        }
+    }
+
+    fn has_order_of(&mut self, call: Call<'_>) -> bool {
+        let State { store, metadata, .. } = &mut self.state;
+        !lists_keys(call) || store.order(metadata.place(call.database()))
+    }
+
+    fn wait_for(
+        &mut self,
+        after: LogIndex,
+        asker: &Asker,
+        read: &Read<'_>,
+        deadline: Instant,
+        condition: Option<Condition>,
+    ) -> Result<ReadOutcome<'static>, Refusal> {
+        if self.is_full_of_reads(after) {
+            return Ok(ReadOutcome::Later);
+        }
+        let read = PendingRead { to: asker.to, read: OwnedRead::new(read), condition, deadline };
+        let value_bytes = value_bytes(&self.state, &read.read.borrow());
+        self.reads.push(after, read);
+        Ok(ReadOutcome::Waiting { value_bytes })
+    }
+
+    /// Executes a read on a cluster's leader, and holds the reply until `needed` voters have
+    /// confirmed the leadership.
+    fn hold(
+        &mut self,
+        needed: Needed,
+        after: LogIndex,
+        asker: &Asker,
+        read: &Read<'_>,
+        deadline: Instant,
+    ) -> Result<ReadOutcome<'static>, Refusal> {
+        let leading = self.leading.as_ref().expect("a leader leads");
+        let condition = leading.rounds.condition(needed);
+        if after > self.log.applied() {
+            return self.wait_for(after, asker, read, deadline, Some(condition));
+        }
+        if self.is_full_of_reads(after) {
+            return Ok(ReadOutcome::Later);
+        }
+        let leading = self.leading.as_mut().expect("a leader leads");
+        let before = leading.rounds.value_bytes();
+        let state = &self.state;
+        let take = |values: &mut _| look_up_into(state, read, asker.hash, values);
+        let answer = leading.rounds.hold(condition, asker.to, deadline, take);
+        if let Read::Get(_) = read {
+            let is_missing = answer == Answer::NotFound;
+            self.reads_found += u64::from(!is_missing);
+            self.reads_missed += u64::from(is_missing);
+        }
+        let value_bytes = leading.rounds.value_bytes() - before;
+        Ok(ReadOutcome::Waiting { value_bytes })
+    }
+
+    /// Queues a read on a follower until the leader, or R voters, report the index to wait for.
+    fn ask_and_wait(
+        &mut self,
+        quorum: Quorum,
+        voters: usize,
+        asker: &Asker,
+        read: &Read<'_>,
+        deadline: Instant,
+    ) -> Result<ReadOutcome<'static>, Refusal> {
+        inject_bug!(self, ReadsOneVoterLess, voters = voters - 1);
+        let kind = match quorum {
+            Quorum::Majority => Kind::Leader,
+            Quorum::All | Quorum::Count(_) => Kind::Voters(voters),
+        };
+        if kind == Kind::Leader && self.raft.leader().is_none() {
+            return Err(self.not_leader());
+        }
+        if self.is_full_of_reads(asker.after) {
+            return Ok(ReadOutcome::Later);
+        }
+        self.asks.push(kind, asker.to, read, (asker.after, deadline));
+        Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
+    }
+
+    /// Whether the limit on pending reads would make [`read`](Node::read) return
+    /// [`Later`](ReadOutcome::Later) for a read that waits for `after`.
+    #[inline]
+    #[must_use]
+    pub fn is_full_of_reads(&self, after: LogIndex) -> bool {
+        if self.is_loading() {
+            return true;
+        }
+        if self.is_alone() && after <= self.log.applied() {
+            return false;
+        }
+        let (mut len, mut bytes) =
+            (self.reads.len() + self.asks.len(), self.reads.key_bytes() + self.asks.key_bytes());
+        if let Some(leading) = &self.leading {
+            len += leading.rounds.len();
+            bytes += leading.rounds.value_bytes();
+        }
+        len >= WAITING_READS_MAX || bytes >= WAITING_READS_BYTES_SOFT
+    }
+
+    // The leader's rounds
+
+    /// Starts a heartbeat round if reads are waiting for one.
+    pub(in crate::core) fn begin_round(&mut self) {
+        let leading = self.leading.as_mut().expect("a leader leads");
+        if leading.rounds.begin().is_some() {
+            self.send_heartbeats();
+        }
+    }
+
+    fn is_confirmed(&self, condition: Condition) -> bool {
+        let electorate = self.electorate();
+        self.leading.as_ref().is_some_and(|leading| {
+            electorate.confirms(&leading.members, leading.rounds.begun(), condition)
+        })
+    }
+
+    fn electorate(&self) -> Electorate {
+        Electorate { voters: self.raft.voters().len(), own: self.own_votes() }
+    }
+
+    /// Releases the confirmed reads. Returns true if `out` fills up first.
+    pub(in crate::core) fn release_reads(&mut self, out: &mut Output) -> bool {
+        let Some(mut leading) = self.leading.take_if(|leading| !leading.rounds.is_empty()) else {
+            return false;
+        };
+        let (begun, electorate) = (leading.rounds.begun(), self.electorate());
+        let mut answers: Vec<Asked> = Vec::new();
+        let more = leading.rounds.release(
+            out,
+            POLL_VALUES_BYTES_SOFT,
+            |condition| electorate.confirms(&leading.members, begun, condition),
+            |asked| answers.push(asked),
+        );
+        let is_news = leading.told_commit < self.log.committed();
+        self.leading = Some(leading);
+        if !answers.is_empty() && is_news {
+            // The follower cannot apply the read index until it learns that it is committed.
+            self.send_heartbeats();
+        }
+        let term = self.raft.term();
+        for Asked { by, id, index } in answers {
+            self.send(by, Message::ReadIndexReply { term, id, index });
+        }
+        more
+    }
+
+    pub(in crate::core) fn on_read_index_request(&mut self, from: NodeId, id: u64) {
+        let RaftRole::Leader { first_index } = self.raft.role() else { return };
+        // All entries committed by earlier leaders precede the no-op.
+        let index = self.log.committed().max(first_index);
+        inject_bug!(self, ReadsBeforeNoop, index = self.log.committed());
+        // The follower retries if it gets no reply.
+        let Some(time) = self.time_for_any() else { return };
+        let index = index.max(time);
+        let leading = self.leading.as_mut().expect("a leader leads");
+        let condition = leading.rounds.condition(Needed::Majority);
+        leading.rounds.hold_asked(condition, Asked { by: from, id, index });
+    }
+
+    /// Answers the reads that have waited for the applied index; true when `out` is full first, or
+    /// [`steps`](Node::steps) reach `steps_end`.
+    pub(in crate::core) fn answer_reads(&mut self, steps_end: u64, out: &mut Output) -> bool {
+        while self.steps() < steps_end
+            && let Some(waiting) = self.reads.take(self.log.applied())
+        {
+            let (state, read) = (&self.state, waiting.read.borrow());
+            if let Some(condition) = waiting.condition
+                && !self.is_confirmed(condition)
+            {
+                let leading = self.leading.as_mut().expect("conditions end with leadership");
+                leading.rounds.hold(condition, waiting.to, waiting.deadline, |values| {
+                    look_up_into(state, &read, None, values)
+                });
+                continue;
+            }
+            let answer = look_up_into(state, &read, None, &mut out.values);
+            out.replies.push(Reply { to: waiting.to, answer });
+            if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
+                return true;
+            }
+        }
+        self.steps() >= steps_end
+    }
+
+    // Read index queries on followers
+
+    /// Returns the initial retry timeout of a query.
+    pub(in crate::core) fn ask_patience(&self) -> Duration {
+        self.config.heartbeat * 3
+    }
+
+    /// Sends the queries of this turn.
+    pub(in crate::core) fn ask(&mut self) {
+        let (patience, term, leader) = (self.ask_patience(), self.raft.term(), self.raft.leader());
+        let mut sent = Vec::new();
+        self.asks.send(self.now, patience, |kind, id| {
+            let can_send = kind != Kind::Leader || leader.is_some();
+            if can_send {
+                sent.push((kind, id));
+            }
+            can_send
+        });
+        for (kind, id) in sent {
+            if kind == Kind::Leader {
+                let leader = leader.expect("it was checked");
+                self.send(leader, Message::ReadIndexRequest { term, id });
+                continue;
+            }
+            for voter in self.raft.voters().to_vec() {
+                if voter == self.config.id {
+                    let EntryId { term: last_term, index: last } = self.log.durable_claim();
+                    self.asks.answer(id, voter, last_term, last);
+                } else {
+                    self.send(voter, Message::DurableRequest { term, id });
+                }
+            }
+        }
+    }
+
+    /// Moves the reads of completed queries to the queue of reads that wait for an index.
+    pub(in crate::core) fn settle_asks(&mut self) {
+        loop {
+            let applied = self.log.applied();
+            let applied_term = self.log.terms().term_at(applied).expect("it is in the log");
+            inject_bug!(self, FollowerReadsAtOnce, applied_term = kvorum_protocol::Term(u64::MAX));
+            // Once an entry of a later term is applied, a missing entry of an earlier term is lost.
+            let is_here = |kind, term, index| match kind {
+                Kind::Leader => true,
+                Kind::Voters(_) => applied >= index || applied_term > term,
+            };
+            let Some((kind, reads, index)) = self.asks.take_ready(is_here) else { return };
+            let index = if kind == Kind::Leader { index } else { applied };
+            inject_bug!(self, FollowerReadsAtOnce, index = applied);
+            for read in reads {
+                let at = read.after.max(index).max(self.first_readable());
+                let (to, deadline) = (read.to, read.deadline);
+                let read = PendingRead { to, read: read.read, condition: None, deadline };
+                self.reads.push(at, read);
+            }
+        }
+    }
+}
+
+/// The voters that confirm reads.
+#[derive(Clone, Copy)]
+struct Electorate {
+    /// How many voters there are.
+    voters: usize,
+    /// The leader's own weight: 0 or 1.
+    own: usize,
+}
+
+impl Electorate {
+    /// Whether as many voters as the condition asks for have answered in its round or a later one;
+    /// the leader itself does for every round that it has begun.
+    fn confirms(self, members: &[Progress], begun: u64, condition: Condition) -> bool {
+        let needed = match condition.voters {
+            Needed::Majority => majority(self.voters),
+            Needed::Count(count) => count,
+        };
+        let others = members.iter().filter(|member| member.is_voter);
+        let own = std::iter::repeat_n(begun, self.own);
+        let rounds = others.map(|member| member.round).chain(own);
+        reached_by(needed, rounds).is_some_and(|confirmed| confirmed >= condition.round)
+    }
+}

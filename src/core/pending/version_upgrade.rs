@@ -1,0 +1,75 @@
+//! Raises the cluster version when a command needs a newer one.
+
+use kvorum_protocol::{Command, LogIndex, Op, Term, cluster_version};
+
+use crate::core::node::Node;
+use crate::core::output::Refusal;
+
+impl Node {
+    /// Ensures that the cluster runs at least `version`, and fails while a member may not support
+    /// it. Raises to the highest version that all members support, so that the command gets later
+    /// fixes too.
+    ///
+    /// # Errors
+    /// [`Refusal::OldMembers`].
+    #[inline]
+    pub(in crate::core) fn need_version(&mut self, version: u16) -> Result<(), Refusal> {
+        let in_force = self.state.metadata.version.max(self.raised);
+        if version == cluster_version::OLDEST || in_force == cluster_version::NEWEST {
+            return Ok(());
+        }
+        let common = self.common_version();
+        if version > in_force.max(common) {
+            return Err(Refusal::OldMembers);
+        }
+        if common > in_force {
+            self.push_raise(common);
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster version under which a command runs that this node admits now; `None` if
+    /// a new leader has yet to apply entries that may raise it.
+    #[must_use]
+    pub fn version_for_writes(&self) -> Option<u16> {
+        let in_force = self.state.metadata.version;
+        if !self.raft.is_leader() || in_force == cluster_version::NEWEST {
+            return Some(in_force);
+        }
+        self.is_ready().then(|| in_force.max(self.raised).max(self.common_version()))
+    }
+
+    /// Returns the highest version that all members are known to support.
+    fn common_version(&self) -> u16 {
+        let older = self.oldest_members(cluster_version::NEWEST);
+        older
+            .map(|(_, known)| known.unwrap_or(cluster_version::OLDEST))
+            .min()
+            .unwrap_or(cluster_version::NEWEST)
+    }
+
+    fn push_raise(&mut self, version: u16) -> LogIndex {
+        self.raised = version;
+        let secret = self.state.store.secret().0.to_le_bytes();
+        self.log.push(&Command::new(Op::Raise { version, secret: &secret }))
+    }
+
+    /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
+    /// cluster version. A new cluster starts at the highest version that all members are known to
+    /// support, and at least at `COMMANDS` unless a member is known to be older.
+    pub(in crate::core) fn push_first_entry(&mut self) -> LogIndex {
+        self.raised = 0;
+        // Entries from an earlier leadership may have been truncated and never be applied.
+        (self.removal, self.eviction) = (LogIndex(0), LogIndex(0));
+        let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
+        if self.state.metadata.version > cluster_version::OLDEST {
+            return self.push_raise(self.state.metadata.version);
+        }
+        if is_new
+            && !self.oldest_members(cluster_version::COMMANDS).any(|(_, known)| known.is_some())
+        {
+            return self.push_raise(self.common_version().max(cluster_version::COMMANDS));
+        }
+        self.log.push(&Command::new(Op::Noop))
+    }
+}

@@ -1,0 +1,55 @@
+//! Salvages the state from one node's snapshot and log, including uncommitted entries, as the
+//! initial state of a new cluster.
+
+use std::collections::BTreeMap;
+
+use kvorum_protocol::{LogIndex, MemberList};
+
+use super::recovery::Recovery;
+use super::state::State;
+use super::state::snapshot::SnapshotHead;
+
+/// The state salvaged from one node.
+pub struct SalvagedState {
+    /// The header for a snapshot of this state.
+    pub head: SnapshotHead,
+    /// Its keys and sessions.
+    pub state: State,
+    /// The last index known to be committed. The state also includes later entries, which may never
+    /// have been acknowledged.
+    pub decided: LogIndex,
+    /// The entries that were to be skipped, with their descriptions. `None`: the entry is covered
+    /// by the snapshot, or lies after the end of the log.
+    pub skipped: BTreeMap<LogIndex, Option<String>>,
+}
+
+impl Recovery {
+    /// Treats the entries at these indexes as no-ops. Only a restore may do so, because the state
+    /// then differs from that of the other members.
+    #[must_use]
+    pub fn skipping(mut self, indexes: impl IntoIterator<Item = LogIndex>) -> Recovery {
+        self.skipped = indexes.into_iter().map(|index| (index, None)).collect();
+        self
+    }
+
+    /// Applies all entries in the log. `members` is the member list of the new cluster.
+    #[must_use]
+    pub fn into_remains(mut self, members: MemberList) -> SalvagedState {
+        // A log that does not reach the snapshot's end adds nothing to it.
+        self.void_log();
+        let decided = self.log.committed.index;
+        self.committed(self.last_index());
+        let end = self.log.committed;
+        let head = SnapshotHead {
+            end,
+            members,
+            members_index: LogIndex(0),
+            terms: self.log.terms.between(LogIndex(1), end.index.next()),
+            hash_seed: 0,
+            state_hash: self.state.hash(),
+            keys: self.state.store.len() as u64,
+            metadata: self.state.metadata,
+        };
+        SalvagedState { head, state: self.state, decided, skipped: self.skipped }
+    }
+}

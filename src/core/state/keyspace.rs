@@ -1,0 +1,463 @@
+//! The keyspace as commands see it: a read-only view, and the writer through which they make all
+//! changes.
+
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+
+use kvorum_protocol::keyspace::{
+    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
+};
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
+
+use crate::core::state::history::History;
+use crate::core::state::leases;
+use crate::core::state::metadata::StateMetadata;
+use crate::core::state::scripts::Scripts;
+use crate::core::state::settings;
+use crate::core::state::store::{Item, KeyHash, Store};
+
+/// Read-only access to one database.
+#[derive(Clone, Copy)]
+pub struct KeyspaceReader<'a> {
+    store: &'a Store,
+    metadata: &'a StateMetadata,
+    scripts: &'a Scripts,
+    /// The client-visible database number.
+    database: u8,
+    time: LogTimeMs,
+    random: u64,
+}
+
+impl<'a> KeyspaceReader<'a> {
+    /// Creates a view. [`Keyspace::time`] and [`Keyspace::random`] return `time` and `random`.
+    pub fn new(
+        store: &'a Store,
+        metadata: &'a StateMetadata,
+        scripts: &'a Scripts,
+        database: u8,
+        time: LogTimeMs,
+        random: u64,
+    ) -> KeyspaceReader<'a> {
+        KeyspaceReader { store, metadata, scripts, database, time, random }
+    }
+
+    fn place(&self) -> u8 {
+        self.metadata.place(self.database)
+    }
+}
+
+fn found(item: &Item) -> Found<'_> {
+    let (version, created, deadline) = (item.version(), item.created(), item.deadline());
+    Found { value: item.value(), version, created, deadline }
+}
+
+impl Keyspace for KeyspaceReader<'_> {
+    fn time(&self) -> LogTimeMs {
+        self.time
+    }
+
+    fn version(&self) -> LogIndex {
+        self.store.applied()
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.metadata.version
+    }
+
+    fn database(&self) -> u8 {
+        self.database
+    }
+
+    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
+        Box::new(KeyspaceReader { database, ..*self })
+    }
+
+    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
+        self.store.read(self.store.hash_in(self.place(), key), self.place(), key).map(found)
+    }
+
+    fn count(&self, database: u8) -> KeyCount {
+        let (keys, with_deadline) = self.store.count(self.metadata.place(database));
+        KeyCount { keys, with_deadline }
+    }
+
+    fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        each: &mut dyn FnMut(&[u8], &Found<'_>),
+    ) -> Option<u64> {
+        self.store.scan(self.place(), cursor, count, |item| each(item.key(), &found(item)))
+    }
+
+    fn range(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
+    ) {
+        self.store.range(self.place(), prefix, after, |item| each(item.key(), &found(item)));
+    }
+
+    fn each(&self, each: &mut dyn FnMut(&[u8])) {
+        self.store.each(self.place(), |item| each(item.key()));
+    }
+
+    fn any(&self) -> Option<Cow<'_, [u8]>> {
+        self.store.any(self.place(), self.random).map(|item| item.key().into())
+    }
+
+    fn random(&self) -> u64 {
+        self.random
+    }
+
+    fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
+        leases::look(self.store, id, self.time)
+    }
+
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        leases::owner(self.store, id)
+    }
+
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        leases::keys(self.store, id)
+    }
+
+    fn key_set(&self) -> u8 {
+        self.place()
+    }
+
+    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
+        self.scripts.limited(self.store).look(script, self, reply);
+    }
+}
+
+/// Write access for the commands of one entry. The table's order differs between nodes, so methods
+/// that return several keys sort them.
+pub struct KeyspaceWriter<'a> {
+    pub(super) store: &'a mut Store,
+    metadata: &'a mut StateMetadata,
+    pub(super) history: &'a mut History,
+    scripts: &'a Scripts,
+    pub(super) database: u8,
+    /// The index of the entry.
+    pub(super) version: LogIndex,
+    /// Whether the entry has changed a key.
+    pub(super) has_written: bool,
+    /// A key whose hash, for store index 0, was computed during the prefetch.
+    pub(super) announced: Option<(&'a [u8], KeyHash)>,
+}
+
+impl<'a> KeyspaceWriter<'a> {
+    /// Creates a writer for the entry at index `version`.
+    pub fn new(
+        store: &'a mut Store,
+        metadata: &'a mut StateMetadata,
+        history: &'a mut History,
+        scripts: &'a Scripts,
+        version: LogIndex,
+    ) -> KeyspaceWriter<'a> {
+        let (has_written, announced) = (false, None);
+        KeyspaceWriter {
+            store,
+            metadata,
+            history,
+            scripts,
+            database: 0,
+            version,
+            has_written,
+            announced,
+        }
+    }
+
+    /// Records an event for watchers. Internal databases cannot be watched.
+    fn note(&mut self, database: u8, what: What<'_>) {
+        if database < DATABASES {
+            self.history.note(&Event { version: self.version, database, what });
+        }
+    }
+
+    /// Records the value of a key that this entry has changed without replacing the value.
+    /// `may_share` is false after a change in place: a shared item would have to be copied for each
+    /// further one, such as every SETBIT on a large bitmap.
+    pub(super) fn note_item(&mut self, key: &[u8], may_share: bool) {
+        // A TTL in the past has already hidden the key; its expiry is recorded later.
+        if let Some(item) = self.store.item(self.place(), key) {
+            let shared = || may_share.then_some(item);
+            self.history.note_set(self.version, self.database, key, item.value(), shared);
+        }
+    }
+
+    /// Records a keyspace event under its Redis name.
+    fn note_name(&mut self, name: &str, key: &[u8]) {
+        if self.database < DATABASES {
+            self.history.note_name(self.version, self.database, key, name);
+        }
+    }
+
+    /// Records a keyspace event for a key at a store index, if its class is enabled.
+    pub(super) fn notify_at(&mut self, place: u8, class: Class, name: &str, key: &[u8]) {
+        if self.names(class)
+            && let Some(database) = self.metadata.database_at(place)
+        {
+            self.history.note_name(self.version, database, key, name);
+        }
+    }
+
+    /// Records an event for the database that is currently mapped to a store index.
+    pub(super) fn note_at(&mut self, place: u8, what: What<'_>) {
+        if let Some(database) = self.metadata.database_at(place) {
+            self.note(database, what);
+        }
+    }
+
+    /// Records an expiry event if the key just accessed had expired. Returns whether it had.
+    #[inline]
+    pub(super) fn note_lapse(&mut self, key: &[u8]) -> bool {
+        let has_lapsed = self.store.take_lapse();
+        if has_lapsed {
+            self.note(self.database, What::Expired(key));
+        }
+        has_lapsed
+    }
+
+    /// Whether keyspace notifications of this class are enabled.
+    #[inline]
+    pub(super) fn names(&self, class: Class) -> bool {
+        self.history.names(class)
+    }
+
+    /// Modifies a key with `change`, and records the `expired` and `new` events that this implies.
+    #[inline]
+    pub(super) fn write(&mut self, key: &[u8], change: impl FnOnce(&mut Store, LogIndex, u8)) {
+        let place = self.place();
+        let is_new = self.names(Class::New) && self.store.item(place, key).is_none();
+        self.has_written = true;
+        change(self.store, self.version, place);
+        self.note_lapse(key);
+        if is_new {
+            self.note_name("new", key);
+        }
+    }
+
+    pub(super) fn place(&self) -> u8 {
+        self.metadata.place(self.database)
+    }
+
+    /// Returns the hash of a key in the selected database.
+    #[inline]
+    fn hash(&self, key: &[u8]) -> KeyHash {
+        match (self.announced, self.place()) {
+            (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => {
+                hash
+            }
+            (_, place) => self.store.hash_in(place, key),
+        }
+    }
+
+    /// Returns a read-only view. Writes must be deterministic, so its random value is fixed at 0.
+    fn view(&self) -> KeyspaceReader<'_> {
+        let time = self.store.time();
+        KeyspaceReader::new(self.store, self.metadata, self.scripts, self.database, time, 0)
+    }
+}
+
+impl Keyspace for KeyspaceWriter<'_> {
+    fn time(&self) -> LogTimeMs {
+        self.store.time()
+    }
+
+    fn version(&self) -> LogIndex {
+        self.version
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.metadata.version
+    }
+
+    fn database(&self) -> u8 {
+        self.database
+    }
+
+    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
+        Box::new(KeyspaceReader { database, ..self.view() })
+    }
+
+    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
+        let hash = self.hash(key);
+        let item = self.store.item_hashed(hash, self.place(), key)?;
+        self.store.note_use(hash);
+        Some(found(item))
+    }
+
+    fn count(&self, database: u8) -> KeyCount {
+        self.view().count(database)
+    }
+
+    fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        each: &mut dyn FnMut(&[u8], &Found<'_>),
+    ) -> Option<u64> {
+        let mut items = Vec::new();
+        let next = self.store.scan(self.place(), cursor, count, |item| items.push(item));
+        items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+        items.iter().for_each(|item| each(item.key(), &found(item)));
+        next
+    }
+
+    fn range(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
+    ) {
+        self.view().range(prefix, after, each);
+    }
+
+    fn each(&self, each: &mut dyn FnMut(&[u8])) {
+        let mut keys = Vec::new();
+        self.store.each(self.place(), |item| keys.push(item.key()));
+        keys.sort_unstable();
+        keys.into_iter().for_each(each);
+    }
+
+    fn any(&self) -> Option<Cow<'_, [u8]>> {
+        let mut first: Option<&[u8]> = None;
+        self.store.each(self.place(), |item| {
+            if first.is_none_or(|first| item.key() < first) {
+                first = Some(item.key());
+            }
+        });
+        first.map(Cow::Borrowed)
+    }
+
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
+        leases::look(self.store, id, self.store.time())
+    }
+
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        leases::owner(self.store, id)
+    }
+
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        leases::keys(self.store, id)
+    }
+
+    fn key_set(&self) -> u8 {
+        self.place()
+    }
+
+    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
+        self.scripts.limited(self.store).look_in_entry(script, self, reply);
+    }
+
+    fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {
+        self.scripts.limited(self.store).library(code, reply)
+    }
+
+    fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
+        self.scripts.limited(self.store).compiles(source, reply)
+    }
+}
+
+impl KeyspaceMut for KeyspaceWriter<'_> {
+    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
+        let hash = self.hash(key);
+        self.write(key, |store, version, place| {
+            store.put_hashed(hash, version, (place, key), deadline, value);
+        });
+        if self.database < DATABASES {
+            let place = self.place();
+            let item = || self.store.item_hashed(hash, place, key);
+            self.history.note_set(self.version, self.database, key, value, item);
+        }
+    }
+
+    fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
+        let mut has_grown = false;
+        self.write(key, |store, version, place| {
+            has_grown = store.patch(version, place, key, at, bytes);
+        });
+        self.note_item(key, has_grown);
+    }
+
+    fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
+        self.has_written = true;
+        let exists = self.store.set_deadline(self.version, self.place(), key, deadline);
+        self.note_lapse(key);
+        if exists {
+            self.note_item(key, true);
+        }
+        exists
+    }
+
+    fn remove(&mut self, key: &[u8]) -> bool {
+        let existed = self.store.take(self.hash(key), self.place(), key).is_some();
+        if !self.note_lapse(key) && existed {
+            self.note(self.database, What::Deleted(key));
+        }
+        existed
+    }
+
+    fn flush(&mut self, database: u8) {
+        let place = self.metadata.place(database);
+        self.store.flush(self.version, place, self.has_written);
+        self.note(database, What::Replaced);
+    }
+
+    fn select(&mut self, database: u8) {
+        self.database = database;
+    }
+
+    fn swap(&mut self, one: u8, other: u8) {
+        self.keep_locks([one, other].map(|database| self.metadata.place(database)));
+        self.metadata.places.swap(usize::from(one), usize::from(other));
+        self.note(one, What::Replaced);
+        self.note(other, What::Replaced);
+    }
+
+    fn has_locks(&self, database: u8) -> bool {
+        self.store.locks_at(self.metadata.place(database)).next().is_some()
+    }
+
+    fn is_notified(&self, class: Class) -> bool {
+        self.names(class)
+    }
+
+    #[inline]
+    fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
+        if self.names(class) {
+            self.note_name(name, key);
+        }
+    }
+
+    fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
+        self.history.note_message(self.version, channel, message, is_sharded);
+    }
+
+    fn is_memory_full(&self) -> bool {
+        self.store.is_full
+    }
+
+    fn reload_settings(&mut self) {
+        if let Some(notices) = settings::keyspace_events(self.store) {
+            self.history.set_notices(notices);
+        }
+    }
+
+    fn leases(&mut self) -> Option<&mut dyn Leases> {
+        Some(self)
+    }
+
+    fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
+        let (scripts, version) = (self.scripts.limited(self.store), self.version);
+        scripts.change(script, self, version, reply)
+    }
+}

@@ -1,0 +1,112 @@
+//! Replicated metadata of the state: the cluster version and the database mapping.
+
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::{DecodeError, cluster_version};
+
+use crate::core::state::digest;
+
+/// Encoded size in a snapshot: `u16` version, a `u8` for each database, six zeros.
+pub const METADATA_BYTES: usize = 24;
+
+/// The metadata of the replicated state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateMetadata {
+    /// The cluster version in effect: see [`cluster_version`]. It never decreases.
+    pub version: u16,
+    /// Maps each client-visible database number to its index in the store. `SWAPDB` swaps two
+    /// entries.
+    pub places: [u8; DATABASES as usize],
+}
+
+impl Default for StateMetadata {
+    fn default() -> StateMetadata {
+        StateMetadata { version: cluster_version::OLDEST, places: std::array::from_fn(place) }
+    }
+}
+
+fn place(number: usize) -> u8 {
+    u8::try_from(number).expect("below DATABASES")
+}
+
+impl StateMetadata {
+    /// Returns the store index of a database. Internal databases map to themselves.
+    #[must_use]
+    pub fn place(&self, database: u8) -> u8 {
+        self.places.get(usize::from(database)).copied().unwrap_or(database)
+    }
+
+    /// Returns the client-visible number of the database at a store index, or `None` for an
+    /// internal one.
+    #[must_use]
+    pub fn database_at(&self, place: u8) -> Option<u8> {
+        (0..).zip(self.places).find_map(|(number, at)| (at == place).then_some(number))
+    }
+
+    /// Returns the state hash, given the hash of the keys and sessions. The metadata is included
+    /// from cluster version 2 on.
+    #[must_use]
+    pub fn hash(&self, contents: u64) -> u64 {
+        if self.version == cluster_version::OLDEST {
+            return contents;
+        }
+        let order = self.places.iter().fold(0, |order, place| order << 4 | u64::from(*place));
+        digest::mix(contents ^ order, u64::from(self.version) << 32 | 1)
+    }
+
+    /// Appends the encoded metadata.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.version.to_le_bytes());
+        out.extend_from_slice(&self.places);
+        out.extend_from_slice(&[0; METADATA_BYTES - 2 - DATABASES as usize]);
+    }
+
+    /// Reads what [`encode`](StateMetadata::encode) has written.
+    ///
+    /// # Errors
+    /// Invalid input, or the oldest cluster version, whose snapshots have no metadata.
+    pub fn decode(bytes: &[u8; METADATA_BYTES]) -> Result<StateMetadata, DecodeError> {
+        let (version, rest) = bytes.split_first_chunk::<2>().expect("it is longer");
+        let (places, zeros) = rest.split_first_chunk().expect("it is longer");
+        let version = u16::from_le_bytes(*version);
+        if version <= cluster_version::OLDEST || version > cluster_version::NEWEST {
+            return Err(DecodeError::Invalid("cluster version"));
+        }
+        let mut sorted = *places;
+        sorted.sort_unstable();
+        if sorted != StateMetadata::default().places || zeros.iter().any(|byte| *byte != 0) {
+            return Err(DecodeError::Invalid("places of databases"));
+        }
+        Ok(StateMetadata { version, places: *places })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_charter_survives_encoding_and_nothing_else_passes() {
+        let mut metadata = StateMetadata { version: 2, ..StateMetadata::default() };
+        metadata.places.swap(0, 7);
+        let mut bytes = Vec::new();
+        metadata.encode(&mut bytes);
+        let bytes: [u8; METADATA_BYTES] = bytes.try_into().unwrap();
+        assert_eq!(StateMetadata::decode(&bytes), Ok(metadata));
+        for (at, byte) in [(0, 1), (0, 9), (2, 0), (3, 16), (METADATA_BYTES - 1, 1)] {
+            let mut wrong = bytes;
+            wrong[at] = byte;
+            assert!(StateMetadata::decode(&wrong).is_err(), "byte {at}");
+        }
+    }
+
+    /// Nodes of the released version compute the same.
+    #[test]
+    fn version_1_adds_nothing_to_the_hash() {
+        assert_eq!(StateMetadata::default().hash(7), 7);
+        let second = StateMetadata { version: 2, ..StateMetadata::default() };
+        let mut swapped = second;
+        swapped.places.swap(1, 2);
+        assert_ne!(second.hash(7), 7);
+        assert_ne!(second.hash(7), swapped.hash(7));
+    }
+}

@@ -1,0 +1,99 @@
+//! Incremental background maintenance of the store, and queries on key deadlines. No reply depends
+//! on the progress of maintenance.
+
+use kvorum_protocol::LogTimeMs;
+
+use super::hasher::KeyHash;
+use super::item::Item;
+use super::{SHARDS, Store};
+
+/// Approximate number of items that one call processes.
+const ITEMS_SOFT: usize = 2048;
+
+impl Store {
+    /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
+    #[inline]
+    #[must_use]
+    pub fn needs_maintenance(&self) -> bool {
+        let moves = self.former.is_some() || self.sweeping.is_some();
+        (moves && self.walk.is_none()) || self.orders.needs_maintenance()
+    }
+
+    /// Does a bounded amount of maintenance, in order of priority: rehashing under the current
+    /// secret, building ordered indexes, and sweeping flushed items. No item is moved or swept
+    /// during a snapshot walk, which relies on unvisited items staying in place.
+    pub fn do_maintenance(&mut self) {
+        let mut items = 0;
+        while items < ITEMS_SOFT && self.needs_maintenance() {
+            if self.former.is_some() {
+                items += 1 + self.len() / SHARDS;
+                self.move_over();
+            } else if self.orders.needs_maintenance() {
+                // Indexing a key costs as much as moving several.
+                items += 1 + 4 * self.put_in_order();
+            } else if let Some(shard) = self.sweeping {
+                items += 1 + self.shards[shard].len();
+                self.sweep(shard);
+                self.sweeping = Some(shard + 1).filter(|next| *next < SHARDS);
+            }
+        }
+    }
+
+    fn sweep(&mut self, shard: usize) {
+        self.shards[shard].iter().for_each(Item::prefetch_key);
+        if !self.shards[shard].iter().any(|item| self.is_flushed(item)) {
+            return;
+        }
+        let (former, hasher) = (std::mem::take(&mut self.shards[shard]), self.hasher);
+        self.table_bytes -= former.bytes();
+        let (gone, kept): (Vec<_>, Vec<_>) =
+            former.into_items().partition(|item| self.is_flushed(item));
+        gone.iter().for_each(|item| self.forget(hasher.hash_of(item), item));
+        let (table, hash_of) = (&mut self.shards[shard], |item: &Item| hasher.hash_of(item));
+        table.resize(kept.len(), hash_of);
+        kept.into_iter().for_each(|item| table.insert(hash_of(&item), item, hash_of));
+        self.table_bytes += table.bytes();
+    }
+
+    /// Whether any key has a TTL.
+    #[inline]
+    #[must_use]
+    pub fn has_deadlines(&self) -> bool {
+        !self.deadlines.is_empty()
+    }
+
+    /// How many deadlines were set since the last call.
+    #[inline]
+    pub fn take_new_deadlines(&mut self) -> usize {
+        std::mem::take(&mut self.deadlines.inserted)
+    }
+
+    /// Returns the earliest deadline of a key.
+    #[must_use]
+    pub fn first_deadline(&self) -> Option<LogTimeMs> {
+        self.deadlines.first()
+    }
+
+    /// Whether a key expires after the state's log time and no later than `time`.
+    #[inline]
+    #[must_use]
+    pub fn ends_by(&self, time: LogTimeMs) -> bool {
+        self.deadlines.next_after(self.time()).is_some_and(|deadline| deadline <= time)
+    }
+
+    /// Returns the items that have expired at `time` and are not removed yet, earliest first.
+    pub fn due_items(&self, time: LogTimeMs) -> impl Iterator<Item = &Item> {
+        let due = self.prefetched(self.deadlines.due(time));
+        due.filter_map(|(deadline, hash)| self.item_with(deadline, hash))
+    }
+
+    /// The items of all keys with a deadline, the earliest first.
+    pub fn ending(&self) -> impl Iterator<Item = &Item> {
+        self.due_items(LogTimeMs(u64::MAX))
+    }
+
+    fn item_with(&self, deadline: LogTimeMs, hash: KeyHash) -> Option<&Item> {
+        let is_it = |item: &&Item| item.own_deadline() == Some(deadline) && !self.is_flushed(item);
+        self.items_with(hash).find(is_it)
+    }
+}
