@@ -1,4 +1,4 @@
-//! Black-box tests of the text protocol, one for each row of CONTRACT.md.
+//! Black-box tests of the text protocol, one for each kind of request.
 
 use crate::support::client::{Raw, Text};
 use crate::support::resources::resident_bytes;

@@ -204,7 +204,7 @@ fn terminate_under_load_exits_0_and_loses_nothing() {
     });
 }
 
-/// RELIABILITY.md, G6: a failed sync may have lost the pages; a second one would not notice.
+/// A failed sync may have lost the pages; a second one would not notice.
 fn fail_disk_under_load(calls: &str, error: &str) {
     if !strace::is_allowed() {
         return;
@@ -369,7 +369,7 @@ fn a_disk_without_room_for_a_log_is_refused_at_the_start() {
     drop(ballast);
 }
 
-/// RELIABILITY.md, G9: neither a busy loop nor an exit, and the log can still open its files.
+/// Neither a busy loop nor an exit, and the log can still open its files.
 #[test]
 fn few_file_descriptors_limit_the_connections_and_not_the_log() {
     let server = Server::start_with_descriptors(128, &[]);

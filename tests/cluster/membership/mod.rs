@@ -1,4 +1,4 @@
-//! Membership changes in a running cluster. RELIABILITY.md, part M.
+//! Membership changes in a running cluster.
 
 mod growth;
 mod load;

@@ -1,5 +1,4 @@
 //! A voter with a lost or outdated data directory must not rejoin as its former self.
-//! RELIABILITY.md, A6.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! A member that reconnects before its failure is detected: the newer connection on a lane replaces
-//! the older. RELIABILITY.md, C14.
+//! the older.
 
 use kvorum_protocol::peer::handshake::Failure;
 use kvorum_protocol::peer::{Introduction, Lane, Reason};

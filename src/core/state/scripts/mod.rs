@@ -1,8 +1,9 @@
-//! Scripts: Lua where an entry is applied, and where a read is answered.
+//! Runs Lua scripts, in log entries and in reads.
 //!
-//! All nodes run the same script on the same state, and must come to the same end. So it sees
-//! nothing else: it begins with the same memory (`lua`), its time is log time, and its limits are
-//! counted in steps and bytes. What it changes is a `overlay` until it has ended within them.
+//! All nodes run a script of an entry, and must get the same result. So the script sees nothing
+//! that differs between nodes: it starts with the same memory (`lua`), its clock is log time, and
+//! its limits are counted in steps and bytes. Its writes stay in an `overlay` until it has ended
+//! within these limits.
 
 mod base;
 mod json;
@@ -48,7 +49,7 @@ pub fn steps_max(cluster_version: u16, store: &Store) -> i64 {
     if cluster_version < HARDENED { FIXED_STEPS_MAX } else { settings::script_steps_max(store) }
 }
 
-/// Runs scripts. What it keeps between two of them has no part in what they do.
+/// Runs scripts. The interpreter that it caches has no effect on their results.
 #[derive(Default)]
 pub struct Scripts {
     /// Made by [`reserve`](Scripts::reserve), or else for the first script.
@@ -57,14 +58,14 @@ pub struct Scripts {
     steps: Cell<Option<i64>>,
     /// The length of the replies of its scripts so far.
     reply_bytes: Cell<usize>,
-    /// How many all scripts have taken.
+    /// The steps of all scripts since the start.
     steps_total: Cell<u64>,
     /// The cluster version in force.
     cluster_version: Cell<u16>,
 }
 
 impl Scripts {
-    /// Another entry, or another read, has all steps again.
+    /// Resets the limits for the next entry or read.
     #[inline]
     pub fn begin(&self, cluster_version: u16) {
         self.steps.set(None);
@@ -104,13 +105,13 @@ impl Scripts {
         mix(random ^ PATTERN, self.steps_left().unsigned_abs() | 1)
     }
 
-    /// How many steps all scripts have taken.
+    /// Returns the steps of all scripts since the start.
     #[inline]
     pub fn steps_total(&self) -> u64 {
         self.steps_total.get()
     }
 
-    /// Whether a source can be run; if not, the reason is appended as a reply.
+    /// Whether a script compiles. If not, appends the error reply.
     pub fn compiles(&self, source: &[u8], out: &mut Vec<u8>) -> bool {
         let arguments = Args::new();
         let script = Script {
@@ -125,7 +126,7 @@ impl Scripts {
         self.run(&script, source, None, 0, &Cell::new(0), out) == Ended::Answered
     }
 
-    /// What a library of functions has; if its code cannot be run, the reason is appended.
+    /// Loads a function library and returns its functions. On failure, appends the error reply.
     pub fn library(&self, code: &[u8], out: &mut Vec<u8>) -> Option<Library> {
         let read = LibraryHead::read(code).map_err(|why| lua::put_error(out, &[b"ERR ", &why]));
         let LibraryHead { name, source } = read.ok()?;
@@ -172,7 +173,7 @@ impl Scripts {
         self.run(script, source, Some(keys), version.0, &effort, out);
     }
 
-    /// Runs a script in the entry `version`. Answers whether its source could be run.
+    /// Runs a script in the entry `version`. Returns whether it compiled.
     pub fn change(
         &self,
         script: &Script<'_>,
@@ -240,7 +241,7 @@ impl Scripts {
     }
 }
 
-/// Lets a script change a draft of the state, which is kept if the script answers.
+/// Runs a script on an overlay, whose writes are applied if the script ends within its limits.
 fn with_overlay(
     keys: &mut dyn KeyspaceMut,
     (version, seed): (LogIndex, u64),
@@ -259,7 +260,7 @@ fn with_overlay(
     ended
 }
 
-/// What a script says of itself; `None` when that makes no sense, as the reply says then.
+/// Parses a script's shebang line. On failure, appends the error reply.
 fn shebang<'a>(script: &Script<'a>, out: &mut Vec<u8>) -> Option<Shebang<'a>> {
     if script.is_function {
         let head = LibraryHead::read(script.source).expect("it was read when it was loaded");
@@ -271,5 +272,5 @@ fn shebang<'a>(script: &Script<'a>, out: &mut Vec<u8>) -> Option<Shebang<'a>> {
     read.map_err(|why| lua::put_error(out, &[b"ERR ", &why])).ok()
 }
 
-/// A number without a pattern.
+/// The golden ratio, for mixing random seeds.
 const PATTERN: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,7 +1,7 @@
-//! What a script has changed, as long as it may still have to be undone.
+//! The uncommitted writes of a script.
 //!
-//! The script sees its changes and the state behind them; the state gets them when the script has
-//! ended within its limits ([`WriteOverlay::keep`]), and otherwise hears nothing of them.
+//! The script sees the state with its own writes on top. They are applied when the script has ended
+//! within its limits ([`WriteOverlay::keep`]), and dropped otherwise.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
@@ -18,24 +18,24 @@ use super::base::Base;
 use super::scan_index::ScanIndex;
 use crate::core::state::digest::mix;
 
-/// What has become of a key; `None`: it was removed.
+/// The new value of a key; `None` if it was removed.
 type Change = Option<Value>;
 
 struct Value {
     bytes: Vec<u8>,
     deadline: Option<LogTimeMs>,
     created: LogIndex,
-    /// The key was removed before: it is another one than that of the state.
+    /// The script removed the key before it wrote this value, so the state's key must go first.
     is_new: bool,
 }
 
 /// The changes of one database.
 #[derive(Default)]
 struct Place {
-    /// What the state has there was removed.
+    /// The script has flushed the database, which hides the state's keys.
     is_flushed: bool,
     changes: BTreeMap<Box<[u8]>, Change>,
-    /// How many keys there are more or fewer than the state has, or than none if it was flushed.
+    /// The change in the number of keys, relative to the state, or to zero after a flush.
     keys: isize,
     with_deadline: isize,
     /// Built by the first `SCAN` or `RANDOMKEY`, and kept up to date from then on.
@@ -96,11 +96,11 @@ impl<'a> Layer<'a> {
         KeyCount { keys, with_deadline: sum(before.with_deadline, self.place.with_deadline) }
     }
 
-    /// In the order of the keys, as the state has them, too.
+    /// Visits all keys in byte order.
     fn each(self, each: &mut dyn FnMut(&[u8])) {
         let mut changes = self.place.changes.iter().peekable();
         let mut count = 0;
-        let mut tell = |key: &[u8]| {
+        let mut visit = |key: &[u8]| {
             count += 1;
             each(key);
         };
@@ -108,17 +108,17 @@ impl<'a> Layer<'a> {
             self.charge_table();
             self.state.range(b"", None, &mut |key, _| {
                 while let Some((new, change)) = changes.next_if(|(new, _)| &***new < key) {
-                    change.iter().for_each(|_| tell(new));
+                    change.iter().for_each(|_| visit(new));
                 }
                 match changes.next_if(|(new, _)| &***new == key) {
                     Some((_, None)) => {}
-                    Some((_, Some(_))) | None => tell(key),
+                    Some((_, Some(_))) | None => visit(key),
                 }
                 ControlFlow::Continue(())
             });
         }
-        changes.filter(|(_, change)| change.is_some()).for_each(|(new, _)| tell(new));
-        self.tire(count);
+        changes.filter(|(_, change)| change.is_some()).for_each(|(new, _)| visit(new));
+        self.charge_keys(count);
     }
 
     fn is_hardened(self) -> bool {
@@ -164,8 +164,8 @@ impl<'a> Layer<'a> {
         })
     }
 
-    /// Passes over all keys, whatever the node could do: scripts have limits, and what they count
-    /// must be the same everywhere.
+    /// Visits a range of keys. It counts all keys even if this node has an ordered index, because
+    /// step counts must be equal on all nodes.
     fn range(
         self,
         prefix: &[u8],
@@ -188,7 +188,7 @@ impl<'a> Layer<'a> {
         }
         let mut first = None;
         if self.place.changes.is_empty() && !self.place.is_flushed {
-            self.tire(self.state.count(self.state.database()).keys);
+            self.charge_keys(self.state.count(self.state.database()).keys);
             return self.state.any();
         }
         self.each(&mut |key| {
@@ -197,15 +197,15 @@ impl<'a> Layer<'a> {
         first.map(Cow::Owned)
     }
 
-    /// Counts the effort of looking at `keys`.
-    fn tire(self, keys: usize) {
+    /// Counts the work of visiting `keys` keys.
+    fn charge_keys(self, keys: usize) {
         self.effort.set(self.effort.get() + keys * KEY_EFFORT);
     }
 }
 
-/// What a script has said beside its changes.
-enum Said {
-    /// What it has done to a key.
+/// A notification that is sent when the writes are applied.
+enum Notification {
+    /// A keyspace event.
     Named {
         class: Class,
         name: &'static str,
@@ -218,7 +218,7 @@ enum Said {
     },
 }
 
-/// What it costs to look at a key among all, in bytes that are copied in the same time.
+/// The work of visiting one key, in bytes that could be copied in the same time.
 const KEY_EFFORT: usize = 256;
 
 /// The bookkeeping for one changed key or one message, in bytes.
@@ -226,27 +226,27 @@ const CHANGE_BYTES: usize = 128;
 
 /// The state with the changes of a script.
 pub struct WriteOverlay<'a> {
-    /// Its database is the place of `database`.
+    /// Has the storage slot of `database` selected.
     state: Base<'a>,
-    /// What the script has chosen.
+    /// The database that the script has selected.
     database: u8,
-    /// Which database of the state has the keys of each.
+    /// Maps the script's database numbers to the state's, which differ after a `SWAPDB`.
     places: [u8; DATABASES as usize],
     changed: Changed,
     swaps: Vec<(u8, u8)>,
-    /// In their order, with the database that was chosen.
-    said: Vec<(u8, Said)>,
+    /// In order, each with its database.
+    notifications: Vec<(u8, Notification)>,
     version: LogIndex,
     /// The state of the generator for `RANDOMKEY`.
     random: Cell<u64>,
-    /// The bytes of keys, values and messages that the draft holds, at most.
+    /// An upper bound of the bytes of keys, values and notifications that the overlay holds.
     bytes: usize,
-    /// What the script has made the state do, beyond its arguments and replies, in bytes.
+    /// The work of the current command beyond its arguments and reply, in bytes.
     effort: &'a Cell<usize>,
 }
 
 impl<'a> WriteOverlay<'a> {
-    /// Nothing is changed yet. `version` is that of the entry that runs the script.
+    /// Returns an empty overlay for a script in the entry `version`.
     pub fn new(
         state: Base<'a>,
         version: LogIndex,
@@ -255,14 +255,14 @@ impl<'a> WriteOverlay<'a> {
     ) -> WriteOverlay<'a> {
         let places = std::array::from_fn(|place| u8::try_from(place).expect("below DATABASES"));
         let (database, changed) = (state.database(), Changed::default());
-        let (swaps, said, random) = (Vec::new(), Vec::new(), Cell::new(seed));
+        let (swaps, notifications, random) = (Vec::new(), Vec::new(), Cell::new(seed));
         WriteOverlay {
             state,
             database,
             places,
             changed,
             swaps,
-            said,
+            notifications,
             version,
             random,
             bytes: 0,
@@ -275,8 +275,8 @@ impl<'a> WriteOverlay<'a> {
         mix(self.random.get(), self.random.get().rotate_left(32) | 1)
     }
 
-    /// Counts bytes that the draft holds from now on, in place of `freed` others. Beyond the limit
-    /// the script is charged more steps than it has, which ends it.
+    /// Counts bytes that the overlay holds from now on, in place of `freed` others. Beyond the
+    /// limit the script is charged more steps than it has, which ends it.
     fn hold(&mut self, bytes: usize, freed: usize) {
         self.bytes = self.bytes + bytes - freed;
         if self.bytes > SCRIPT_WRITE_BYTES_MAX {
@@ -284,9 +284,10 @@ impl<'a> WriteOverlay<'a> {
         }
     }
 
-    /// Gives the changes to the state.
+    /// Applies the writes to the state.
     pub fn keep(self) {
-        let WriteOverlay { state: Base::Write(state), changed, swaps, said, .. } = self else {
+        let WriteOverlay { state: Base::Write(state), changed, swaps, notifications, .. } = self
+        else {
             return;
         };
         for (number, place) in (0..).zip(changed.0) {
@@ -308,11 +309,11 @@ impl<'a> WriteOverlay<'a> {
             }
         }
         swaps.into_iter().for_each(|(one, other)| state.swap(one, other));
-        for (database, said) in said {
+        for (database, notification) in notifications {
             state.select(database);
-            match said {
-                Said::Named { class, name, key } => state.notify(class, name, &key),
-                Said::Published { channel, message, is_sharded } => {
+            match notification {
+                Notification::Named { class, name, key } => state.notify(class, name, &key),
+                Notification::Published { channel, message, is_sharded } => {
                     state.publish(&channel, &message, is_sharded);
                 }
             }
@@ -328,7 +329,7 @@ impl<'a> WriteOverlay<'a> {
         Layer { place: &self.changed[self.place()], state: &*self.state, version, effort }
     }
 
-    /// Writes down what becomes of a key.
+    /// Records the new value of a key, or its removal.
     fn change(&mut self, key: &[u8], change: Option<(Vec<u8>, Option<LogTimeMs>)>) {
         let before = self.layer().find(key);
         let had_deadline = before.is_some_and(|found| found.deadline.is_some());
@@ -486,7 +487,8 @@ impl KeyspaceMut for WriteOverlay<'_> {
             self.hold(CHANGE_BYTES + 3 * key.len(), 0);
         }
         if matches!(&self.state, Base::Write(state) if state.is_notified(class)) {
-            self.said.push((self.database, Said::Named { class, name, key: key.into() }));
+            self.notifications
+                .push((self.database, Notification::Named { class, name, key: key.into() }));
         }
     }
 
@@ -494,11 +496,12 @@ impl KeyspaceMut for WriteOverlay<'_> {
         self.effort.set(self.effort.get() + message.len());
         self.hold(CHANGE_BYTES + channel.len() + message.len(), 0);
         let (channel, message) = (channel.into(), message.into());
-        self.said.push((self.database, Said::Published { channel, message, is_sharded }));
+        self.notifications
+            .push((self.database, Notification::Published { channel, message, is_sharded }));
     }
 }
 
-/// A draft, seen from another database.
+/// A read-only view of another database of the overlay.
 struct Other<'a, 'd> {
     overlay: &'a WriteOverlay<'d>,
     database: u8,
