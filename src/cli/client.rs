@@ -12,7 +12,7 @@ use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use super::Error;
 use super::lock::{LOCK_NAME, LOCK_TOKEN};
 use super::servers::{ClientError, ClientFlags};
-use crate::client::{Check, Command, SetOptions, SetOutcome, Ttl};
+use crate::client::{Check, Command, SetOptions, SetOutcome, Ttl, Value};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct GetFlags {
@@ -153,7 +153,10 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
     if flags.if_locked {
         let command = Command::set_with(key, value, options);
         let answers = connected.calls().transaction(&[lock_of_command()?], &[command]);
-        answers.map_err(ClientError::Call)?.ok_or(Error::Locked(None))?;
+        let answers = answers.map_err(ClientError::Call)?.ok_or(Error::Locked(None))?;
+        if let Some(Value::Error(words)) = answers.first() {
+            return Err(ClientError::Call(crate::client::Error::failed(words)).into());
+        }
         return Ok(writeln!(io::stdout(), "OK")?);
     }
     // Use the plain SET request where possible, because older servers support nothing else.

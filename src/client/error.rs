@@ -109,7 +109,7 @@ impl Error {
     }
 
     /// Converts a command's error reply, whose first word is the error code.
-    pub(super) fn failed(words: &str) -> Error {
+    pub(crate) fn failed(words: &str) -> Error {
         let (code, rest) = words.split_once(' ').unwrap_or((words, ""));
         let (kind, cause, message) = match code {
             "REPLYGONE" => (ErrorKind::OutcomeUnknown, Cause::ReplyGone, rest),

@@ -217,6 +217,17 @@ fn a_stale_token_cannot_write() {
 }
 
 #[test]
+fn a_guarded_write_that_the_server_rejects_is_a_failure() {
+    let server = Server::start(&[]);
+    let program = kvorum().get_program().to_str().unwrap().to_owned();
+    let address = server.address();
+    let script = format!("{program} set --servers {address} --if-locked --ttl 106751991167d k v");
+    let output = locked(&server, &[], &script).output_in_time().unwrap();
+    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    assert_eq!(server.text().ask("GET k"), "NOT_FOUND");
+}
+
+#[test]
 fn hold_at_least_keeps_the_lock_after_the_command() {
     let server = Server::start(&[]);
     let (mut child, _lines, _watchdog, ids) =

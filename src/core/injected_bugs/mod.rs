@@ -22,7 +22,9 @@ pub use bugs::{Bug, ODD_NODE};
 macro_rules! inject_bug {
     ($owner:expr, $bug:ident $(&& $condition:expr)?, $value:ident = $wrong:expr) => {
         #[cfg(feature = "seeded-bugs")]
-        let $value = if $owner.bug == Some($crate::core::injected_bugs::Bug::$bug) $(&& $condition)? {
+        let $value = if $owner.bug == Some($crate::core::injected_bugs::Bug::$bug)
+            $(&& $condition)?
+        {
             $wrong
         } else {
             $value
