@@ -62,9 +62,10 @@ fn main() {
         println!("cargo:rustc-link-lib=asan\ncargo:rustc-link-lib=ubsan");
     }
 
-    // For the test that compiles the same source for other machines.
-    println!("cargo:rustc-env=KVORUM_LUA_SOURCE={}", source.display());
-    println!("cargo:rustc-env=KVORUM_LUA_FLAGS={}", FLAGS.join(" "));
+    // For the test that compiles the same source for other machines. `cargo run` passes these
+    // variables on, so they must not begin with `KVORUM_`: the server would refuse to start.
+    println!("cargo:rustc-env=LUA_SOURCE_DIR={}", source.display());
+    println!("cargo:rustc-env=LUA_C_FLAGS={}", FLAGS.join(" "));
 }
 
 /// Returns the directory of Lua's source. `lua-src` does not export it, so its build is run with
