@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::subscriptions::SubscriptionKind;
 use super::tracking::Tracking;
-use crate::notices::Notices;
+use crate::notices::{Class, Notices};
 
 /// The name of the replicated setting that selects the keyspace events to publish.
 pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
@@ -83,7 +83,12 @@ impl Setting {
             Setting::SlowerThan(us) => {
                 ("slowlog-log-slower-than", us.map_or_else(|| "-1".into(), |us| us.to_string()))
             }
-            Setting::Notices(notices) => (NOTIFY_KEYSPACE_EVENTS, notices.to_string()),
+            Setting::Notices(notices) => {
+                // The printed form hides `n` beside `A`, as in Redis, but it must be stored.
+                let letters = notices.to_string();
+                let is_hidden = notices.have(Class::New) && !letters.contains('n');
+                (NOTIFY_KEYSPACE_EVENTS, if is_hidden { letters + "n" } else { letters })
+            }
             Setting::ScriptStepsMax(steps) => (SCRIPT_STEPS_MAX, steps.to_string()),
             Setting::SlowLogLength(length) => ("slowlog-max-len", length.to_string()),
             Setting::LogLevel(level) => ("loglevel", level.word().into()),
