@@ -46,10 +46,7 @@ fn build_and_run(compiler: &str, runner: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("lua");
     let mut build = Command::new(compiler);
-    build
-        .args(env!("LUA_C_FLAGS").split(' '))
-        .args(["-O2", "-static", "-w", "-I"])
-        .arg(source);
+    build.args(env!("LUA_C_FLAGS").split(' ')).args(["-O2", "-static", "-w", "-I"]).arg(source);
     build.arg("-include").arg(source.join("replaced.h")).arg(here.join("machines.c"));
     build.args(files.filter(|file| file.extension().is_some_and(|extension| extension == "c")));
     output_of(build.args(["-lm", "-o"]).arg(&program));
