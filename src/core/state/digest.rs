@@ -1,7 +1,7 @@
 //! The state hash: a 64-bit digest that is equal on all nodes with the same applied index. Nodes
 //! compare it ([`hash_check`]), and snapshots store it.
 //!
-//! [`hash_check`]: crate::core::raft::audit
+//! [`hash_check`]: crate::core::raft::hash_check
 //!
 //! It is a multiset hash: the sum of one term per element of the state. A change subtracts the old
 //! term and adds the new one. Updates therefore take constant time, order does not matter, and the

@@ -1,4 +1,4 @@
-//! Leases: sets of keys that expire together unless a client renews the lease. [`locks`] builds on
+//! Leases: sets of keys that expire together unless a client renews the lease. `locks` builds on
 //! them.
 //!
 //! A lease is an item in a database that no client can select, so snapshots, the state hash and the

@@ -1,4 +1,4 @@
-//! Indexes derived from the items of leases ([`records`]): when each lease expires, which keys
+//! Indexes derived from the items of leases (`records`): when each lease expires, which keys
 //! belong to it, and which leases hold or wait for a lock.
 
 mod records;
