@@ -90,7 +90,7 @@ impl Node {
         self.evictor.searched_at = self.log.applied();
         let mut list = Vec::new();
         let removal = self.choose_victims(max, &mut list);
-        let may_evict = removal.iter().next().is_some() && self.need_version(COMMANDS).is_ok();
+        let may_evict = removal.iter().next().is_some() && self.need_version(|| COMMANDS).is_ok();
         let is_exhausted = !may_evict && self.state.bytes() as u64 > max;
         self.evictor.exhausted_until = is_exhausted.then(|| self.now.after(self.config.heartbeat));
         if may_evict && let Some(index) = self.push_own(&Command::new(Op::Remove(removal))) {

@@ -13,9 +13,17 @@ impl Node {
     /// # Errors
     /// [`Refusal::OldMembers`].
     #[inline]
-    pub(in crate::core) fn need_version(&mut self, version: u16) -> Result<(), Refusal> {
+    pub(in crate::core) fn need_version(
+        &mut self,
+        version: impl FnOnce() -> u16,
+    ) -> Result<(), Refusal> {
         let in_force = self.state.metadata.version.max(self.raised);
-        if version == cluster_version::OLDEST || in_force == cluster_version::NEWEST {
+        // Finding the version of a command takes a lookup, which the usual case skips.
+        if in_force == cluster_version::NEWEST {
+            return Ok(());
+        }
+        let version = version();
+        if version == cluster_version::OLDEST {
             return Ok(());
         }
         let common = self.common_version();

@@ -75,7 +75,7 @@ impl Node {
         {
             return WriteOutcome::Later;
         }
-        if let Err(refusal) = self.need_version(command.op.cluster_version()) {
+        if let Err(refusal) = self.need_version(|| command.op.cluster_version()) {
             return WriteOutcome::Refused(refusal);
         }
         // After the version is raised, which changes the rule for scripts.
