@@ -8,7 +8,7 @@ pub mod config;
 pub mod core;
 pub mod crash;
 pub mod disk;
-pub mod net;
+pub mod server;
 pub mod snapshot;
 pub mod storage;
 pub mod tls;

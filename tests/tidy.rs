@@ -21,7 +21,7 @@ const LAYERS: [(&str, &[&str]); 15] = [
     ("tls", &[]),
     ("client", &["tls"]),
     (
-        "net",
+        "server",
         &[
             "allocator",
             "config",
@@ -39,7 +39,7 @@ const LAYERS: [(&str, &[&str]); 15] = [
     ("bench", &["client", "tls"]),
     (
         "cli",
-        &["bench", "client", "config", "core", "crash", "disk", "net", "snapshot", "tls", "wal"],
+        &["bench", "client", "config", "core", "crash", "disk", "server", "snapshot", "tls", "wal"],
     ),
 ];
 
@@ -284,8 +284,8 @@ const WAITS_FOR_TIME: [&str; 8] = [
     "src/client/cluster.rs",
     "src/client/scan.rs",
     "src/client/watch/mod.rs",
-    "src/net/start/data/join.rs",
-    "src/net/start/ports.rs",
+    "src/server/startup/data/join.rs",
+    "src/server/startup/ports.rs",
     "tests/support/mod.rs",
 ];
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use kvorum::core::{Fetch, Node, NodeConfig, Output, Record, Recovery};
 use kvorum::disk::{Disk, FileDisk};
-use kvorum::net::{Fetched, LogReader};
+use kvorum::server::{Fetched, LogReader};
 use kvorum::wal::{self, Identity, WalConfig};
 use kvorum_protocol::{
     Batch, BatchBuilder, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,

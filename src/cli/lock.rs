@@ -20,7 +20,7 @@ use super::client::time;
 use super::servers::{ClientError, ClientFlags, pause};
 use super::supervisor::{self, GraceFlag, Order, Report, Supervisor};
 use crate::client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
-use crate::net::{self, Tone};
+use crate::server::{self, Tone};
 
 /// The environment variables that name the command's lock.
 pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";
@@ -100,7 +100,7 @@ pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
         is_lost = holder.lock.is_lost() || holder.is_removed.load(Ordering::Relaxed);
         if is_lost {
             let line = "the lock was lost before --hold-at-least was over; the job may run again";
-            net::say_event(Tone::Error, line);
+            server::say_event(Tone::Error, line);
         }
     }
     drop(holder);
@@ -228,6 +228,6 @@ impl Holder<'_> {
             false => "it could not be renewed in time",
         };
         let line = format!("the lock {name} is lost because {cause}; terminating the command");
-        net::say_event(Tone::Error, &line);
+        server::say_event(Tone::Error, &line);
     }
 }

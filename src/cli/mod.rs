@@ -45,7 +45,7 @@ use kvorum_protocol::LogIndex;
 
 use crate::bench::{self, BenchError};
 use crate::config::{ConfigError, ServeFlags};
-use crate::net::{self, ServeError, Tone};
+use crate::server::{self, ServeError, Tone};
 use crate::snapshot::SnapshotError;
 use crate::wal::WalError;
 use access::AccessFlags;
@@ -458,7 +458,7 @@ pub fn main() -> ExitCode {
             error.exit_code()
         }
     };
-    net::finish_log();
+    server::finish_log();
     code
 }
 
@@ -525,9 +525,9 @@ fn print_error(error: &Error) {
     match error {
         Error::Ended(_) => {}
         Error::NotFound | Error::Conflict(_) | Error::Locked(_) => {
-            net::say(format!("{error}\n").as_bytes());
+            server::say(format!("{error}\n").as_bytes());
         }
-        error => net::say_event(Tone::Error, &error.to_string()),
+        error => server::say_event(Tone::Error, &error.to_string()),
     }
 }
 

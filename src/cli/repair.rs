@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Error;
 use crate::disk::{Disk, FileDisk};
-use crate::net::{Repaired, ServeError, repair};
+use crate::server::{Repaired, ServeError, repair};
 use crate::wal::IDENTITY_NAME;
 
 #[derive(Debug, clap::Args)]

@@ -10,7 +10,7 @@ use super::access::access_of_node;
 use super::servers::ClientError;
 use crate::client::{Client, Options};
 use crate::config::{CgroupLimits, Config, LogFormat, RawConfig, ServeFlags};
-use crate::net::{LogStyle, ServeError, serve, start_log};
+use crate::server::{LogStyle, ServeError, serve, start_log};
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,217 @@
+//! Status queries from the HTTP thread to the reactor. A query sets a flag, which costs the reactor
+//! one load per turn, and the reactor never waits for the HTTP thread. One query per topic is
+//! outstanding at a time, and its answer is cached briefly, so the reactor's load does not depend
+//! on the HTTP request rate.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::NodeId;
+use mio::Waker;
+
+use crate::core::Refusal;
+use crate::server::reactor::Ending;
+use crate::server::stats::report::Report;
+use crate::server::workers::wal::SyncTimes;
+use crate::server::workers::watchdog::Activity;
+use crate::storage::SnapshotCounts;
+
+/// How long an answer is cached.
+const FRESH: Duration = Duration::from_millis(100);
+
+/// How long a request waits for the reactor. Health probes usually time out after one second.
+const PATIENCE: Duration = Duration::from_millis(600);
+
+/// The timeout of the readiness check's read.
+pub const READ_MAX: Duration = Duration::from_millis(500);
+
+/// The kind of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topic {
+    /// The full status, which also shows that the reactor responds.
+    Report = 0,
+    /// Whether a linearizable read can be served.
+    Read = 1,
+}
+
+/// The reactor's answer to a query.
+#[derive(Debug)]
+pub enum News {
+    /// The status.
+    Report(Box<Sight>),
+    /// The result of the read.
+    Read(Result<(), Refusal>),
+}
+
+/// The node's status, as the reactor reports it.
+#[derive(Debug)]
+pub struct Sight {
+    /// The general report.
+    pub report: Report,
+    /// Snapshot and log statistics.
+    pub snapshots: SnapshotCounts,
+    /// Leader changes since the process started, including changes to no leader.
+    pub leader_changes: u64,
+    /// Why the node no longer serves clients, if so.
+    pub ending: Option<Ending>,
+}
+
+/// The handles that the reactor provides when it starts.
+struct Beginning {
+    waker: Arc<Waker>,
+    times: Arc<SyncTimes>,
+    activity: Arc<Activity>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// A bit for each [`Topic`].
+    asked: AtomicU8,
+    beginning: OnceLock<Beginning>,
+}
+
+/// The reactor's side of the channel.
+pub struct StatusResponder {
+    shared: Arc<Shared>,
+    news: Sender<News>,
+    bell: Arc<Waker>,
+    leader: Option<NodeId>,
+    /// See [`Sight::leader_changes`].
+    pub leader_changes: u64,
+}
+
+/// The HTTP thread's side of the channel.
+pub struct Inquirer {
+    shared: Arc<Shared>,
+    news: Receiver<News>,
+    topics: [State; 2],
+    /// The last status, and when it arrived.
+    pub sight: Option<(Instant, Arc<Sight>)>,
+    /// The result of the last read.
+    pub read: Result<(), Refusal>,
+}
+
+/// The state of one topic's query.
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    /// When the outstanding query was sent.
+    asked_at: Option<Instant>,
+    /// When it was answered last.
+    told_at: Option<Instant>,
+}
+
+/// Creates both sides of the channel. `bell` wakes the HTTP thread.
+pub fn inquiry(bell: Arc<Waker>) -> (StatusResponder, Inquirer) {
+    let shared = Arc::new(Shared::default());
+    let (sender, news) = channel();
+    let (theirs, topics) = (Arc::clone(&shared), [State::default(); 2]);
+    let responder = StatusResponder { shared, news: sender, bell, leader: None, leader_changes: 0 };
+    (responder, Inquirer { shared: theirs, news, topics, sight: None, read: Ok(()) })
+}
+
+impl StatusResponder {
+    /// Announces that the reactor has started and accepts queries.
+    pub fn begin(&self, waker: Arc<Waker>, times: Arc<SyncTimes>, activity: Arc<Activity>) {
+        // There is one reactor, and it begins once.
+        let _ = self.shared.beginning.set(Beginning { waker, times, activity });
+    }
+
+    /// Records the current leader, and counts changes.
+    #[inline]
+    pub fn note_leader(&mut self, leader: Option<NodeId>) {
+        if leader != self.leader {
+            self.leader_changes += 1;
+            self.leader = leader;
+        }
+    }
+
+    /// Whether a query is pending.
+    #[inline]
+    pub fn is_asked(&self) -> bool {
+        self.shared.asked.load(Ordering::Relaxed) != 0
+    }
+
+    /// Takes the pending queries, one flag per topic.
+    pub fn take(&self) -> [bool; 2] {
+        let asked = self.shared.asked.swap(0, Ordering::Acquire);
+        [Topic::Report, Topic::Read].map(|topic| asked & 1 << topic as u8 != 0)
+    }
+
+    /// Sends an answer.
+    pub fn tell(&self, news: News) {
+        // The HTTP thread may have ended.
+        let _ = self.news.send(news);
+        if let Err(error) = self.bell.wake() {
+            log::error!("can not wake the thread for HTTP: {error}");
+        }
+    }
+}
+
+impl Inquirer {
+    /// Whether the reactor has started.
+    pub fn has_begun(&self) -> bool {
+        self.shared.beginning.get().is_some()
+    }
+
+    /// Whether the reactor is executing a long command that makes progress.
+    pub fn is_busy(&self) -> bool {
+        self.shared.beginning.get().is_some_and(|beginning| beginning.activity.is_busy())
+    }
+
+    /// Returns the disk latency statistics.
+    pub fn times(&self) -> Option<&SyncTimes> {
+        self.shared.beginning.get().map(|beginning| &*beginning.times)
+    }
+
+    /// Sends a query, unless an answer is cached or one is outstanding.
+    pub fn ask(&mut self, topic: Topic, now: Instant) {
+        let Some(beginning) = self.shared.beginning.get() else { return };
+        let state = &mut self.topics[topic as usize];
+        if state.is_fresh(now) || state.asked_at.is_some() {
+            return;
+        }
+        state.asked_at = Some(now);
+        self.shared.asked.fetch_or(1 << topic as u8, Ordering::Release);
+        if let Err(error) = beginning.waker.wake() {
+            log::error!("can not wake the reactor: {error}");
+        }
+    }
+
+    /// Receives the reactor's answers.
+    pub fn listen(&mut self, now: Instant) {
+        while let Ok(news) = self.news.try_recv() {
+            let topic = match news {
+                News::Report(sight) => {
+                    self.sight = Some((now, Arc::from(sight)));
+                    Topic::Report
+                }
+                News::Read(outcome) => {
+                    self.read = outcome;
+                    Topic::Read
+                }
+            };
+            self.topics[topic as usize] = State { asked_at: None, told_at: Some(now) };
+        }
+    }
+
+    /// Returns until when a request must wait for this topic, or `None` if it need not wait.
+    pub fn waits_until(&self, topic: Topic, now: Instant) -> Option<Instant> {
+        let state = self.topics[topic as usize];
+        let until = state.asked_at? + PATIENCE;
+        (until > now && !state.is_fresh(now)).then_some(until)
+    }
+
+    /// Returns how long a query has been unanswered, if that exceeds `PATIENCE`.
+    pub fn silent_for(&self, topic: Topic, now: Instant) -> Option<Duration> {
+        let silent_for = now.saturating_duration_since(self.topics[topic as usize].asked_at?);
+        (silent_for >= PATIENCE).then_some(silent_for)
+    }
+}
+
+impl State {
+    fn is_fresh(&self, now: Instant) -> bool {
+        self.told_at.is_some_and(|at| now.saturating_duration_since(at) < FRESH)
+    }
+}

@@ -1,0 +1,100 @@
+//! Prometheus metrics in text format 0.0.4. [`table`] defines the metrics, and this file formats
+//! them.
+
+mod table;
+
+use std::fmt::{Display, Write as _};
+
+use super::history::History;
+use super::pages::View;
+use crate::server::stats::histogram::{BOUNDS_US, Histogram};
+use crate::server::stats::process::{ProcessUse, descriptors};
+
+/// A metric type.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// It only grows, until the process ends.
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+/// One metric.
+struct Metric {
+    name: &'static str,
+    kind: Kind,
+    help: &'static str,
+    /// Prints its samples, or none if the value is currently unknown.
+    print: fn(&Source<'_>, &mut Samples<'_>),
+}
+
+/// The data from which metrics are computed.
+struct Source<'a> {
+    view: &'a View,
+    history: &'a History,
+    process: ProcessUse,
+    /// See [`descriptors`].
+    descriptors: (u64, u64),
+}
+
+/// Writes the samples of one metric.
+struct Samples<'a> {
+    name: &'static str,
+    out: &'a mut String,
+}
+
+/// Formats all metrics.
+pub fn print(view: &View, history: &History) -> String {
+    let (process, descriptors) = (ProcessUse::read(), descriptors());
+    let source = Source { view, history, process, descriptors };
+    let mut out = String::with_capacity(32 << 10);
+    for metric in table::METRICS.iter().flat_map(|part| part.iter()) {
+        let kind = match metric.kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Histogram => "histogram",
+        };
+        line(&mut out, format_args!("# HELP {} {}", metric.name, metric.help));
+        line(&mut out, format_args!("# TYPE {} {kind}", metric.name));
+        let mut samples = Samples { name: metric.name, out: &mut out };
+        (metric.print)(&source, &mut samples);
+    }
+    out
+}
+
+fn line(out: &mut String, words: std::fmt::Arguments<'_>) {
+    writeln!(out, "{words}").expect("a String takes everything");
+}
+
+impl Samples<'_> {
+    /// Writes an unlabeled sample.
+    fn one(&mut self, value: impl Display) {
+        line(self.out, format_args!("{} {value}", self.name));
+    }
+
+    /// Writes a labeled sample. Label values are constants or numbers, so they are not escaped.
+    fn of(&mut self, label: &str, word: impl Display, value: impl Display) {
+        line(self.out, format_args!("{}{{{label}=\"{word}\"}} {value}", self.name));
+    }
+
+    /// A histogram; `labels` end with a comma, if there are any.
+    fn histogram(&mut self, labels: &str, histogram: &Histogram) {
+        let (name, mut count) = (self.name, 0);
+        for (at, added) in histogram.counts.iter().enumerate() {
+            count += added;
+            let bound = BOUNDS_US.get(at).map_or("+Inf".into(), |us| seconds(*us).to_string());
+            line(self.out, format_args!("{name}_bucket{{{labels}le=\"{bound}\"}} {count}"));
+        }
+        let labels = match labels.trim_end_matches(',') {
+            "" => String::new(),
+            labels => format!("{{{labels}}}"),
+        };
+        line(self.out, format_args!("{name}_sum{labels} {}", seconds(histogram.sum_us)));
+        line(self.out, format_args!("{name}_count{labels} {count}"));
+    }
+}
+
+/// Converts to seconds, Prometheus's base unit.
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
+}

@@ -1,0 +1,73 @@
+//! The status page's data, as JSON. Times are in seconds, sizes in bytes.
+
+use serde_json::{Value, json};
+
+use super::history::History;
+use super::inquiry::Sight;
+use super::pages::View;
+use super::warnings::warnings;
+use crate::server::stats::report::MemberReport;
+
+/// Returns the current status, without the history.
+pub fn status(view: &View, history: &History) -> Value {
+    let warnings: Vec<Value> = warnings(view)
+        .iter()
+        .map(|warning| json!({ "what": warning.what, "remedy": warning.remedy }))
+        .collect();
+    let node = view.sight().map_or(Value::Null, |sight| node(sight, history));
+    let now = view.moment.as_ref().map_or(Value::Null, |moment| history.lately(moment));
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "starting": !view.has_begun,
+        "silent": view.silent_for.map(|silent_for| silent_for.as_secs_f64()),
+        "uptime": view.runs_for.as_secs(),
+        "node": node,
+        "now": now,
+        "sample": history.last_row(),
+        "disk": view.room.map(|(free, all)| json!({ "free": free, "all": all })),
+        "warnings": warnings,
+    })
+}
+
+fn node(sight: &Sight, history: &History) -> Value {
+    let report = &sight.report;
+    let memory: serde_json::Map<String, Value> =
+        report.memory.iter().map(|(kind, bytes)| ((*kind).to_owned(), json!(bytes))).collect();
+    let members: Vec<Value> =
+        report.members.iter().map(|member| self::member(member, sight, history)).collect();
+    json!({
+        "id": report.id.0,
+        "role": report.role.word(),
+        "term": report.term,
+        "leader": report.leader.map(|leader| leader.0),
+        "members": members,
+        "behind": report.committed.saturating_sub(report.applied),
+        "keys": report.stats.keys,
+        "connections": report.stats.connected_clients,
+        "connections_max": report.connections_max,
+        "memory": memory,
+        "memory_max": report.memory_max,
+        "log": sight.snapshots.log_bytes,
+        "snapshot_at": report.stats.snapshots.saved_at_s,
+    })
+}
+
+fn member(member: &MemberReport, sight: &Sight, history: &History) -> Value {
+    let copy = member.copy.map(|copy| {
+        json!({
+            "here": copy.is_here,
+            "silent": copy.silent.map(|silent| silent.as_secs_f64()),
+            "lag": sight.report.last.saturating_sub(copy.durable),
+            "lag_bytes": history.bytes_behind(copy.durable, sight),
+        })
+    });
+    let host = member.address.rsplit_once(':').map(|(host, _)| host);
+    let page = host.zip(member.http_port).map(|(host, port)| format!("http://{host}:{port}/"));
+    json!({
+        "id": member.id.0,
+        "voter": member.is_voter,
+        "address": member.address,
+        "page": page,
+        "copy": copy,
+    })
+}

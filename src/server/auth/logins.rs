@@ -1,0 +1,419 @@
+//! Password checks and their throttling. A correct password is hashed once and then cached, so
+//! clients that reconnect after a failover are admitted at once.
+//!
+//! Each address has one new password checked at a time. Every new wrong password closes the address
+//! for a delay that doubles. A repeat of a wrong password is no guess: it is refused without
+//! closing anything, so a client with an outdated password does not hold up its neighbours.
+//!
+//! While an address is closed, a cached password passes only if no unchecked password was tried for
+//! its user. Otherwise an attacker could guess against the cache, and hang up on each delay.
+//!
+//! Before it refuses a password, the node catches up with the leader, because the user may be newer
+//! than the node's state.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::hashes::{Done, Job};
+use crate::core::Instant;
+use crate::server::connection::quotas::network;
+
+/// The delay after the first wrong password and of every repeat, and the longest delay.
+const DELAY_MIN: Duration = Duration::from_millis(100);
+const DELAY_MAX: Duration = Duration::from_millis(3200);
+
+/// An address starts again at the shortest delay after this long without a new wrong password.
+const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
+
+/// The most addresses that are throttled separately. All others count as one.
+const PLACES_MAX: usize = 1024;
+
+/// The most correct passwords that are cached, and the most wrong ones.
+const KNOWN_MAX: usize = 16_384;
+
+/// A keyed hash of a user's name, or of its name, a password and the hashes to compare it with.
+pub type Digest = [u8; 32];
+
+/// A connection and the password that it waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// The connection that waits.
+    pub connection: u64,
+    /// The digest of its attempt.
+    pub digest: Digest,
+}
+
+/// The result of a password check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The password is correct.
+    Right,
+    /// The password is wrong.
+    Wrong,
+    /// The password is wrong, and the same address has tried it before.
+    WrongAgain,
+}
+
+/// An answer for a connection that waits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The connection should try again.
+    Again,
+    /// The verdict on the attempt with this digest.
+    Checked(Digest, Verdict),
+    /// The modifiers of `ACL SETUSER`, with hashes for passwords.
+    Prepared(Digest, Vec<Vec<u8>>),
+}
+
+/// The network of a client; `None` stands for all beyond [`PLACES_MAX`].
+type Place = Option<IpAddr>;
+
+/// The throttling state of an address.
+#[derive(Debug, Default)]
+struct Gate {
+    /// The password that is being checked.
+    checks: Option<Ticket>,
+    /// Whether the users have changed since that check began.
+    is_outdated: bool,
+    /// The users for which unchecked passwords were tried since the gate closed.
+    suspects: HashSet<Digest>,
+    /// The number of different wrong passwords.
+    failures: u32,
+    closed_until: Instant,
+    /// The attempt that is refused when the gate opens.
+    refused: Option<Ticket>,
+    /// The connections that try again when the gate opens.
+    waiting: Vec<u64>,
+}
+
+impl Gate {
+    fn is_closed(&self) -> bool {
+        self.checks.is_some() || self.refused.is_some()
+    }
+
+    fn is_idle(&self, now: Instant) -> bool {
+        !self.is_closed() && now > self.closed_until.after(FORGIVEN_AFTER)
+    }
+
+    /// Answers the attempt that closed the gate, and wakes the connections that wait.
+    fn open(&mut self, ticket: Ticket, verdict: Verdict, answers: &mut Vec<(u64, Answer)>) {
+        (self.checks, self.refused, self.suspects) = (None, None, HashSet::new());
+        answers.push((ticket.connection, Answer::Checked(ticket.digest, verdict)));
+        answers.extend(self.waiting.drain(..).map(|connection| (connection, Answer::Again)));
+    }
+}
+
+/// A wrong password whose refusal waits until the node has caught up with the leader.
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    /// The password that the gate of this address checks.
+    New(Place),
+    Repeat(Ticket),
+}
+
+/// The logins of this node.
+#[derive(Debug, Default)]
+pub struct Logins {
+    right: HashSet<Digest>,
+    wrong: HashSet<(Place, Digest)>,
+    gates: HashMap<Place, Gate>,
+    openings: BinaryHeap<Reverse<(Instant, Place)>>,
+    /// Repeats of wrong passwords, with the times at which they are refused.
+    repeats: VecDeque<(Instant, Ticket)>,
+    /// Failures that wait for the next catch-up to begin, for it to end, and for the users to be
+    /// reread after it.
+    unconfirmed: Vec<Failure>,
+    confirming: Vec<Failure>,
+    confirmed: Vec<Failure>,
+    /// Work for the hash thread.
+    jobs: Vec<Job>,
+    /// Connections to be served again.
+    answers: Vec<(u64, Answer)>,
+}
+
+impl Logins {
+    /// Returns true if the password is known to be correct for `user`. Otherwise the connection
+    /// gets an [`Answer`] later.
+    pub fn check(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        from: IpAddr,
+        user: Digest,
+        job: impl FnOnce() -> Job,
+    ) -> bool {
+        let place = self.place(now, from);
+        let gate = self.gates.entry(place).or_default();
+        // The delay of a guess also holds for its repeats, which would reveal the verdict early.
+        let is_delayed = gate.refused.is_some_and(|refused| refused.digest == ticket.digest);
+        if self.wrong.contains(&(place, ticket.digest)) && !is_delayed {
+            self.unconfirmed.push(Failure::Repeat(ticket));
+            return false;
+        }
+        if self.right.contains(&ticket.digest) && !gate.suspects.contains(&user) {
+            return true;
+        }
+        gate.suspects.insert(user);
+        if gate.is_closed() {
+            gate.waiting.push(ticket.connection);
+        } else {
+            (gate.checks, gate.is_outdated) = (Some(ticket), false);
+            self.jobs.push(job());
+        }
+        false
+    }
+
+    /// Queues the hashing of the passwords in an `ACL SETUSER`.
+    pub fn prepare(&mut self, job: Job) {
+        self.jobs.push(job);
+    }
+
+    fn place(&mut self, now: Instant, from: IpAddr) -> Place {
+        let from = network(from);
+        if self.gates.len() >= PLACES_MAX && !self.gates.contains_key(&Some(from)) {
+            self.gates.retain(|_, gate| !gate.is_idle(now));
+            if self.gates.len() >= PLACES_MAX {
+                return None;
+            }
+        }
+        Some(from)
+    }
+
+    /// Returns the work for the hash thread.
+    pub fn take_jobs(&mut self) -> Vec<Job> {
+        std::mem::take(&mut self.jobs)
+    }
+
+    /// Takes a result of the hash thread.
+    pub fn take_in(&mut self, done: Done) {
+        let (ticket, is_right) = match done {
+            Done::Checked(ticket, is_right) => (ticket, is_right),
+            Done::Prepared(ticket, modifiers) => {
+                let answer = Answer::Prepared(ticket.digest, modifiers);
+                return self.answers.push((ticket.connection, answer));
+            }
+        };
+        let gate = self.gates.iter_mut().find(|(_, gate)| gate.checks == Some(ticket));
+        let (place, gate) = gate.expect("a closed gate is not removed");
+        if !is_right {
+            return self.unconfirmed.push(Failure::New(*place));
+        }
+        if self.right.len() >= KNOWN_MAX {
+            self.right.clear();
+        }
+        self.right.insert(ticket.digest);
+        gate.open(ticket, Verdict::Right, &mut self.answers);
+    }
+
+    /// Notes that the users have changed, so the running checks may use outdated hashes.
+    pub fn note_changed_users(&mut self) {
+        self.gates.values_mut().for_each(|gate| gate.is_outdated = true);
+    }
+
+    /// Returns true if the caller must begin a linearizable read now, and call
+    /// [`end_catch_up`](Logins::end_catch_up) when it has succeeded or failed.
+    #[inline]
+    pub fn begin_catch_up(&mut self) -> bool {
+        let is_due = self.is_catch_up_due();
+        if is_due {
+            self.confirming.append(&mut self.unconfirmed);
+        }
+        is_due
+    }
+
+    fn is_catch_up_due(&self) -> bool {
+        !self.unconfirmed.is_empty() && self.confirming.is_empty()
+    }
+
+    /// Notes that the read has ended.
+    pub fn end_catch_up(&mut self) {
+        self.confirmed.append(&mut self.confirming);
+    }
+
+    /// Schedules the refusal of a wrong password. The connection is refused only if the hashes of
+    /// its user are still those of its digest; if not, it tries again.
+    fn refuse(&mut self, now: Instant, failure: Failure) {
+        let place = match failure {
+            Failure::New(place) => place,
+            Failure::Repeat(ticket) => {
+                return self.repeats.push_back((now.after(DELAY_MIN), ticket));
+            }
+        };
+        let gate = self.gates.get_mut(&place).expect("a closed gate is not removed");
+        let ticket = gate.checks.take().expect("the gate waits for this refusal");
+        if self.wrong.len() >= KNOWN_MAX {
+            self.wrong.clear();
+        }
+        self.wrong.insert((place, ticket.digest));
+        if gate.is_outdated {
+            // It may be the first login of a new user, which must not count.
+            return gate.open(ticket, Verdict::Wrong, &mut self.answers);
+        }
+        if now > gate.closed_until.after(FORGIVEN_AFTER) {
+            gate.failures = 0;
+        }
+        let delay = DELAY_MIN * (1 << gate.failures.min(16));
+        gate.failures = gate.failures.saturating_add(1);
+        gate.closed_until = now.after(delay.min(DELAY_MAX));
+        gate.refused = Some(ticket);
+        self.openings.push(Reverse((gate.closed_until, place)));
+    }
+
+    /// Returns when the reactor must next look at the logins.
+    #[inline]
+    pub fn deadline(&self) -> Instant {
+        if self.is_catch_up_due() || !self.confirmed.is_empty() {
+            return Instant::default();
+        }
+        let opening = self.openings.peek().map_or(Instant::NEVER, |Reverse((at, _))| *at);
+        opening.min(self.repeats.front().map_or(Instant::NEVER, |(at, _)| *at))
+    }
+
+    /// Returns the connections to serve again, each with its answer. The users must be up to date
+    /// with the node's state.
+    pub fn take_answers(&mut self, now: Instant) -> Vec<(u64, Answer)> {
+        for failure in std::mem::take(&mut self.confirmed) {
+            self.refuse(now, failure);
+        }
+        while let Some(&Reverse((at, place))) = self.openings.peek()
+            && at <= now
+        {
+            self.openings.pop();
+            let gate = self.gates.get_mut(&place).expect("a closed gate is not removed");
+            let ticket = gate.refused.expect("each opening refuses one attempt");
+            gate.open(ticket, Verdict::Wrong, &mut self.answers);
+        }
+        while let Some(&(at, Ticket { connection, digest })) = self.repeats.front()
+            && at <= now
+        {
+            self.repeats.pop_front();
+            self.answers.push((connection, Answer::Checked(digest, Verdict::WrongAgain)));
+        }
+        std::mem::take(&mut self.answers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const THERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+
+    /// The password that [`logins`] has cached.
+    const RIGHT: u8 = 1;
+
+    fn at(ms: u64) -> Instant {
+        Instant::default().after(Duration::from_millis(ms))
+    }
+
+    fn ticket(connection: u64, password: u8) -> Ticket {
+        Ticket { connection, digest: [password; 32] }
+    }
+
+    fn checked(connection: u64, password: u8, verdict: Verdict) -> (u64, Answer) {
+        (connection, Answer::Checked([password; 32], verdict))
+    }
+
+    fn ask_as(logins: &mut Logins, user: u8, now: u64, from: IpAddr, ticket: Ticket) -> bool {
+        let job = || Job::Check { ticket, password: Box::default(), hashes: Vec::new() };
+        logins.check(at(now), ticket, from, [user; 32], job)
+    }
+
+    fn ask(logins: &mut Logins, now: u64, from: IpAddr, ticket: Ticket) -> bool {
+        ask_as(logins, 0, now, from, ticket)
+    }
+
+    /// Fails all checks, catches up at once, and returns the answers that are due.
+    fn turn(logins: &mut Logins, now: u64) -> Vec<(u64, Answer)> {
+        logins.take_jobs().into_iter().for_each(|job| logins.take_in(job.fail()));
+        if logins.begin_catch_up() {
+            logins.end_catch_up();
+        }
+        logins.take_answers(at(now))
+    }
+
+    fn logins() -> Logins {
+        Logins { right: HashSet::from([[RIGHT; 32]]), ..Logins::default() }
+    }
+
+    #[test]
+    fn a_storm_of_the_same_password_is_compared_once() {
+        let mut logins = Logins::default();
+        assert!((0..1000).all(|id| !ask(&mut logins, 0, HERE, ticket(id, 1))));
+        assert_eq!(logins.take_jobs().len(), 1);
+        logins.take_in(Done::Checked(ticket(0, 1), true));
+        let woken = turn(&mut logins, 0);
+        assert_eq!((&woken[0], woken.len()), (&checked(0, 1, Verdict::Right), 1000));
+        assert!((0..1000).all(|id| ask(&mut logins, 0, HERE, ticket(id, 1))));
+        assert!(ask(&mut logins, 0, THERE, ticket(7, 1)));
+        assert!(logins.take_jobs().is_empty());
+    }
+
+    #[test]
+    fn guesses_hold_up_their_own_address() {
+        let (mut logins, mut now) = (logins(), 1);
+        for (guess, delay) in (2..).zip([100, 200, 400, 800, 1600, 3200, 3200]) {
+            assert!(!ask(&mut logins, now, HERE, ticket(2, guess)));
+            assert_eq!(turn(&mut logins, now), []);
+            assert!(!ask(&mut logins, now, HERE, ticket(3, RIGHT)), "it may be a guess");
+            assert!(ask(&mut logins, now, THERE, ticket(4, RIGHT)));
+            assert_eq!(turn(&mut logins, now + delay - 1), []);
+            now += delay;
+            let expected = [checked(2, guess, Verdict::Wrong), (3, Answer::Again)];
+            assert_eq!(turn(&mut logins, now), expected);
+        }
+        assert!(ask(&mut logins, now, HERE, ticket(3, RIGHT)));
+    }
+
+    #[test]
+    fn repeats_of_a_wrong_password_hold_up_nobody() {
+        let mut logins = logins();
+        ask(&mut logins, 0, HERE, ticket(2, 2));
+        turn(&mut logins, 0);
+        assert_eq!(turn(&mut logins, 100), [checked(2, 2, Verdict::Wrong)]);
+        for now in (1..20).map(|second| second * 1000) {
+            assert!(!ask(&mut logins, now, HERE, ticket(2, 2)));
+            assert!(logins.take_jobs().is_empty());
+            assert!(ask(&mut logins, now, HERE, ticket(3, RIGHT)));
+            assert_eq!(turn(&mut logins, now), []);
+            assert_eq!(turn(&mut logins, now + 100), [checked(2, 2, Verdict::WrongAgain)]);
+        }
+        assert_eq!(logins.gates[&Some(HERE)].failures, 1);
+    }
+
+    #[test]
+    fn a_gate_that_another_user_has_closed_allows_no_guessing_against_the_cache() {
+        let mut logins = logins();
+        ask_as(&mut logins, 9, 0, HERE, ticket(2, 2));
+        assert!(ask(&mut logins, 0, HERE, ticket(3, RIGHT)));
+        assert!(!ask(&mut logins, 0, HERE, ticket(4, 4)));
+        assert!(!ask(&mut logins, 0, HERE, ticket(5, RIGHT)), "it may be the second guess");
+    }
+
+    #[test]
+    fn a_user_that_arrives_during_the_catch_up_is_no_failure() {
+        let mut logins = logins();
+        ask(&mut logins, 0, HERE, ticket(2, 2));
+        logins.take_in(Done::Checked(ticket(2, 2), false));
+        assert!(logins.begin_catch_up());
+        assert_eq!((logins.take_answers(at(4000)), logins.deadline()), (vec![], Instant::NEVER));
+        logins.note_changed_users();
+        logins.end_catch_up();
+        assert_eq!(logins.take_answers(at(4000)), [checked(2, 2, Verdict::Wrong)]);
+        let gate = &logins.gates[&Some(HERE)];
+        assert!(gate.failures == 0 && !gate.is_closed());
+    }
+
+    #[test]
+    fn so_many_addresses_are_told_apart() {
+        let mut logins = Logins::default();
+        for number in 0..2000_u32 {
+            ask(&mut logins, 0, IpAddr::V4(number.into()), ticket(number.into(), 3));
+        }
+        assert_eq!(logins.gates.len(), PLACES_MAX + 1);
+        assert_eq!(logins.take_jobs().len(), PLACES_MAX + 1);
+    }
+}

@@ -1,0 +1,235 @@
+//! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
+//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and `rights`
+//! authenticates and authorizes a connection.
+
+mod hashes;
+mod logins;
+mod rights;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::rc::Rc;
+
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use kvorum_protocol::LogIndex;
+use kvorum_protocol::keyspace::USERS;
+use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
+use kvorum_protocol::resp::acl::{DEFAULT, Denials, User};
+use sha2::Sha256;
+
+use crate::core::Node;
+use crate::server::connection::quotas::Share;
+
+pub use hashes::{HashThread, sha256};
+pub use logins::Answer;
+use logins::{Digest, Logins};
+pub use rights::{Login, Lookup, Unhashed, refused};
+
+/// A user and its name.
+#[derive(Debug, PartialEq, Eq)]
+struct Account {
+    name: Box<str>,
+    user: User,
+}
+
+/// A client's identity and permissions.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// `None` if the client must authenticate first.
+    account: Option<Rc<Account>>,
+    has_logged_in: bool,
+    /// Whether its commands need authorization. False for an unrestricted user.
+    pub is_judged: bool,
+    /// Its share of the user's quota. `None` before authentication, or without per-user limits.
+    pub share: Option<Share>,
+}
+
+impl Access {
+    fn new(account: Option<Rc<Account>>, has_logged_in: bool) -> Access {
+        let is_judged = account.as_ref().is_none_or(|account| !account.user.may_do_all());
+        Access { account, has_logged_in, is_judged, share: None }
+    }
+
+    /// The name of its user; `default` before a login.
+    pub fn user(&self) -> &str {
+        self.account.as_ref().map_or(DEFAULT, |account| &account.name)
+    }
+
+    /// Whether the client must authenticate first.
+    #[inline]
+    pub fn needs_login(&self) -> bool {
+        self.account.is_none()
+    }
+}
+
+/// All users, and the logins of this node.
+pub struct Users {
+    accounts: HashMap<Box<str>, Rc<Account>>,
+    /// The users' fingerprint when `accounts` was built.
+    seen: Option<u64>,
+    /// The index of an undecided user change at the end of the log at startup, or 0. No client is
+    /// admitted anonymously until it is decided.
+    awaited: LogIndex,
+    /// `--require-login`.
+    requires_login: bool,
+    /// The hash of the password in `--password-file`.
+    password: Option<Box<str>>,
+    /// Recent denials, for `ACL LOG`.
+    pub denials: Denials,
+    /// Password checks and their throttling.
+    pub logins: Logins,
+    /// The HMAC key for cached password digests. Random per process, and never exposed.
+    secret: [u8; 32],
+}
+
+/// Omits the secrets.
+impl fmt::Debug for Users {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Users({})", self.accounts.len())
+    }
+}
+
+impl Users {
+    /// Creates a table without users until the state is [read](Users::read). `password` is the
+    /// SHA-256 of this node's password for `default`, and `awaited` is the user change that must be
+    /// [decided](crate::core::Recovery::open_change_of_users) first.
+    pub fn new(requires_login: bool, password: Option<String>, awaited: LogIndex) -> Users {
+        Users {
+            accounts: HashMap::new(),
+            seen: None,
+            awaited,
+            requires_login,
+            password: password.map(String::into),
+            denials: Denials::default(),
+            logins: Logins::default(),
+            secret: rand::random(),
+        }
+    }
+
+    /// Whether the users in the state have changed since they were last read.
+    #[inline]
+    pub fn are_outdated(&self, node: &Node) -> bool {
+        // While loading, the state has no users, which would grant every client full access.
+        !node.is_loading()
+            && (self.seen != Some(node.store().print_of(USERS))
+                || self.awaited > LogIndex(0) && self.is_decided(node))
+    }
+
+    /// Whether there is a leader, and the awaited entry is applied or truncated.
+    #[cold]
+    fn is_decided(&self, node: &Node) -> bool {
+        let is_led = node.status().leader.is_some();
+        is_led && (node.applied() >= self.awaited || node.status().last < self.awaited)
+    }
+
+    /// Reloads the users from the state.
+    pub fn read(&mut self, node: &Node) {
+        let store = node.store();
+        self.seen = Some(store.print_of(USERS));
+        if self.is_decided(node) {
+            self.awaited = LogIndex(0);
+        }
+        let default = Account { name: DEFAULT.into(), user: User::anybody() };
+        let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
+        store.each(USERS, |item| {
+            let name: Box<str> = String::from_utf8_lossy(item.key()).into();
+            let account = Account { name: name.clone(), user: User::parse(item.value()) };
+            accounts.insert(name, Rc::new(account));
+        });
+        self.accounts = accounts;
+        self.logins.note_changed_users();
+    }
+
+    /// Replaces this node's password for `default`.
+    pub fn set_password(&mut self, sha256: String) {
+        self.password = Some(sha256.into());
+        // Force a reload: anonymous clients may now have to authenticate.
+        self.seen = None;
+    }
+
+    fn account(&self, name: &[u8]) -> Option<&Rc<Account>> {
+        self.accounts.get(str::from_utf8(name).ok()?)
+    }
+
+    /// Whether there is such a user.
+    pub fn has(&self, name: &[u8]) -> bool {
+        self.account(name).is_some()
+    }
+
+    /// Whether any password will do for a user on this node.
+    fn is_open(&self, account: &Account) -> bool {
+        let is_default = &*account.name == DEFAULT;
+        account.user.needs_no_password()
+            && !self.requires_login
+            && !(is_default && self.password.is_some())
+    }
+
+    /// Whether clients are served without authentication.
+    pub fn serve_anybody(&self) -> bool {
+        self.welcome().account.is_some()
+    }
+
+    /// Whether any enabled user can authenticate.
+    pub fn can_be_used(&self) -> bool {
+        let has_way = |account: &Rc<Account>| {
+            let is_default = &*account.name == DEFAULT;
+            self.is_open(account)
+                || account.user.passwords().len() > 0
+                || is_default && self.password.is_some()
+        };
+        self.accounts.values().any(|account| account.user.is_on() && has_way(account))
+    }
+
+    /// Returns the access of an unauthenticated client.
+    pub fn welcome(&self) -> Access {
+        let is_known = self.awaited == LogIndex(0);
+        let default = self.account(DEFAULT.as_bytes()).filter(|_| is_known);
+        let default = default.filter(|account| account.user.is_on() && self.is_open(account));
+        Access::new(default.cloned(), false)
+    }
+
+    /// Recomputes a client's access after the users have changed. Returns `None` if the connection
+    /// must close: its user is deleted or disabled, or it `listens` and its permissions have
+    /// changed to restricted ones.
+    pub fn renew(&self, access: &Access, listens: bool) -> Option<Access> {
+        let renewed = match access.has_logged_in {
+            true => Access { share: access.share.clone(), ..self.admit(access.user())? },
+            false => self.welcome(),
+        };
+        let has_lost = access.account.is_some() && renewed.account.is_none();
+        let has_changed = access.account != renewed.account;
+        let may_hear_too_much = has_changed && renewed.is_judged && listens;
+        (!has_lost && !may_hear_too_much).then_some(renewed)
+    }
+
+    /// Returns the access of an authenticated user. `None` if the user is unknown or disabled.
+    pub fn admit(&self, name: &str) -> Option<Access> {
+        let account = self.account(name.as_bytes()).filter(|account| account.user.is_on())?;
+        Some(Access::new(Some(Rc::clone(account)), true))
+    }
+
+    /// Returns the hashes to check a password against: none for an unknown user. `None` if any
+    /// password is accepted.
+    fn hashes(&self, name: &[u8], password: &[u8]) -> Option<Vec<Box<str>>> {
+        let account = self.account(name).filter(|account| account.user.is_on());
+        let Some(account) = account.filter(|_| password.len() <= PASSWORD_BYTES_MAX) else {
+            return Some(Vec::new());
+        };
+        if self.is_open(account) {
+            return None;
+        }
+        let own = self.password.iter().filter(|_| &*account.name == DEFAULT).cloned();
+        Some(account.user.passwords().map(Into::into).chain(own).collect())
+    }
+
+    /// Returns a keyed hash of `words`.
+    fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.secret);
+        let mut mac = mac.expect("any length will do");
+        for word in words {
+            mac.update(&(word.len() as u64).to_le_bytes());
+            mac.update(word);
+        }
+        mac.finalize().into_bytes().into()
+    }
+}

@@ -1,0 +1,232 @@
+//! Authentication and authorization of a connection, for all protocols. Each command of a
+//! restricted user is checked; unrestricted users skip the check.
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
+use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::resp::acl::{self, Context, Denial, Refusal};
+use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
+
+use super::Access;
+use super::hashes::{Job, check_modifier};
+use super::logins::{Answer, Digest, Ticket, Verdict};
+use crate::core::Instant;
+use crate::server::connection::quotas::Share;
+use crate::server::request::context::ServerContext;
+use crate::server::request::requests::ClientState;
+use crate::server::request::turn::Turn;
+
+/// A connection's request to the password hash thread.
+#[derive(Debug)]
+pub enum Lookup {
+    /// The connection waits for the result for this digest.
+    Asked(Digest),
+    /// The result, which the command consumes when it is retried.
+    Answered(Answer),
+}
+
+/// The result of a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Login {
+    /// The client is authenticated.
+    Done,
+    /// There is no such user with this password.
+    Denied,
+    /// The user has reached its connection limit.
+    TooMany,
+}
+
+/// Why an `ACL SETUSER` cannot become a log entry now.
+#[derive(Clone, Copy, Debug)]
+pub enum Unhashed {
+    /// Its passwords are being hashed; the command must be repeated when that is done.
+    Pending,
+    /// It sets a password that could never log in, for this reason.
+    Unusable(&'static str),
+}
+
+impl ClientState {
+    /// The name of the user that has logged in, or `default`.
+    pub fn user(&self) -> &str {
+        self.access.user()
+    }
+
+    /// Authorizes a RESP command before it is executed or queued. Returns the refusal, if any.
+    #[inline]
+    pub fn authorize(
+        &self,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        is_queued: bool,
+    ) -> Option<Refusal> {
+        if !self.access.is_judged {
+            return None;
+        }
+        let user = self.access.account.as_ref().map(|account| &account.user);
+        let refusal = acl::authorize(user, args);
+        if let Some(Refusal::Denied(denial)) = &refusal {
+            let context = if is_queued { Context::Multi } else { Context::TopLevel };
+            self.note_denial(turn, denial, context);
+        }
+        refusal
+    }
+
+    /// Authorizes a request of any protocol. Returns the refusal, if any.
+    pub fn refuses(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
+        let account = match &self.access.account {
+            _ if matches!(request, Request::Auth { .. }) => return None,
+            Some(account) => account,
+            None => return Some(Refusal::LoginRequired),
+        };
+        let denial = account.user.permits_request(request).err()?;
+        self.note_denial(turn, &denial, Context::TopLevel);
+        Some(Refusal::Denied(denial))
+    }
+
+    fn note_denial(&self, turn: &mut Turn<'_>, denial: &Denial, context: Context) {
+        let (user, client) = (self.user(), self.describe());
+        turn.server.users.denials.note(denial, context, user, &client, turn.now.wall_ms);
+    }
+
+    /// Describes the client for `ACL LOG`, in the format of `CLIENT INFO`.
+    fn describe(&self) -> String {
+        format!("id={} addr={} user={}", self.number, self.peer, self.user())
+    }
+
+    /// Authenticates a user. Returns `None` while the password is being checked; the caller must
+    /// then retry the command.
+    pub fn log_in(&mut self, turn: &mut Turn<'_>, name: &[u8], password: &[u8]) -> Option<Login> {
+        let users = &mut turn.server.users;
+        if let Some(hashes) = users.hashes(name, password) {
+            let words = [name, password].into_iter();
+            let digest = users.digest(words.chain(hashes.iter().map(|hash| hash.as_bytes())));
+            let ticket = Ticket { connection: self.id, digest };
+            let verdict = match self.lookup.take().map(|lookup| *lookup) {
+                Some(Lookup::Asked(asked)) if asked == digest => None,
+                Some(Lookup::Answered(Answer::Checked(to, verdict))) if to == digest => {
+                    Some(verdict)
+                }
+                _ => {
+                    let (now, user) = (turn.now.monotonic, users.digest([name].into_iter()));
+                    let password = &password[..password.len().min(PASSWORD_BYTES_MAX)];
+                    let job = || Job::Check { ticket, password: password.into(), hashes };
+                    let is_right = users.logins.check(now, ticket, self.peer.ip(), user, job);
+                    is_right.then_some(Verdict::Right)
+                }
+            };
+            let Some(verdict) = verdict else {
+                self.lookup = Some(Box::new(Lookup::Asked(digest)));
+                return None;
+            };
+            if verdict != Verdict::Right {
+                let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
+                // Repeats are not throttled, and would flood the log.
+                if verdict == Verdict::Wrong {
+                    log::warn!(
+                        "{}: no login as {name:?}: wrong password or unknown user",
+                        self.peer
+                    );
+                }
+                users.denials.note_login(&name, &self.describe(), turn.now.wall_ms);
+                return Some(Login::Denied);
+            }
+        }
+        let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
+        let access = access.expect("a password was right, so there is the user");
+        Some(self.become_user(turn.server, access, turn.now.monotonic))
+    }
+
+    /// Switches to an authenticated user, unless it has too many connections.
+    pub fn become_user(
+        &mut self,
+        server: &mut ServerContext,
+        access: Access,
+        now: Instant,
+    ) -> Login {
+        let is_already = self.access.has_logged_in && self.access.user() == access.user();
+        let share = if is_already {
+            self.access.share.take()
+        } else {
+            let share = server.user_shares.join(access.user().into(), now);
+            if share.as_ref().is_some_and(Share::is_beyond_connections) {
+                server.connections_rejected += 1;
+                return Login::TooMany;
+            }
+            share
+        };
+        self.access = Access { share, ..access };
+        crate::crash::set_user(self.id, self.user());
+        Login::Done
+    }
+
+    /// Hashes the passwords in an `ACL SETUSER`, so that they never reach the log. Builds the new
+    /// call in `scratch`. Returns `Ok(None)` if there are no passwords.
+    ///
+    /// # Errors
+    /// The passwords are being hashed, or one of them is unusable.
+    pub(in crate::server) fn hash_passwords<'s>(
+        &mut self,
+        turn: &mut Turn<'_>,
+        call: Call<'_>,
+        scratch: &'s mut Vec<u8>,
+    ) -> Result<Option<Call<'s>>, Unhashed> {
+        let words: Vec<&[u8]> = call.iter().collect();
+        let is = |at: usize, name: &[u8]| {
+            words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name))
+        };
+        let is_password = |word: &&[u8]| word.starts_with(b">") || word.starts_with(b"<");
+        let is_setuser = is(0, b"acl") && is(1, b"setuser");
+        let modifiers = words.get(3..).filter(|_| is_setuser).unwrap_or_default();
+        modifiers.iter().try_for_each(|word| check_modifier(word)).map_err(Unhashed::Unusable)?;
+        if !modifiers.iter().any(is_password) {
+            return Ok(None);
+        }
+        let users = &mut turn.server.users;
+        let digest = users.digest(words.iter().copied());
+        match self.lookup.take().map(|lookup| *lookup) {
+            Some(Lookup::Answered(Answer::Prepared(to, modifiers))) if to == digest => {
+                let prepared =
+                    words[..3].iter().copied().chain(modifiers.iter().map(|word| &word[..]));
+                let prepared: Vec<&[u8]> = prepared.collect();
+                scratch.clear();
+                Call::encode(call.database(), prepared.into_iter(), scratch);
+                // Keep the result: the command is retried if the log is full.
+                let answer = Answer::Prepared(to, modifiers);
+                self.lookup = Some(Box::new(Lookup::Answered(answer)));
+                return Ok(Some(Call::written(scratch)));
+            }
+            Some(Lookup::Asked(asked)) if asked == digest => {}
+            _ => {
+                let ticket = Ticket { connection: self.id, digest };
+                let account = users.account(words[2]);
+                let hashes = account.iter().flat_map(|account| account.user.passwords());
+                let hashes = hashes.map(Into::into).collect();
+                let modifiers = modifiers.iter().map(|word| word.to_vec()).collect();
+                users.logins.prepare(Job::Prepare { ticket, modifiers, hashes });
+            }
+        }
+        self.lookup = Some(Box::new(Lookup::Asked(digest)));
+        Err(Unhashed::Pending)
+    }
+
+    /// Whether a write may contain passwords.
+    #[inline]
+    pub(in crate::server) fn may_have_passwords(command: &Command<'_>) -> bool {
+        let Op::Call(call) = command.op else { return false };
+        call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl"))
+    }
+}
+
+/// Returns the error response for a refusal. `words` stores its message.
+pub fn refused<'w>(refusal: &Refusal, words: &'w mut String) -> Response<'w> {
+    match refusal {
+        Refusal::LoginRequired => Response::Error {
+            code: ErrorCode::LoginRequired,
+            message: "log in first: AUTH user password",
+        },
+        Refusal::Denied(denial) => {
+            *words = denial.to_string();
+            Response::Error { code: ErrorCode::Denied, message: words }
+        }
+    }
+}

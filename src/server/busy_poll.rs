@@ -1,0 +1,121 @@
+//! Busy polling: spins briefly for work before sleeping.
+//!
+//! A write changes threads four times: from its client to the reactor, to the log thread, and back.
+//! In a virtual machine, waking a thread on an idle core takes tens of microseconds, so the
+//! wake-ups together cost as much as a sync on a fast disk. While small groups go to such a disk
+//! back to back, both threads therefore spin between groups, and yield to any thread that needs
+//! their core.
+
+use std::time::Duration;
+
+use crate::core::Instant;
+use crate::server::clock;
+use crate::storage::Backoff;
+
+/// The default of `--busy-poll-us`.
+const DEFAULT_US: u64 = 500;
+
+/// The polling window, as a multiple of the sync time.
+const SYNCS: u32 = 3;
+
+/// No polling after a larger group: its writes amortize the wake-ups.
+const GROUP_BYTES_MAX: u64 = 32 << 10;
+
+/// Returns the longest polling window, from `--busy-poll-us`. The default is 0 on a single core,
+/// which is never idle during a hand-off.
+pub fn window_max(setting_us: Option<u64>) -> Duration {
+    let has_cores = || std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+    Duration::from_micros(setting_us.unwrap_or_else(|| if has_cores() { DEFAULT_US } else { 0 }))
+}
+
+/// Returns the polling window after a group of `group_bytes` that took `sync_time`.
+pub fn window(window_max: Duration, sync_time: Duration, group_bytes: u64) -> Duration {
+    let is_worth_it = sync_time <= window_max && group_bytes <= GROUP_BYTES_MAX;
+    if is_worth_it { window_max.min(SYNCS * sync_time) } else { Duration::ZERO }
+}
+
+/// Per-thread polling state. Backs off when polling finds no work.
+#[derive(Debug, Default)]
+pub struct BusyPoll {
+    backoff: Backoff,
+}
+
+impl BusyPoll {
+    /// Calls `look` until it returns `Some`, for at most `window`. Skips polling during backoff.
+    pub fn wait<T>(&mut self, window: Duration, look: impl FnMut() -> Option<T>) -> Option<T> {
+        self.wait_by(clock::monotonic, window, look)
+    }
+
+    fn wait_by<T>(
+        &mut self,
+        clock: impl Fn() -> Instant,
+        window: Duration,
+        mut look: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
+        if window.is_zero() || self.backoff.skips() {
+            return None;
+        }
+        if let Some(found) = look() {
+            return Some(found);
+        }
+        let end = clock().after(window);
+        loop {
+            std::thread::yield_now();
+            let found = look();
+            // A late find is a miss too: another thread held the core, and a wake-up would have
+            // preempted it.
+            if clock() > end {
+                self.backoff.miss();
+                return found;
+            }
+            if found.is_some() {
+                self.backoff.hit();
+                return found;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    const US: Duration = Duration::from_micros(1);
+
+    /// Of 1000 waits of 100 us for work that comes after `gap_us`, with a look each `look_us`: how
+    /// many have looked, and how many have found it.
+    fn waits(busy_poll: &mut BusyPoll, gap_us: u64, look_us: u64) -> (usize, usize) {
+        let (mut looked, mut found) = (0, 0);
+        for _ in 0..1000 {
+            let now_us = Cell::new(0);
+            let look = || (now_us.replace(now_us.get() + look_us) >= gap_us).then_some(());
+            let outcome = busy_poll.wait_by(|| Instant(1000 * now_us.get()), 100 * US, look);
+            assert!(now_us.get() <= 100 + 2 * look_us, "it looks beyond its window");
+            looked += usize::from(now_us.get() > 0);
+            found += usize::from(outcome.is_some());
+        }
+        (looked, found)
+    }
+
+    #[test]
+    fn work_that_comes_late_is_rarely_looked_for_until_it_comes_soon() {
+        let mut busy_poll = BusyPoll::default();
+        assert_eq!(waits(&mut busy_poll, 50, 10), (1000, 1000));
+        assert_eq!(waits(&mut busy_poll, 5000, 10), (12, 0));
+        assert!(waits(&mut busy_poll, 50, 10).1 > 870);
+    }
+
+    #[test]
+    fn a_core_that_others_keep_is_left_to_them() {
+        assert_eq!(waits(&mut BusyPoll::default(), 50, 3000), (12, 12));
+    }
+
+    #[test]
+    fn only_small_groups_on_a_quick_disk_have_a_window() {
+        let window_us = |max, sync, bytes| window(max * US, sync * US, bytes).as_micros();
+        assert_eq!([30, 200, 501].map(|sync| window_us(500, sync, 4096)), [90, 500, 0]);
+        assert_eq!([window_us(500, 30, 1 << 20), window_us(0, 30, 4096)], [0, 0]);
+    }
+}

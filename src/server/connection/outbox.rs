@@ -1,0 +1,378 @@
+//! The replies that a connection has not sent yet.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Write};
+
+use mio::net::TcpStream;
+
+use super::pipe::Pipe;
+use super::replies::Replies;
+use crate::server::pubsub::frames::Frames;
+
+/// An outbox larger than this is given back to the allocator when it is empty.
+const KEPT_BYTES: usize = 256 << 10;
+
+/// The most empty buffers in the pool.
+const SPARES_MAX: usize = 64;
+
+/// Initial buffer capacity: the replies of one pipelined turn.
+const FRESH_BYTES: usize = 16 << 10;
+
+/// A buffer of this size is full, and the next reply starts another. This avoids reallocating the
+/// large backlog of a slow client.
+const FULL_BYTES: usize = 1 << 20;
+
+/// Shorter parts are copied together before they are sent, to save system calls.
+const GATHERED_BYTES: usize = 16 << 10;
+
+/// Whole replies or messages that wait in an outbox; never empty.
+#[derive(Debug)]
+enum Part {
+    Own(Vec<u8>),
+    Shared(Frames),
+}
+
+impl Part {
+    fn with<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
+        match self {
+            Part::Own(bytes) => read(bytes),
+            Part::Shared(frames) => read(&frames.bytes()),
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.with(<[u8]>::len)
+    }
+}
+
+/// A pool of empty output buffers, so that an idle connection owns none.
+#[derive(Debug, Default)]
+pub struct OutboxPool {
+    spare: Vec<Vec<u8>>,
+    /// Created for the first zero-copy send.
+    pipe: Option<Pipe>,
+}
+
+/// Bytes to send.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    /// Full buffers and shared messages, which are sent first.
+    full: VecDeque<Part>,
+    /// Bytes of all the full ones.
+    full_bytes: usize,
+    /// Where replies are appended.
+    bytes: Vec<u8>,
+    /// How much of the first buffer is sent.
+    sent: usize,
+}
+
+/// The result of sending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// The kernel has taken everything.
+    All,
+    /// The socket would block.
+    Blocked,
+    /// The budget of this turn is used up.
+    Budget,
+}
+
+impl Outbox {
+    /// Where replies are appended.
+    #[inline]
+    pub fn buffer(&mut self, pool: &mut OutboxPool) -> &mut Vec<u8> {
+        if self.bytes.len() >= FULL_BYTES {
+            self.put_aside();
+        }
+        if self.bytes.capacity() == 0 {
+            self.bytes = pool.spare.pop().unwrap_or_else(|| Vec::with_capacity(FRESH_BYTES));
+        }
+        &mut self.bytes
+    }
+
+    /// Like `buffer`, but allows direct sends. Pass `socket` if it is writable and without TLS.
+    #[inline]
+    pub fn replies<'a>(
+        &'a mut self,
+        pool: &'a mut OutboxPool,
+        socket: Option<&'a TcpStream>,
+    ) -> Replies<'a> {
+        self.buffer(pool);
+        let socket = socket.filter(|_| self.full.is_empty());
+        Replies::new(&mut self.bytes, &mut self.sent, socket, &mut pool.pipe)
+    }
+
+    #[cold]
+    fn put_aside(&mut self) {
+        let mut full = std::mem::take(&mut self.bytes);
+        full.shrink_to_fit();
+        self.full_bytes += full.len();
+        self.full.push_back(Part::Own(full));
+    }
+
+    /// Appends messages without copying them. They count for this outbox like a copy.
+    pub fn share(&mut self, frames: &Frames) {
+        if !self.bytes.is_empty() {
+            self.put_aside();
+        }
+        self.full_bytes += frames.bytes().len();
+        if let Some(Part::Shared(last)) = self.full.back_mut()
+            && last.extend(frames)
+        {
+            return;
+        }
+        self.full.push_back(Part::Shared(frames.clone()));
+    }
+
+    /// Joins short parts at the front into one.
+    fn gather(&mut self) {
+        let is_short = |part: &Part| part.len() < GATHERED_BYTES;
+        if self.full.len() < 2 || !self.full.iter().take(2).all(is_short) {
+            return;
+        }
+        let mut joined = Vec::with_capacity(2 * GATHERED_BYTES);
+        while joined.len() < GATHERED_BYTES
+            && let Some(part) = self.full.pop_front_if(|part| is_short(part))
+        {
+            part.with(|bytes| joined.extend_from_slice(bytes));
+        }
+        self.full.push_front(Part::Own(joined));
+    }
+
+    /// Bytes not sent yet.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.full_bytes + self.bytes.len() - self.sent
+    }
+
+    /// How far the buffer may grow, for `unsent_max` unsent bytes.
+    pub fn end(&self, unsent_max: usize) -> usize {
+        self.bytes.len() + unsent_max.saturating_sub(self.len())
+    }
+
+    /// Bytes of memory held.
+    pub fn capacity(&self) -> usize {
+        self.full_bytes + self.bytes.capacity()
+    }
+
+    /// Drops all replies except the first buffer, which may be partly sent.
+    pub fn give_up(&mut self) {
+        match self.full.pop_front() {
+            Some(Part::Own(first)) => self.bytes = first,
+            Some(Part::Shared(first)) => self.bytes = first.bytes().to_vec(),
+            None => {}
+        }
+        self.full = VecDeque::new();
+        self.full_bytes = 0;
+    }
+
+    /// Sends at most `budget` bytes.
+    ///
+    /// # Errors
+    /// A socket error, which ends the connection.
+    #[inline]
+    pub fn send(&mut self, socket: &mut impl Write, budget: usize) -> io::Result<Sent> {
+        let mut left = budget;
+        loop {
+            self.gather();
+            let length = self.full.front().map_or(self.bytes.len(), Part::len);
+            if self.sent == length {
+                let Some(done) = self.full.pop_front() else { return Ok(Sent::All) };
+                self.full_bytes -= done.len();
+                self.sent = 0;
+                continue;
+            }
+            if left == 0 {
+                return Ok(Sent::Budget);
+            }
+            let range = self.sent..length.min(self.sent + left);
+            let written = match self.full.front() {
+                Some(part) => part.with(|bytes| socket.write(&bytes[range])),
+                None => socket.write(&self.bytes[range]),
+            };
+            match written {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(count) => {
+                    self.sent += count;
+                    left -= count;
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.forget_sent();
+                    return Ok(Sent::Blocked);
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Drops the sent prefix. A slow reader may never empty the outbox, which would otherwise grow
+    /// without bound. Moves at most one byte per byte sent.
+    fn forget_sent(&mut self) {
+        if self.full.is_empty() && self.sent >= self.len() {
+            self.bytes.drain(..self.sent);
+            self.sent = 0;
+        }
+    }
+
+    /// Gives the memory back once everything is sent.
+    #[inline]
+    pub fn recycle(&mut self, pool: &mut OutboxPool) {
+        if self.len() > 0 || self.bytes.capacity() == 0 {
+            return;
+        }
+        let mut bytes = std::mem::take(&mut self.bytes);
+        self.sent = 0;
+        if bytes.capacity() <= KEPT_BYTES && pool.spare.len() < SPARES_MAX {
+            bytes.clear();
+            pool.spare.push(bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes `room` bytes, then blocks.
+    struct Narrow {
+        room: usize,
+        taken: Vec<u8>,
+    }
+
+    impl Write for Narrow {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            if self.room == 0 {
+                return Err(ErrorKind::WouldBlock.into());
+            }
+            let count = bytes.len().min(self.room).min(3);
+            self.room -= count;
+            self.taken.extend_from_slice(&bytes[..count]);
+            Ok(count)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn an_outbox_that_is_never_empty_does_not_grow() {
+        let mut pool = OutboxPool::default();
+        let mut outbox = Outbox::default();
+        let mut socket = Narrow { room: 0, taken: Vec::new() };
+        let mut expected = Vec::new();
+        outbox.buffer(&mut pool).extend_from_slice(&[b'x'; 50_000]);
+        expected.extend_from_slice(&[b'x'; 50_000]);
+        for round in 0..1000 {
+            let reply = vec![b'a' + u8::try_from(round % 26).unwrap(); 1000];
+            outbox.buffer(&mut pool).extend_from_slice(&reply);
+            expected.extend_from_slice(&reply);
+            socket.room = 1000;
+            assert_eq!(outbox.send(&mut socket, 1 << 20).unwrap(), Sent::Blocked);
+            outbox.recycle(&mut pool);
+            assert_eq!(outbox.len(), 50_000);
+        }
+        assert!(outbox.capacity() < 300_000, "{} bytes held", outbox.capacity());
+        socket.room = 50_000;
+        assert_eq!(outbox.send(&mut socket, 1 << 20).unwrap(), Sent::All);
+        assert_eq!(socket.taken, expected);
+    }
+
+    #[test]
+    fn much_that_is_unread_is_kept_in_order_or_given_up_behind_a_whole_reply() {
+        let mut pool = OutboxPool::default();
+        let mut outbox = Outbox::default();
+        let mut expected = Vec::new();
+        for reply in 0..80_u8 {
+            let end = outbox.end(1 << 30);
+            let buffer = outbox.buffer(&mut pool);
+            buffer.extend_from_slice(&[reply; 100_000]);
+            expected.extend_from_slice(&[reply; 100_000]);
+            assert!(buffer.len() < 2 * FULL_BYTES && end > 1 << 29);
+        }
+        assert_eq!((outbox.len(), outbox.end(0)), (8_000_000, outbox.bytes.len()));
+        assert!(outbox.capacity() < 8_000_000 + 2 * FULL_BYTES);
+        let mut socket = Narrow { room: 7_450_000, taken: Vec::new() };
+        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
+        assert_eq!(outbox.len(), 550_000);
+        // Into the last buffer, whose sent part is forgotten.
+        socket.room = 500_000;
+        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
+        assert_eq!((outbox.len(), outbox.sent), (50_000, 0));
+        for _ in 0..30 {
+            outbox.buffer(&mut pool).extend_from_slice(&[80; 100_000]);
+            expected.extend_from_slice(&[80; 100_000]);
+        }
+        outbox.give_up();
+        assert!(outbox.len() < 2 * FULL_BYTES);
+        outbox.buffer(&mut pool).push(b'.');
+        socket.room = usize::MAX;
+        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
+        outbox.recycle(&mut pool);
+        assert_eq!((outbox.len(), outbox.capacity()), (0, 0));
+        assert_eq!(socket.taken.pop(), Some(b'.'));
+        assert_eq!(socket.taken.len() % 100_000, 0);
+        assert!(expected.starts_with(&socket.taken));
+    }
+
+    #[test]
+    fn shared_messages_and_replies_are_sent_in_order() {
+        use kvorum_protocol::resp::Version;
+
+        use crate::server::pubsub::frames::{Fanout, OpenBuffers};
+
+        let (mut pool, mut outbox) = (OutboxPool::default(), Outbox::default());
+        let channels = [OpenBuffers::default(), OpenBuffers::default()];
+        let (mut socket, mut expected) = (Narrow { room: 0, taken: Vec::new() }, Vec::new());
+        for number in 0..3000_usize {
+            let bytes = number.to_string().repeat(if number % 500 == 0 { 20_000 } else { 5 });
+            expected.extend_from_slice(bytes.as_bytes());
+            let write = |out: &mut Vec<u8>| out.extend_from_slice(bytes.as_bytes());
+            match number % 7 {
+                0 => write(outbox.buffer(&mut pool)),
+                n => outbox.share(Fanout::new(&channels[n / 4]).frames(Version::Resp2, write)),
+            }
+            socket.room = number % 200;
+            outbox.send(&mut socket, 1 << 20).unwrap();
+            outbox.recycle(&mut pool);
+            assert_eq!(outbox.len(), expected.len() - socket.taken.len());
+        }
+        socket.room = usize::MAX;
+        assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
+        assert!(socket.taken == expected);
+    }
+
+    #[test]
+    fn a_crowd_of_outboxes_is_not_kept() {
+        let mut pool = OutboxPool::default();
+        let mut socket = Narrow { room: usize::MAX, taken: Vec::new() };
+        let mut crowd: Vec<Outbox> = (0..1000).map(|_| Outbox::default()).collect();
+        for outbox in &mut crowd {
+            outbox.buffer(&mut pool).push(b'x');
+        }
+        for outbox in &mut crowd {
+            assert_eq!(outbox.send(&mut socket, 1).unwrap(), Sent::All);
+            outbox.recycle(&mut pool);
+        }
+        assert_eq!(pool.spare.len(), SPARES_MAX);
+    }
+
+    #[test]
+    fn sends_in_portions_and_forgets_nothing() {
+        let mut pool = OutboxPool::default();
+        let mut outbox = Outbox::default();
+        let mut socket = Narrow { room: 5, taken: Vec::new() };
+        outbox.buffer(&mut pool).extend_from_slice(b"0123456789");
+        assert_eq!(outbox.send(&mut socket, 100).unwrap(), Sent::Blocked);
+        outbox.buffer(&mut pool).extend_from_slice(b"ab");
+        outbox.recycle(&mut pool);
+        assert_eq!(outbox.len(), 7);
+        socket.room = 100;
+        assert_eq!(outbox.send(&mut socket, 4).unwrap(), Sent::Budget);
+        assert_eq!(outbox.send(&mut socket, 100).unwrap(), Sent::All);
+        assert_eq!(socket.taken, b"0123456789ab");
+        outbox.recycle(&mut pool);
+        assert_eq!((outbox.capacity(), pool.spare.len()), (0, 1));
+    }
+}

@@ -1,0 +1,188 @@
+//! Reading a connection's input.
+
+use std::io::{self, ErrorKind, Read};
+
+use kvorum_protocol::binary::decode_request;
+use kvorum_protocol::resp::{Decoded, Decoder};
+use kvorum_protocol::{Read::Get, Request};
+use mio::net::TcpStream;
+
+use super::{Connection, Protocol, Security};
+use crate::server::request::context::ServerContext;
+use crate::server::request::turn::Pause;
+use crate::tls::Stream;
+
+/// Bytes of one large request that are read per turn, so that other connections are served.
+const LARGE_READ_BYTES: usize = 1 << 20;
+
+/// Bytes read beyond a large request: enough for the next one's length, and cheap to move to the
+/// front.
+const BEHIND_BYTES: usize = 1 << 10;
+
+/// A longer request is not decoded twice.
+const GLANCE_BYTES: usize = 256;
+
+const RESP_GET: &[u8] = b"*2\r\n$3\r\nGET";
+
+/// Where the input of this turn is.
+pub(super) enum Filled<'a> {
+    /// There is none.
+    Nothing,
+    /// In a buffer of all connections.
+    Shared(&'a [u8]),
+    /// In the connection's own inbox.
+    Inbox,
+}
+
+impl Connection {
+    /// Whether the next input starts a request that can be served at once.
+    pub(super) fn awaits_request(&self) -> bool {
+        let is_served =
+            self.is_open() && self.refused.is_none() && self.security != Security::Handshake;
+        let is_drained = self.inbox.is_empty() && self.unread_bytes() == 0;
+        is_served && is_drained && matches!(self.pause, Pause::NeedMore { .. })
+    }
+
+    /// Reads ahead if the connection awaits a request, and returns the byte count. The caller must
+    /// pass the bytes to [`serve`](Connection::serve) or [`keep`](Connection::keep).
+    pub fn read_ahead(&mut self, buffer: &mut [u8]) -> usize {
+        if !self.readable || !self.awaits_request() {
+            return 0;
+        }
+        self.read_into(buffer.len(), |stream| stream.read(buffer)).unwrap_or_else(|_| {
+            self.pause = Pause::Abort;
+            0
+        })
+    }
+
+    /// Keeps input that was read ahead but cannot be served now.
+    pub fn keep(&mut self, input: &[u8]) {
+        if self.is_open() {
+            self.held.push(input);
+        }
+    }
+
+    /// Returns the key if `input` begins with a short GET.
+    pub fn key_of_get<'a>(
+        &self,
+        input: &'a [u8],
+        server: &'a mut ServerContext,
+    ) -> Option<&'a [u8]> {
+        let limits = server.limits();
+        let input = &input[..input.len().min(GLANCE_BYTES)];
+        match self.protocol {
+            Protocol::Binary(_) => match decode_request(input, &limits).ok()??.0.request {
+                Ok(Request::Read(Get(key))) => Some(key),
+                _ => None,
+            },
+            Protocol::Resp(_) if input.get(..RESP_GET.len())?.eq_ignore_ascii_case(RESP_GET) => {
+                let decoded = Decoder::default().decode(input, &limits, &mut server.args);
+                matches!(decoded, Ok(Decoded::Command { .. })).then(|| server.args.of(input).get(1))
+            }
+            _ => None,
+        }
+    }
+
+    /// Fetches input from the socket, or the leftovers of a pause. The inbox does not grow beyond
+    /// `inbox_bytes_max`.
+    pub(super) fn fill<'a>(
+        &mut self,
+        shared: &'a mut [u8],
+        inbox_bytes_max: usize,
+    ) -> io::Result<Filled<'a>> {
+        let Pause::NeedMore { at_least } = self.pause else { return Ok(Filled::Inbox) };
+        if !self.held.is_empty() {
+            self.held.take(&mut self.inbox, at_least);
+            if self.inbox.len() >= at_least {
+                return Ok(Filled::Inbox);
+            }
+        }
+        let had = self.inbox.len();
+        if at_least <= shared.len() / 2 && had <= shared.len() / 2 {
+            if !self.readable {
+                return Ok(Filled::Nothing);
+            }
+            shared[..had].copy_from_slice(&self.inbox);
+            let space = shared.len() - had;
+            let count = self.read_into(space, |stream| stream.read(&mut shared[had..]))?;
+            return Ok(if count == 0 {
+                Filled::Nothing
+            } else {
+                Filled::Shared(&shared[..had + count])
+            });
+        }
+        // Read a large request directly into the inbox.
+        while self.readable && self.inbox.len() < at_least.min(had + LARGE_READ_BYTES) {
+            // With little spare capacity, one TLS record would take thousands of reads.
+            if self.inbox.capacity() - self.inbox.len() < BEHIND_BYTES {
+                self.grow_inbox(at_least, inbox_bytes_max)?;
+            }
+            let mut inbox = std::mem::take(&mut self.inbox);
+            let space = self.stream.space_in(&inbox);
+            let read = self.read_into(space, |stream| stream.read_onto(&mut inbox));
+            self.inbox = inbox;
+            if read? == 0 {
+                break;
+            }
+        }
+        if self.inbox.len() < at_least { Ok(Filled::Nothing) } else { Ok(Filled::Inbox) }
+    }
+
+    /// Grows the inbox for a request of `at_least` bytes, in one step if possible. Growth is
+    /// bounded by the bytes received, not by the length that the client claims.
+    fn grow_inbox(&mut self, at_least: usize, inbox_bytes_max: usize) -> io::Result<()> {
+        let held = self.inbox.len();
+        if held >= inbox_bytes_max {
+            log::warn!(
+                "{}: closed: requests that are not finished hold too much",
+                self.client.peer
+            );
+            return Err(ErrorKind::OutOfMemory.into());
+        }
+        let in_socket = rustix::io::ioctl_fionread(self.stream.socket())?;
+        let arrived = held + usize::try_from(in_socket).expect("an int of the kernel");
+        // Grow geometrically: lines and multi-bulk commands do not declare their total length.
+        let wanted = (at_least + BEHIND_BYTES).max(held + held / 2);
+        self.inbox
+            .reserve_exact(wanted.min(2 * arrived + BEHIND_BYTES).min(inbox_bytes_max) - held);
+        Ok(())
+    }
+
+    /// Calls `read`, whose buffer has `space` bytes, and updates the readiness flags. Returns 0 if
+    /// the read would block, or at end of input.
+    pub(super) fn read_into(
+        &mut self,
+        space: usize,
+        read: impl FnOnce(&mut Stream<TcpStream>) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        match read(&mut self.stream) {
+            Ok(0) => {
+                self.readable = false;
+                self.input_ended = true;
+                Ok(0)
+            }
+            // Many clients omit the TLS `close_notify`. Truncation cannot shorten a request,
+            // because each is self-delimiting.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                self.readable = false;
+                self.input_ended = true;
+                Ok(0)
+            }
+            Ok(count) => {
+                self.traffic_bytes.0 += count;
+                // A short read has drained the socket, which saves another read. But keep reading
+                // after a hang-up event, which the kernel does not repeat.
+                if count < space && !self.end_announced && !self.stream.has_more() {
+                    self.readable = false;
+                }
+                Ok(count)
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.readable = false;
+                Ok(0)
+            }
+            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Replies in request order, for the protocols whose replies carry no id.
+
+use std::collections::VecDeque;
+
+use crate::server::request::requests::Outcome;
+use crate::server::request::turn::Pause;
+
+/// The capacity that an empty queue retains.
+const KEPT_SLOTS: usize = 256;
+
+/// A connection's pending replies, in request order.
+///
+/// Pipelined writes are usually answered in order, and their replies go straight to the output.
+/// Only replies that complete early are buffered.
+#[derive(Debug)]
+pub struct ReplyQueue<S> {
+    /// Tag of `queue[0]`; tags wrap around.
+    first_tag: u32,
+    /// Invariant: the front is `Waiting`, or the queue is empty.
+    queue: VecDeque<Slot<S>>,
+    /// Bytes of all that are `Ready`.
+    ready_bytes: usize,
+}
+
+#[derive(Debug)]
+enum Slot<S> {
+    /// Waits for its response; the shape determines the encoding.
+    Waiting(S),
+    /// Encoded, but an earlier request is still unanswered.
+    Ready(Box<[u8]>),
+}
+
+impl<S: Copy> ReplyQueue<S> {
+    /// Creates an empty queue.
+    pub fn new() -> ReplyQueue<S> {
+        ReplyQueue { first_tag: 0, queue: VecDeque::new(), ready_bytes: 0 }
+    }
+
+    /// The tag that the next waiting request will have.
+    #[inline]
+    pub fn next_tag(&self) -> u32 {
+        // The queue is far shorter than 2^32: see `WAITING_MAX`.
+        #[allow(clippy::cast_possible_truncation)]
+        self.first_tag.wrapping_add(self.queue.len() as u32)
+    }
+
+    /// Reserves a slot if the request executed under [`next_tag`](ReplyQueue::next_tag) is waiting.
+    ///
+    /// # Errors
+    /// The pause after which the request must be retried.
+    #[inline]
+    pub fn settle(&mut self, outcome: Outcome, shape: S) -> Result<(), Pause> {
+        match outcome {
+            Outcome::Answered => {}
+            Outcome::Waiting => self.push_waiting(shape),
+            Outcome::Later => return Err(Pause::Backlog),
+            Outcome::Password => return Err(Pause::Password),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn push_waiting(&mut self, shape: S) {
+        self.queue.push_back(Slot::Waiting(shape));
+    }
+
+    /// Adds an immediate reply, which `print` encodes. It reaches the output after all earlier
+    /// replies.
+    #[inline]
+    pub fn reply(&mut self, out: &mut Vec<u8>, print: impl FnOnce(&mut Vec<u8>)) {
+        if self.queue.is_empty() {
+            return print(out);
+        }
+        let mut reply = Vec::new();
+        print(&mut reply);
+        self.ready_bytes += reply.len();
+        self.queue.push_back(Slot::Ready(reply.into()));
+    }
+
+    /// Completes the request that waits under `tag`.
+    #[inline]
+    pub fn complete(&mut self, tag: u32, out: &mut Vec<u8>, print: impl FnOnce(S, &mut Vec<u8>)) {
+        let at = tag.wrapping_sub(self.first_tag) as usize;
+        let Some(Slot::Waiting(shape)) = self.queue.get(at) else {
+            unreachable!("a request is answered once");
+        };
+        let shape = *shape;
+        if at > 0 {
+            let mut reply = Vec::new();
+            print(shape, &mut reply);
+            self.ready_bytes += reply.len();
+            self.queue[at] = Slot::Ready(reply.into());
+            return;
+        }
+        print(shape, out);
+        self.pop();
+        while let Some(Slot::Ready(reply)) = self.queue.front() {
+            out.extend_from_slice(reply);
+            self.ready_bytes -= reply.len();
+            self.pop();
+        }
+        if self.queue.is_empty() && self.queue.capacity() > KEPT_SLOTS {
+            self.queue = VecDeque::new();
+        }
+    }
+
+    #[inline]
+    fn pop(&mut self) {
+        self.queue.pop_front();
+        self.first_tag = self.first_tag.wrapping_add(1);
+    }
+
+    /// Whether `tag` is the oldest pending request.
+    #[inline]
+    pub fn is_oldest(&self, tag: u32) -> bool {
+        tag == self.first_tag
+    }
+
+    /// Returns the shape of the oldest pending reply.
+    #[inline]
+    pub fn oldest(&self) -> Option<S> {
+        match self.queue.front()? {
+            Slot::Waiting(shape) => Some(*shape),
+            Slot::Ready(_) => None,
+        }
+    }
+
+    /// Returns the newest queued reply, or `Some(None)` if it is still waiting.
+    pub fn newest(&self) -> Option<Option<&[u8]>> {
+        self.queue.back().map(|slot| match slot {
+            Slot::Waiting(_) => None,
+            Slot::Ready(reply) => Some(&**reply),
+        })
+    }
+
+    /// Bytes of the replies that wait for an earlier one.
+    #[inline]
+    pub fn ready_bytes(&self) -> usize {
+        self.ready_bytes
+    }
+
+    /// Returns the number of queued replies.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Whether everything is answered.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_leave_in_request_order() {
+        let mut slots = ReplyQueue::new();
+        slots.first_tag = u32::MAX;
+        let mut out = Vec::new();
+        let print = |text: &'static str| move |out: &mut Vec<u8>| out.extend(text.as_bytes());
+        slots.reply(&mut out, print("a"));
+        let b = slots.next_tag();
+        slots.push_waiting('b');
+        slots.reply(&mut out, print("c"));
+        let d = slots.next_tag();
+        slots.push_waiting('d');
+        slots.reply(&mut out, print("e"));
+        assert_eq!(out, b"a");
+        let shape = |shape: char, out: &mut Vec<u8>| out.push(shape as u8);
+        slots.complete(d, &mut out, shape);
+        assert_eq!((out.as_slice(), slots.len()), (&b"a"[..], 4));
+        slots.complete(b, &mut out, shape);
+        assert_eq!((out.as_slice(), slots.is_empty()), (&b"abcde"[..], true));
+        assert_eq!(slots.ready_bytes(), 0);
+    }
+}

@@ -1,0 +1,137 @@
+//! TLS detection and the handshake. The first two bytes identify TLS; the protocol is then detected
+//! from the decrypted input.
+
+use std::io::{ErrorKind, Read as _};
+
+use kvorum_protocol::ErrorCode;
+
+use super::{Connection, Ending, Next, Protocol};
+use crate::core::Instant;
+use crate::server::auth::Login;
+use crate::server::connection::detect_protocol::{TOO_MANY_OF_USER, begins_tls, refusal};
+use crate::server::connection::outbox::OutboxPool;
+use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::stats::observers::DONE;
+use crate::tls::Session;
+
+const NO_TLS: &str = "TLS is not spoken here; closing";
+const ONLY_TLS: &str = "nothing but TLS is spoken here (--tls)";
+
+/// The TLS state of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Security {
+    /// Not yet known whether it uses TLS.
+    Unknown,
+    /// The handshake is in progress.
+    Handshake,
+    /// TLS is established, or the connection is plaintext.
+    Settled,
+}
+
+impl Connection {
+    /// Checks the first bytes for TLS. Returns `None` if they should go to a protocol.
+    #[cold]
+    pub(super) fn look_for_tls(
+        &mut self,
+        turn: &mut Turn<'_>,
+        first: &[u8],
+        pool: &mut OutboxPool,
+    ) -> Option<Served> {
+        let Some(begins_tls) = begins_tls(first) else {
+            let pause = Pause::NeedMore { at_least: first.len() + 1 };
+            return Some(Served { consumed: 0, pause });
+        };
+        self.security = Security::Settled;
+        let speaks_resp = matches!(self.protocol, Protocol::Resp(_));
+        let pause = match &turn.server.security {
+            Some(security) if begins_tls => match security.accept(first) {
+                Ok(session) => {
+                    self.stream.secure(session);
+                    self.security = Security::Handshake;
+                    // The session holds the bytes already read, so no event will announce them.
+                    self.readable = true;
+                    Pause::NeedMore { at_least: 1 }
+                }
+                Err(failure) => {
+                    log::warn!("{}: {failure}", self.client.peer);
+                    Pause::Abort
+                }
+            },
+            Some(security) if security.is_required => {
+                let first = if speaks_resp { b"*" } else { first };
+                let words = refusal(first, ErrorCode::Denied, ONLY_TLS);
+                self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
+                Pause::Close
+            }
+            None if begins_tls => {
+                // Without a reply the TLS client would wait forever.
+                let words = refusal(b"", ErrorCode::BadRequest, NO_TLS);
+                self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
+                Pause::Close
+            }
+            _ => return None,
+        };
+        Some(Served { consumed: first.len(), pause })
+    }
+
+    /// Advances the handshake, within the turn's budget. Returns `None` when it is complete; input
+    /// that followed it is in `held`.
+    #[cold]
+    pub(super) fn shake_hands(&mut self, turn: &mut Turn<'_>, shared: &mut [u8]) -> Option<Next> {
+        let now = turn.now.monotonic;
+        let security = turn.server.security.as_mut().expect("it does not go away");
+        if !self.readable {
+            return Some(Next::Wait);
+        }
+        if !security.handshakes.take() {
+            return Some(Next::Again);
+        }
+        let space = shared.len();
+        match self.read_into(space, |stream| stream.read(shared)) {
+            Ok(count) => self.held.push(&shared[..count]),
+            Err(error) => {
+                if error.kind() != ErrorKind::InvalidData {
+                    return Some(Next::Drop);
+                }
+                security.note_failure(self.client.peer, &error, now);
+                return Some(self.give_up_tls(now));
+            }
+        }
+        if self.stream.session().is_some_and(|session| session.is_handshaking()) {
+            self.unfinished_since = self.unfinished_since.or(Some(now));
+            return Some(match self.readable {
+                _ if self.input_ended => Next::Drop,
+                true => Next::Again,
+                false => Next::Wait,
+            });
+        }
+        self.security = Security::Settled;
+        self.unfinished_since = None;
+        if self.refused.is_none() {
+            self.log_in_by_certificate(turn);
+        }
+        None
+    }
+
+    /// Authenticates the user that a trusted certificate names, if that user exists.
+    fn log_in_by_certificate(&mut self, turn: &mut Turn<'_>) {
+        let Some(name) = self.stream.session().and_then(Session::user) else { return };
+        let Some(access) = turn.server.users.admit(&name) else { return };
+        let login = self.client.become_user(turn.server, access, turn.now.monotonic);
+        let outcome = if login == Login::Done {
+            DONE
+        } else {
+            self.refused = Some(TOO_MANY_OF_USER);
+            ErrorCode::Busy.word()
+        };
+        turn.server.observers.note_certificate(turn.now, &self.client, &name, outcome);
+    }
+
+    /// Closes after a failed handshake, leaving the client time to read the alert.
+    pub(super) fn give_up_tls(&mut self, now: Instant) -> Next {
+        self.protocol = Protocol::GivenUp;
+        self.ending = Ending::AfterReplies;
+        self.unfinished_since = Some(now);
+        Next::Again
+    }
+}

@@ -1,0 +1,95 @@
+//! Sending replies, and closing a connection.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::Shutdown;
+
+use super::{Connection, Ending, Next};
+use crate::core::Instant;
+use crate::server::connection::outbox::{OutboxPool, Sent};
+
+/// Bytes that one connection may send per turn.
+const SEND_BUDGET_BYTES: usize = 1 << 20;
+
+impl Connection {
+    /// Sends what the socket takes; `Some` when that decides what happens next.
+    pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
+        if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
+            let unsent = self.unsent_bytes();
+            let printed = self.outbox.len();
+            let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
+            self.traffic_bytes.1 += printed - self.outbox.len();
+            // TLS may still buffer encrypted output.
+            let sent = match self.stream.flush() {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Sent::Blocked),
+                flushed => flushed.and(sent),
+            };
+            if self.unsent_bytes() < unsent {
+                self.looks = 0;
+            }
+            match sent {
+                Ok(Sent::All) => {}
+                Ok(Sent::Blocked) => self.writable = false,
+                Ok(Sent::Budget) => return Some(Next::Again),
+                Err(_) => return Some(Next::Drop),
+            }
+        }
+        self.outbox.recycle(pool);
+        None
+    }
+
+    /// Advances the close of a connection that takes no more requests.
+    pub(super) fn finish(&mut self, now: Instant, shared: &mut [u8]) -> Next {
+        if self.ending == Ending::AfterReplies {
+            if !self.is_settled() || self.unsent_bytes() > 0 {
+                return self.await_reader(shared);
+            }
+            self.stream.close();
+            match self.stream.flush() {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Next::Wait,
+                Ok(()) if !self.input_ended => {}
+                _ => return Next::Drop,
+            }
+            if self.stream.socket().shutdown(Shutdown::Write).is_err() {
+                return Next::Drop;
+            }
+            self.ending = Ending::Lingering;
+            self.inbox = Vec::new();
+            self.unfinished_since = Some(now);
+        }
+        if self.readable {
+            let space = shared.len();
+            // The input is discarded, so bypass TLS.
+            if self.read_into(space, |stream| stream.socket().read(shared)).is_err() {
+                return Next::Drop;
+            }
+        }
+        if self.input_ended {
+            return Next::Drop;
+        }
+        if self.readable { Next::Again } else { Next::Wait }
+    }
+
+    /// Replies that the kernel has not taken yet.
+    #[inline]
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.outbox.len() + self.stream.unsent_bytes()
+    }
+
+    /// Stops taking requests. Pending replies are still sent.
+    pub fn end(&mut self) {
+        if self.ending == Ending::No {
+            self.ending = Ending::AfterReplies;
+            self.unfinished_since = None;
+        }
+    }
+
+    /// Whether it takes requests: neither its client nor the node has ended it.
+    pub fn is_open(&self) -> bool {
+        self.ending == Ending::No
+    }
+
+    /// Whether output may still be pending.
+    pub fn is_owed(&self) -> bool {
+        self.ending != Ending::Lingering
+    }
+}

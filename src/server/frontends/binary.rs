@@ -1,0 +1,224 @@
+//! Serving the binary protocol: replies carry the request's id and may overtake each other.
+
+use std::time::Duration;
+
+use kvorum_protocol::binary::{
+    CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_response,
+    encode_response_at, encode_value_head,
+};
+use kvorum_protocol::resp::CommandNumber;
+use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
+
+use crate::core::state::store::{Item, KeyHash};
+use crate::server::connection::replies::Replies;
+use crate::server::request::requests::{ClientState, Outcome, RequestOptions};
+use crate::server::request::turn::{Pause, Served, Turn, WAITING_MAX};
+use crate::server::stats::observers::{command_of, show_request};
+use crate::server::stats::status::ABOUT_NODE;
+
+/// How many frames are decoded ahead, so that the cache misses of their keys overlap.
+const LOOKAHEAD: usize = 16;
+
+/// The binary side of a connection.
+#[derive(Debug, Default)]
+pub struct BinarySide {
+    /// Requests in the core whose answer is due.
+    waiting: usize,
+    /// The error that ended the stream. It is sent after all pending replies.
+    farewell: Option<FrameError>,
+}
+
+/// A decoded frame that waits for its cache lines.
+#[derive(Clone, Copy)]
+struct Ahead<'a> {
+    frame: RequestFrame<'a>,
+    hash: Option<KeyHash>,
+    /// Where the frame ends in the input.
+    end: usize,
+}
+
+impl BinarySide {
+    /// Whether every request is answered.
+    pub fn is_settled(&self) -> bool {
+        self.waiting == 0
+    }
+
+    /// Serves the frames in `input`, appending replies to `out`.
+    pub fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Replies<'_>,
+    ) -> Served {
+        let mut consumed = 0;
+        loop {
+            let mut ahead: [Option<Ahead<'_>>; LOOKAHEAD] = [None; LOOKAHEAD];
+            let end_of_input = look_ahead(turn, input, consumed, &mut ahead);
+            turn.node.store().prefetch(ahead.iter().flatten().filter_map(|next| next.hash));
+            for next in ahead.iter().flatten() {
+                if let Some(pause) = client.must_pause(turn, out, self.waiting, 0) {
+                    return Served { consumed, pause };
+                }
+                out.is_last = next.end == input.len();
+                if let Err(pause) = self.execute(client, turn, next, out) {
+                    return Served { consumed, pause };
+                }
+                consumed = next.end;
+            }
+            match end_of_input {
+                None => {}
+                Some(Ok(pause)) => return Served { consumed, pause },
+                Some(Err(error)) => {
+                    turn.server.latencies.refuse_with(error.code());
+                    self.farewell = Some(error);
+                    self.take_leave(out);
+                    return Served { consumed: input.len(), pause: Pause::Close };
+                }
+            }
+        }
+    }
+
+    /// Executes one request.
+    ///
+    /// # Errors
+    /// The pause after which it must be retried.
+    #[inline]
+    fn execute(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        next: &Ahead<'_>,
+        out: &mut Replies<'_>,
+    ) -> Result<(), Pause> {
+        let head = &next.frame.head;
+        let request = match &next.frame.request {
+            Ok(request) => request,
+            Err(error) => {
+                let message = error.to_string();
+                let response = Response::Error { code: error.code(), message: &message };
+                encode_response(out, head.id, &response);
+                turn.server.latencies.refuse_with(error.code());
+                turn.server.count_request(CommandNumber::default());
+                return Ok(());
+            }
+        };
+        let command = command_of(request);
+        let terms = RequestOptions {
+            level: head.level,
+            timeout: timeout_of(head),
+            min_version: head.min_version,
+            hash: next.hash,
+            is_judged: false,
+            asks_node: ABOUT_NODE.contains(&command),
+        };
+        let applied = turn.node.applied();
+        let print = |response: &Response<'_>, item: Option<&_>| {
+            reply(out, head.id, response, item, applied)
+        };
+        let outcome = client.execute(turn, head.id, request, &terms, print);
+        match outcome {
+            Outcome::Answered => {}
+            Outcome::Waiting => self.waiting += 1,
+            Outcome::Password => return Err(Pause::Password),
+            Outcome::Later => {
+                let Request::Read(read) = request else { return Err(Pause::Backlog) };
+                if turn.node.has_order_for(read) {
+                    return Err(Pause::Backlog);
+                }
+                // Refuse instead of pausing: sorting millions of keys takes seconds, and other
+                // client threads may share this connection.
+                turn.server.latencies.refuse_with(ErrorCode::Busy);
+                let message = "the keys are being put in order; ask again soon";
+                let response = Response::Error { code: ErrorCode::Busy, message };
+                encode_response(out, head.id, &response);
+            }
+        }
+        if turn.server.count_request(command) {
+            show_request(turn, client, "binary", request, outcome == Outcome::Waiting);
+        }
+        Ok(())
+    }
+
+    /// Completes a waiting request. The response comes from the state at `applied` or earlier, and
+    /// `item` may hold a GET's value.
+    #[inline]
+    pub fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        applied: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        self.waiting -= 1;
+        out.is_last = self.waiting == 0;
+        reply(out, tag, response, item, applied);
+        if self.farewell.is_some() {
+            self.take_leave(out);
+        }
+    }
+
+    #[cold]
+    fn take_leave(&mut self, out: &mut Vec<u8>) {
+        let Some(error) = self.farewell.take_if(|_| self.waiting == 0) else { return };
+        let message = error.to_string();
+        let response = Response::Error { code: error.code(), message: &message };
+        encode_response(out, CONNECTION_ID, &response);
+    }
+
+    /// Whether a pause for answers may end.
+    pub fn may_resume(&self) -> bool {
+        self.waiting <= WAITING_MAX / 2
+    }
+}
+
+/// Encodes a response, or sends a large value directly from the store.
+#[inline]
+fn reply(
+    out: &mut Replies<'_>,
+    id: u32,
+    response: &Response<'_>,
+    item: Option<&Item>,
+    applied: LogIndex,
+) {
+    match item.filter(|item| out.sends(item.value().len())) {
+        Some(item) => {
+            let crc = encode_value_head(out, id, item.version(), item.value());
+            out.send(item, &crc);
+        }
+        None => encode_response_at(out, id, response, applied),
+    }
+}
+
+/// Decodes the next frames and announces their keys to the store. `None`: there may be more.
+#[inline]
+fn look_ahead<'a>(
+    turn: &Turn<'_>,
+    input: &'a [u8],
+    mut offset: usize,
+    ahead: &mut [Option<Ahead<'a>>; LOOKAHEAD],
+) -> Option<Result<Pause, FrameError>> {
+    let limits = turn.server.limits();
+    for slot in ahead {
+        let (frame, length) = match decode_request(&input[offset..], &limits) {
+            Ok(Some(decoded)) => decoded,
+            Ok(None) => {
+                let at_least = kvorum_protocol::binary::frame_bytes(&input[offset..]);
+                return Some(Ok(Pause::NeedMore { at_least }));
+            }
+            Err(error) => return Some(Err(error)),
+        };
+        let hash = match frame.request {
+            Ok(Request::Read(Read::Get(key))) => Some(turn.node.store().announce(0, key)),
+            _ => None,
+        };
+        offset += length;
+        *slot = Some(Ahead { frame, hash, end: offset });
+    }
+    None
+}
+
+fn timeout_of(head: &RequestHead) -> Option<Duration> {
+    (head.timeout_ms > 0).then(|| Duration::from_millis(u64::from(head.timeout_ms)))
+}

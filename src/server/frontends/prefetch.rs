@@ -1,0 +1,80 @@
+//! Decodes pipelined RESP commands ahead of execution, so that the cache misses of their keys
+//! overlap.
+
+use kvorum_protocol::resp::{Args, Decoded, Decoder};
+
+use crate::core::state::store::KeyHash;
+use crate::server::request::turn::Turn;
+
+/// The most commands decoded ahead.
+const COMMANDS_MAX: usize = 16;
+
+/// A longer command is not decoded ahead. This bounds the retained memory, and the work wasted by a
+/// pause.
+const COMMAND_BYTES_MAX: usize = 16 << 10;
+
+/// Consecutive commands of the connection being served. All connections share this buffer, so its
+/// contents do not last between calls.
+#[derive(Debug, Default)]
+pub struct Ahead {
+    commands: Vec<Next>,
+    /// The next command to execute.
+    next: usize,
+    /// Commands from this index on are stale.
+    end: usize,
+}
+
+/// A whole command.
+#[derive(Debug, Default)]
+pub struct Next {
+    /// Its arguments, as ranges of the input that begins with it.
+    pub args: Args,
+    /// Its length in the input.
+    pub length: usize,
+    /// The hash of its key, if it is a plain GET.
+    pub hash: Option<KeyHash>,
+}
+
+impl Ahead {
+    /// Discards the remaining commands.
+    pub fn clear(&mut self) {
+        (self.next, self.end) = (0, 0);
+    }
+
+    /// Takes the next command.
+    #[inline]
+    pub fn take(&mut self) -> Option<&Next> {
+        if self.next == self.end {
+            return None;
+        }
+        self.next += 1;
+        Some(&self.commands[self.next - 1])
+    }
+
+    /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys of
+    /// plain GETs.
+    #[inline]
+    pub fn look(&mut self, turn: &Turn<'_>, input: &[u8]) {
+        if self.next < self.end {
+            return;
+        }
+        self.clear();
+        self.commands.resize_with(COMMANDS_MAX, Next::default);
+        let (limits, store) = (turn.server.limits(), turn.node.store());
+        let mut offset = 0;
+        for next in &mut self.commands {
+            let rest = &input[offset..];
+            let rest = &rest[..rest.len().min(COMMAND_BYTES_MAX)];
+            let decoded = Decoder::default().decode(rest, &limits, &mut next.args);
+            // Leave incomplete or invalid input to the main decoder.
+            let Ok(Decoded::Command { consumed }) = decoded else { break };
+            let args = next.args.of(rest);
+            let is_get = args.len() == 2 && args.get(0).eq_ignore_ascii_case(b"GET");
+            next.hash = is_get.then(|| store.announce(0, args.get(1)));
+            next.length = consumed;
+            offset += consumed;
+            self.end += 1;
+        }
+        store.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
+    }
+}

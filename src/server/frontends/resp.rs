@@ -1,0 +1,462 @@
+//! Serves RESP. Replies are in request order, and commands about the node wait for all earlier
+//! ones.
+
+mod barrier;
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use kvorum_protocol::resp::{
+    Action, Args, Arguments, BULK_END, ConnectionState, Decoded, Decoder, Observed, ProtocolError,
+    Push, Shape, Version, Wait, Work, code_of_refusal, dispatch, each_read_key, encode,
+    encode_bulk_head,
+};
+use kvorum_protocol::{ErrorCode, Limits, Quorum, Read, Request, Response};
+
+use super::prefetch::Next;
+use crate::config::Fsync;
+use crate::core::state::store::{Item, KeyHash};
+use crate::server::connection::replies::Replies;
+use crate::server::connection::reply_queue::ReplyQueue;
+use crate::server::request::catch_up::CatchUp;
+use crate::server::request::requests::{ClientState, Outcome, RequestOptions};
+use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::stats::observers::{ACCEPTED, Carried, DONE, show_request};
+
+/// Capacity that the scratch buffer for key lists retains.
+pub(in crate::server) const KEPT_LIST_BYTES: usize = 1 << 20;
+
+/// `WAITAOF` cannot confirm durability unless every write is synced.
+const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is always";
+
+/// The RESP side of a connection.
+#[derive(Debug)]
+pub struct RespSide {
+    /// The RESP version is `None` when `CLIENT REPLY` suppresses the reply.
+    slots: ReplyQueue<(Option<Version>, Shape)>,
+    decoder: Decoder,
+    state: ConnectionState,
+    /// The peer and local addresses.
+    addresses: [String; 2],
+    /// Bytes of `MULTI`'s `OK` and the following `QUEUED` replies that the last `serve` put in the
+    /// outbox.
+    queued_bytes: usize,
+    catch_up: CatchUp,
+}
+
+impl RespSide {
+    /// A connection that has sent no command yet.
+    pub fn new(peer: SocketAddr, local: Option<SocketAddr>) -> RespSide {
+        let local = local.map_or_else(String::new, |local| local.to_string());
+        RespSide {
+            slots: ReplyQueue::new(),
+            decoder: Decoder::default(),
+            state: ConnectionState::default(),
+            addresses: [peer.to_string(), local],
+            queued_bytes: 0,
+            catch_up: CatchUp::Idle,
+        }
+    }
+
+    /// Whether every command is answered.
+    pub fn is_settled(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Whether to delay `unsent_bytes` of replies until the next one. A client that pipelines a
+    /// transaction waits for `EXEC`'s reply, so sending `QUEUED` first costs both sides a system
+    /// call.
+    #[inline]
+    pub fn holds_back(&self, unsent_bytes: usize) -> bool {
+        unsent_bytes == self.queued_bytes && matches!(self.slots.oldest(), Some((_, Shape::Exec)))
+    }
+
+    /// Returns the connection's RESP state.
+    pub fn state(&self) -> &ConnectionState {
+        &self.state
+    }
+
+    /// Returns the client's address.
+    pub fn peer_address(&self) -> &str {
+        &self.addresses[0]
+    }
+
+    /// The node's end of the connection.
+    pub fn local_address(&self) -> &str {
+        &self.addresses[1]
+    }
+
+    /// Serves the commands in `input`, appending replies to `out`.
+    pub fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Replies<'_>,
+    ) -> Served {
+        let mut consumed = 0;
+        self.queued_bytes = 0;
+        let mut args = std::mem::take(&mut turn.server.args);
+        let mut ahead = std::mem::take(&mut turn.server.ahead);
+        let pause = loop {
+            let rest = &input[consumed..];
+            // Not for the first command: most often it is the only one.
+            if consumed > 0 && self.decoder.is_at_start() {
+                ahead.look(turn, rest);
+            }
+            let (owed, ready_bytes) = (self.slots.len(), self.slots.ready_bytes());
+            if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
+                break pause;
+            }
+            let limits = turn.server.limits();
+            let (decoded, args, hash) = match ahead.take() {
+                Some(Next { args, length, hash }) => {
+                    (Ok(Decoded::Command { consumed: *length }), args, *hash)
+                }
+                None => (self.decode(rest, &limits, &mut args), &args, None),
+            };
+            match decoded {
+                Ok(Decoded::NeedMore { at_least }) => break Pause::NeedMore { at_least },
+                Ok(Decoded::Skip { consumed: length }) => consumed += length,
+                Ok(Decoded::Command { consumed: length }) => {
+                    out.is_last = rest.len() == length;
+                    match self.command(client, turn, args.of(rest), hash, out) {
+                        Ok(()) => consumed += length,
+                        Err(Pause::Close) => {
+                            consumed = input.len();
+                            break Pause::Close;
+                        }
+                        Err(pause) => break pause,
+                    }
+                }
+                Err(ProtocolError::Http) => break Pause::Abort,
+                Err(error @ ProtocolError::RequestTooLarge { .. }) => {
+                    turn.server.latencies.refuse_with(ErrorCode::TooLarge);
+                    let words = format!("-ERR {error}; nothing was applied, send it in parts\r\n");
+                    self.slots.reply(out, |out| out.extend_from_slice(words.as_bytes()));
+                }
+                Err(error) => {
+                    turn.server.latencies.refuse_with(ErrorCode::BadRequest);
+                    self.slots.reply(out, |out| error.encode(out));
+                    consumed = input.len();
+                    break Pause::Close;
+                }
+            }
+        };
+        args.trim();
+        ahead.clear();
+        (turn.server.args, turn.server.ahead) = (args, ahead);
+        turn.server.lists.clear();
+        turn.server.lists.shrink_to(KEPT_LIST_BYTES);
+        Served { consumed, pause }
+    }
+
+    /// Decodes the command at the front of the input.
+    #[inline]
+    fn decode(
+        &mut self,
+        input: &[u8],
+        limits: &Limits,
+        args: &mut Args,
+    ) -> Result<Decoded, ProtocolError> {
+        match self.decoder.skip(input, limits)? {
+            None => self.decoder.decode(input, limits, args),
+            Some(skipped) => Ok(skipped),
+        }
+    }
+
+    /// Executes one command, or returns why it must wait. `hash` is the key's hash, if known.
+    #[inline]
+    fn command(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        hash: Option<KeyHash>,
+        out: &mut Replies<'_>,
+    ) -> Result<(), Pause> {
+        // `CLIENT` commands bypass a pause, so that `CLIENT UNPAUSE` can run.
+        if turn.server.control.delays(turn.now.monotonic, false)
+            && !args.get(0).eq_ignore_ascii_case(b"CLIENT")
+        {
+            return Err(Pause::Backlog);
+        }
+        let mut lists = std::mem::take(&mut turn.server.lists);
+        let mut reply = std::mem::take(&mut turn.server.reply);
+        reply.clear();
+        let limits = turn.server.limits();
+        let refusal = client.authorize(turn, args, self.state.is_in_transaction());
+        let refusal = refusal.as_ref();
+        let action = dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply);
+        let began = took_long_maybe(&action).then(Instant::now);
+        let (last_write, start) = (client.last_write, out.len());
+        if let Action::Request { request, .. } = &action
+            && self.state.remembers_keys()
+        {
+            // Track the keys before reading, so that every later change invalidates them.
+            let trackers = &mut turn.pubsub.trackers;
+            let behind = (!matches!(request, Request::Write(_))).then_some(client.last_write);
+            each_read_key(request, &mut |key| trackers.remember(client.id, key, behind));
+        }
+        let done = match action {
+            Action::Request { request: Request::Write(_), .. }
+                if turn.server.control.delays(turn.now.monotonic, true) =>
+            {
+                Err(Pause::Backlog)
+            }
+            Action::Request { request, shape: shape @ (Shape::Exec | Shape::Watch) } => {
+                self.transaction(client, turn, args, &request, shape, out)
+            }
+            Action::Request { request, shape: Shape::Receivers(_) } => {
+                let is_sharded = args.get(0).eq_ignore_ascii_case(b"SPUBLISH");
+                let count = turn.pubsub.subscribers.receivers(args.get(1), is_sharded);
+                self.request(client, turn, &request, None, Shape::Receivers(count), out)
+            }
+            Action::Request { request, shape } => {
+                self.request(client, turn, &request, hash, shape, out)
+            }
+            Action::Later => Err(Pause::Answers),
+            Action::Wait { wait, shape } => self.wait(client, turn, &wait, shape, out),
+            Action::Reply => {
+                if let Some(code) = code_of_refusal(&reply) {
+                    turn.server.observers.commands.refuse(self.state.command());
+                    turn.server.latencies.refuse_with(code);
+                }
+                if self.state.hears() {
+                    if self.state.is_in_transaction() && self.slots.is_empty() {
+                        self.queued_bytes += reply.len();
+                    }
+                    self.slots.reply(out, |out| out.extend_from_slice(&reply));
+                }
+                Ok(())
+            }
+            Action::Barrier => self.barrier(client, turn, args, out),
+        };
+        turn.server.lists = lists;
+        turn.server.reply = reply;
+        if done.is_ok() {
+            if turn.server.count_request(self.state.command()) {
+                self.show(client, turn, args, &out[start..]);
+            }
+            if client.last_write != last_write
+                && self.state.tracking().is_some_and(|tracking| tracking.skips_own)
+            {
+                let (version, term) = (client.last_write, turn.node.status().term);
+                turn.pubsub.trackers.note_own(client.id, version, term);
+            }
+            self.state.end_command();
+            if let Some(began) = began {
+                self.note_duration(turn, began, args);
+            }
+        }
+        done
+    }
+
+    /// Reports an executed command to the observers. `printed` is its reply, if already encoded.
+    #[cold]
+    fn show(&self, client: &ClientState, turn: &mut Turn<'_>, args: Arguments<'_>, printed: &[u8]) {
+        // Queued commands are reported at `EXEC`.
+        if turn.server.reply == b"+QUEUED\r\n" {
+            return;
+        }
+        let answer = match self.slots.newest() {
+            _ if !self.state.hears() => Some(&b""[..]),
+            None => Some(printed),
+            Some(answer) => answer,
+        };
+        let code = answer.and_then(|answer| answer.strip_prefix(b"-"));
+        let code = code.and_then(|code| code.split(|byte| b" \r".contains(byte)).next());
+        let outcome = match (answer, code.map(str::from_utf8)) {
+            (_, Some(Ok(code))) => code,
+            (Some(_), _) => DONE,
+            (None, _) => ACCEPTED,
+        };
+        let is_refused = turn.server.reply.starts_with(b"-");
+        let command = Observed::new(args);
+        let database = self.state.database();
+        let carried = Carried { command, database, protocol: "resp", is_refused, outcome };
+        let server = &mut *turn.server;
+        server.observers.show(turn.now, server.requests_total, client, &carried);
+    }
+
+    /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
+    fn note_duration(&self, turn: &mut Turn<'_>, began: Instant, args: Arguments<'_>) {
+        let took = began.elapsed();
+        turn.server.observers.commands.time(self.state.command(), Work::Serve, took);
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let who = [self.peer_address(), self.state.name()];
+        turn.server.control.slow_log.note(took_us, turn.now.wall_ms / 1000, args, who);
+    }
+
+    /// Returns the RESP version for the current reply, or `None` if it is suppressed.
+    #[inline]
+    fn listener(&self) -> Option<Version> {
+        self.state.hears().then_some(self.state.version())
+    }
+
+    #[inline]
+    fn request(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        request: &Request<'_>,
+        hash: Option<KeyHash>,
+        shape: Shape,
+        out: &mut Replies<'_>,
+    ) -> Result<(), Pause> {
+        let version = self.listener();
+        let tag = self.slots.next_tag();
+        // After `READONLY`, reads use this node's state, even on a follower.
+        let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
+        let level = is_local.then_some(Quorum::Count(1));
+        let terms = RequestOptions { level, hash, is_judged: true, ..RequestOptions::default() };
+        let print = |response: &Response<'_>, item: Option<&Item>| {
+            let Some(version) = version else { return };
+            match item.filter(|item| out.sends(item.value().len()) && self.slots.is_empty()) {
+                Some(item) => send_bulk(out, item),
+                None => self.slots.reply(out, |out| encode(out, version, shape, response)),
+            }
+        };
+        let outcome = client.execute(turn, tag, request, &terms, print);
+        self.slots.settle(outcome, (version, shape))
+    }
+
+    /// Executes `EXEC` or `WATCH`, which change the connection's state.
+    fn transaction(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        request: &Request<'_>,
+        shape: Shape,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let version = self.listener();
+        let tag = self.slots.next_tag();
+        if shape == Shape::Watch {
+            self.state.watch(args);
+        }
+        let RespSide { slots, state, .. } = self;
+        let print = |response: &Response<'_>, _: Option<&_>| {
+            if shape == Shape::Exec {
+                state.end_transaction();
+            }
+            slots.reply(out, |out| print_reply(state, version, shape, response, out));
+        };
+        // Authorize `EXEC` again: permissions may have changed since its commands were queued.
+        let terms =
+            RequestOptions { is_judged: shape == Shape::Watch, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, request, &terms, print);
+        match (shape, outcome) {
+            (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
+            (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
+                if outcome == Outcome::Waiting {
+                    self.state.end_transaction();
+                }
+                if turn.server.observers.see_all() {
+                    // Its commands, and then the EXEC itself, as in Redis.
+                    show_request(turn, client, "resp", request, outcome == Outcome::Waiting);
+                }
+            }
+            _ => {}
+        }
+        self.slots.settle(outcome, (version, shape))
+    }
+
+    /// Executes `WAIT` or `WAITAOF`. Later commands still execute, but their replies wait.
+    fn wait(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        wait: &Wait,
+        shape: Shape,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let version = self.listener();
+        let tag = self.slots.next_tag();
+        let mut print = |response: &Response<'_>| {
+            if let Some(version) = version {
+                self.slots.reply(out, |out| encode(out, version, shape, response));
+            }
+        };
+        let outcome = if shape == Shape::Waitaof && turn.server.config.fsync != Fsync::Always {
+            print(&Response::Error { code: ErrorCode::BadRequest, message: WAITAOF_NEEDS_FSYNC });
+            Outcome::Answered
+        } else {
+            client.wait(turn, tag, wait, print)
+        };
+        self.slots.settle(outcome, (version, shape))
+    }
+
+    /// Appends a push.
+    pub fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
+        let RespSide { slots, state, .. } = self;
+        match push {
+            // Order it after the replies to reads that preceded the change.
+            Push::Invalid { .. } => slots.reply(out, |out| state.push(push, out)),
+            _ => state.push(push, out),
+        }
+    }
+
+    /// Completes a waiting command. `item` may hold a GET's value.
+    #[inline]
+    pub fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        out: &mut Replies<'_>,
+    ) {
+        let RespSide { slots, state, catch_up, .. } = self;
+        catch_up.on_response(response);
+        out.is_last = slots.len() == 1;
+        if let Some(item) = item.filter(|item| out.sends(item.value().len()))
+            && slots.is_oldest(tag)
+            && matches!(slots.oldest(), Some((Some(_), Shape::Value)))
+        {
+            send_bulk(out, item);
+            return slots.complete(tag, out, |_, _| {});
+        }
+        slots.complete(tag, out, |(version, shape), out| {
+            print_reply(state, version, shape, response, out);
+        });
+    }
+}
+
+/// Sends a GET's reply directly from the store.
+fn send_bulk(out: &mut Replies<'_>, item: &Item) {
+    encode_bulk_head(out, item.value().len());
+    out.send(item, BULK_END);
+}
+
+/// Encodes a response. Those to `WATCH` and `EXEC` also update the connection's state.
+#[inline]
+fn print_reply(
+    state: &mut ConnectionState,
+    version: Option<Version>,
+    shape: Shape,
+    response: &Response<'_>,
+    out: &mut Vec<u8>,
+) {
+    let response = match shape {
+        Shape::Watch if state.watched(response) => &Response::Ok,
+        Shape::Exec => {
+            state.transaction_answered(response);
+            response
+        }
+        _ => response,
+    };
+    if let Some(version) = version {
+        encode(out, version, shape, response);
+    }
+}
+
+/// Whether a command may be slow, and so is timed. Single-key reads need no clock.
+#[inline]
+fn took_long_maybe(action: &Action<'_>) -> bool {
+    let Action::Request { request: Request::Read(read), .. } = action else { return false };
+    match read {
+        Read::Call(_) | Read::Transaction(_) | Read::GetMany(_) | Read::Exists(_) => true,
+        Read::Get(_) | Read::Length(_) => false,
+    }
+}

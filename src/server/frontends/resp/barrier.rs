@@ -1,0 +1,146 @@
+//! Executes the commands that concern the node or the connection, such as `INFO`, `CONFIG` and
+//! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
+
+use kvorum_protocol::resp::{
+    After, Arguments, Facts, ServerEffect, Setting, Shape, code_of_refusal, credentials, encode,
+    execute, is_subscription, replicate_call,
+};
+use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
+
+use super::RespSide;
+use crate::server::auth::Login;
+use crate::server::connection::detect_protocol::{TOO_MANY_OF_USER, refusal};
+use crate::server::request::catch_up::Step;
+use crate::server::request::control::obey;
+use crate::server::request::requests::{ClientState, Outcome, RequestOptions};
+use crate::server::request::turn::{Pause, Turn};
+use crate::server::stats::facts::with_facts;
+
+const NOT_CAUGHT_UP: &str =
+    "this node has not caught up with a leader; subscribe again, or at another node";
+
+impl RespSide {
+    pub(super) fn barrier(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        if !self.slots.is_empty() {
+            return Err(Pause::Answers);
+        }
+        if is_subscription(args) && !self.await_catch_up(client, turn, out)? {
+            return Ok(());
+        }
+        let login = match credentials(args) {
+            Some((user, password)) => {
+                Some(client.log_in(turn, user, password.0).ok_or(Pause::Password)?)
+            }
+            None => None,
+        };
+        if login == Some(Login::TooMany) {
+            turn.server.latencies.refuse_with(ErrorCode::Busy);
+            if self.state.hears() {
+                out.extend_from_slice(refusal(b"*", ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes());
+            }
+            return Ok(());
+        }
+        let login = login.map(|login| login == Login::Done);
+        let [peer, local] = &self.addresses;
+        let addresses = [peer.as_str(), local.as_str()];
+        let state = &mut self.state;
+        let wants_process = [&b"INFO"[..], b"MEMORY"];
+        let wants_process = wants_process.iter().any(|name| args.get(0).eq_ignore_ascii_case(name));
+        let start = out.len();
+        let run = |facts: &Facts<'_>| execute(state, args, facts, out);
+        let after = with_facts(client, addresses, turn, login, wants_process, run);
+        if let Some(code) = code_of_refusal(&out[start..]) {
+            turn.server.latencies.refuse_with(code);
+        }
+        // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
+        let is_told = matches!(
+            after,
+            After::Obey(ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..))
+        );
+        if !self.state.hears() && !is_told {
+            out.truncate(start);
+        }
+        if args.get(0).eq_ignore_ascii_case(b"RESET") {
+            client.access = turn.server.users.welcome();
+            crate::crash::set_user(client.id, client.user());
+        }
+        match after {
+            After::Continue => Ok(()),
+            After::Obey(ServerEffect::Configure(settings)) if needs_entry(&settings, turn) => {
+                out.truncate(start);
+                self.replicate_settings(client, turn, settings, out)
+            }
+            After::Obey(order) => obey(client, turn, order),
+            After::Snapshot => {
+                turn.save_snapshot();
+                Ok(())
+            }
+            After::Close => Err(Pause::Close),
+        }
+    }
+
+    /// Waits until the node has [caught up](crate::server::request::catch_up). Returns false if the
+    /// subscription is refused.
+    fn await_catch_up(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, Pause> {
+        let accepts_stale =
+            self.state.is_read_only() || client.reads_locally(turn.node.config().read_quorum);
+        match self.catch_up.advance(client, turn, self.slots.next_tag(), accepts_stale) {
+            Step::Subscribe => Ok(true),
+            Step::AwaitRead => {
+                self.slots.settle(Outcome::Waiting, (None, Shape::Number))?;
+                Err(Pause::Answers)
+            }
+            Step::Retry => Err(Pause::Backlog),
+            Step::Refuse => {
+                let error = Response::Error { code: ErrorCode::NoLeader, message: NOT_CAUGHT_UP };
+                encode(out, self.state.version(), Shape::Read, &error);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Executes a `CONFIG SET` with replicated settings. These become a log entry, whose response
+    /// is the reply. The node's own settings change once that entry is admitted.
+    fn replicate_settings(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        settings: Vec<Setting>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let (replicated, own): (Vec<_>, _) = settings.into_iter().partition(Setting::is_replicated);
+        let (version, tag, mut scratch) = (self.listener(), self.slots.next_tag(), Vec::new());
+        let write =
+            Request::Write(Command::new(Op::Call(replicate_call(&replicated, &mut scratch))));
+        let terms = RequestOptions { is_judged: true, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, &write, &terms, |refusal, _| {
+            version.inspect(|version| encode(out, *version, Shape::Written, refusal));
+        });
+        self.slots.settle(outcome, (version, Shape::Written))?;
+        if outcome == Outcome::Waiting {
+            obey(client, turn, ServerEffect::Configure(own))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Whether a `CONFIG SET` goes through the log. While a member runs an older release,
+/// `notify-keyspace-events` remains a setting of each node.
+fn needs_entry(settings: &[Setting], turn: &Turn<'_>) -> bool {
+    settings.iter().any(|setting| match setting {
+        Setting::Notices(_) => turn.node.supports(cluster_version::HARDENED),
+        other => other.is_replicated(),
+    })
+}

@@ -1,0 +1,201 @@
+//! Serving the text protocol: one reply line for each request line, in order.
+
+use kvorum_protocol::resp::acl::Refusal;
+use kvorum_protocol::text::{self, Line, Shape, StreamError};
+use kvorum_protocol::{ErrorCode, Request, Response};
+
+use super::resp::KEPT_LIST_BYTES;
+use crate::server::auth::refused;
+use crate::server::connection::reply_queue::ReplyQueue;
+use crate::server::request::requests::{ClientState, RequestOptions};
+use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::stats::observers::{command_of, show_request};
+
+/// The reply to an HTTP request, from a browser or a misconfigured load balancer.
+const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+    Connection: close\r\n\r\nThis is the client port of a kvorum server, not a web server.\n";
+
+/// The text side of a connection.
+#[derive(Debug)]
+pub struct TextSide {
+    slots: ReplyQueue<Shape>,
+    /// Bytes of the unfinished line that are known to hold no line end.
+    scanned: usize,
+    /// Its first line was served.
+    has_begun: bool,
+    /// It watches keys.
+    watches: bool,
+}
+
+impl TextSide {
+    /// A connection that has sent no line yet.
+    pub fn new() -> TextSide {
+        TextSide { slots: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
+    }
+
+    /// Whether every request is answered.
+    pub fn is_settled(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Serves the lines in `input`, appending replies to `out`.
+    pub fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Served {
+        let mut scratch = std::mem::take(&mut turn.server.lists);
+        let served = self.serve_lines(client, turn, input, &mut scratch, out);
+        scratch.clear();
+        scratch.shrink_to(KEPT_LIST_BYTES);
+        turn.server.lists = scratch;
+        served
+    }
+
+    /// Commands are put together in `scratch`.
+    fn serve_lines(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> Served {
+        let limits = turn.server.limits();
+        let mut consumed = 0;
+        let mut words = String::new();
+        loop {
+            let rest = &input[consumed..];
+            let (line, length) = match text::parse(rest, self.scanned, &limits) {
+                Ok(Some(parsed)) => parsed,
+                Ok(None) => {
+                    self.scanned = rest.len();
+                    let at_least = rest.len() + 1;
+                    return Served { consumed, pause: Pause::NeedMore { at_least } };
+                }
+                Err(StreamError::Http) => return Served { consumed, pause: Pause::Abort },
+                Err(error) => {
+                    turn.server.latencies.refuse_with(ErrorCode::TooLarge);
+                    self.slots.reply(out, |out| text::encode_stream_error(out, &error));
+                    return Served { consumed: input.len(), pause: Pause::Close };
+                }
+            };
+            if !std::mem::replace(&mut self.has_begun, true) && text::is_quoted_set(rest) {
+                let words = refuse_redis_commands(turn.server.resp_port);
+                self.slots.reply(out, |out| out.extend_from_slice(words.as_bytes()));
+                return Served { consumed: input.len(), pause: Pause::Close };
+            }
+            // A paused line is parsed again from its start.
+            self.scanned = 0;
+            let request = match line {
+                Ok(Line::Quit) => return Served { consumed: input.len(), pause: Pause::Close },
+                Ok(Line::Help) => Err(None),
+                Ok(Line::Request(request)) => Ok((request, Shape::of(&request))),
+                Ok(Line::Call(call)) => Ok((call.request(scratch), call.shape())),
+                Err(_) if text::is_http_request(&rest[..length]) => {
+                    self.slots.reply(out, |out| out.extend_from_slice(HTTP_ANSWER));
+                    return Served { consumed: input.len(), pause: Pause::Close };
+                }
+                Err(error) => Err(Some(error)),
+            };
+            let asked = request.as_ref().ok().map(|(request, _)| request);
+            if let Some(pause) = self.must_pause(client, turn, asked, out) {
+                return Served { consumed, pause };
+            }
+            match request {
+                Ok((request, shape)) => {
+                    if let Err(pause) = self.execute(client, turn, &request, shape, out) {
+                        return Served { consumed, pause };
+                    }
+                    if turn.server.count_request(command_of(&request)) {
+                        let waits = self.slots.newest() == Some(None);
+                        show_request(turn, client, "text", &request, waits);
+                    }
+                    consumed += length;
+                    continue;
+                }
+                Err(None) if client.access.needs_login() => {
+                    turn.server.latencies.refuse_with(ErrorCode::LoginRequired);
+                    let response = refused(&Refusal::LoginRequired, &mut words);
+                    self.slots.reply(out, |out| text::encode(out, Shape::Done, &response));
+                }
+                Err(None) => self.slots.reply(out, text::encode_help),
+                Err(Some(error)) => {
+                    turn.server.latencies.refuse_with(error.code());
+                    self.slots.reply(out, |out| text::encode_line_error(out, &error));
+                }
+            }
+            turn.server.requests_total += 1;
+            consumed += length;
+        }
+    }
+
+    fn must_pause(
+        &self,
+        client: &ClientState,
+        turn: &Turn<'_>,
+        request: Option<&Request<'_>>,
+        out: &[u8],
+    ) -> Option<Pause> {
+        let (owed, ready_bytes) = (self.slots.len(), self.slots.ready_bytes());
+        if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
+            return Some(pause);
+        }
+        match request {
+            // These depend on the effects of all earlier requests.
+            Some(
+                Request::Status
+                | Request::Members
+                | Request::WhoIsLeader
+                | Request::Transfer { .. }
+                | Request::ChangeMembers { .. }
+                | Request::Snapshot
+                | Request::Watch(_),
+            ) if !self.slots.is_empty() => Some(Pause::Answers),
+            _ => None,
+        }
+    }
+
+    fn execute(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        request: &Request<'_>,
+        shape: Shape,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        if self.watches && matches!(request, Request::Watch(_)) {
+            turn.server.latencies.refuse_with(ErrorCode::BadRequest);
+            let message = "this connection watches already; open another for each watch";
+            let response = Response::Error { code: ErrorCode::BadRequest, message };
+            self.slots.reply(out, |out| text::encode(out, shape, &response));
+            return Ok(());
+        }
+        let tag = self.slots.next_tag();
+        let print = |response: &Response<'_>, _: Option<&_>| {
+            self.watches |= matches!(response, Response::Watching { .. });
+            self.slots.reply(out, |out| text::encode(out, shape, response));
+        };
+        let outcome = client.execute(turn, tag, request, &RequestOptions::default(), print);
+        self.slots.settle(outcome, shape)
+    }
+
+    /// Completes a waiting request.
+    pub fn complete(&mut self, tag: u32, response: &Response<'_>, out: &mut Vec<u8>) {
+        self.slots.complete(tag, out, |shape, out| text::encode(out, shape, response));
+    }
+}
+
+/// Returns the error for a piped file of Redis commands, in RESP so that redis-cli shows it.
+fn refuse_redis_commands(resp_port: Option<u16>) -> String {
+    let where_to = resp_port.map_or_else(
+        || "start the server with --resp-listen HOST:PORT and send them there".into(),
+        |port| format!("send them to port {port}, which takes them as Redis does"),
+    );
+    format!(
+        "-ERR this looks like a file of Redis commands, and the quotes would be stored: \
+         {where_to}; nothing was applied\r\n"
+    )
+}

@@ -1,0 +1,43 @@
+//! The server: sockets, the event loop, and its background threads.
+//!
+//! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. The other
+//! modules are:
+//!
+//! - `connection`: a client's socket, its buffers, TLS and protocol detection;
+//! - `frontends`: the binary, text and RESP protocols;
+//! - `request`: the only path from a frontend to the core;
+//! - `auth`: authentication and permissions;
+//! - `pubsub`: watchers, subscribers and client-side cache tracking;
+//! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
+//! - `peer`: connections to the other cluster members;
+//! - `admin`: metrics, health checks and a status page, on their own thread and port;
+//! - `workers`: the threads that write and read the log and the snapshots, and the watchdog;
+//! - `busy_poll`: keeps the reactor and the log thread awake between writes;
+//! - `logging`: the server log and the audit log;
+//! - `startup`: turns a configuration into a running node, or into an error message.
+//!
+//! A SET arrives on a `connection`, a frontend decodes it, and `request` submits it to the core.
+//! The writes admitted in one turn go to the log thread and to `peer` as one batch. When these
+//! report it durable, the core produces the reply, and the frontend encodes it.
+
+mod admin;
+mod auth;
+mod busy_poll;
+mod clock;
+mod connection;
+mod frontends;
+mod listener;
+mod logging;
+mod peer;
+mod pubsub;
+mod reactor;
+mod request;
+mod startup;
+mod stats;
+mod workers;
+
+pub use logging::{
+    Style as LogStyle, Tone, finish as finish_log, say, say_event, start as start_log,
+};
+pub use startup::{AskMembers, Repaired, ServeError, repair, serve};
+pub use workers::wal::{Fetched, LogReader};

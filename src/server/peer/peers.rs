@@ -1,0 +1,548 @@
+//! The reactor's interface to the other members. Each turn calls [`Peers::receive`] for incoming
+//! messages, [`Peers::send`] for the core's messages, and finally [`Peers::flush`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_protocol::peer::wire::{self, Frame};
+use kvorum_protocol::peer::{Lane, Message, Reason, Rejection, Secret};
+use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
+use mio::event::Event;
+use mio::{Interest, Registry, Token, Waker};
+
+use super::keepalive::SharedLinks;
+use super::known::Known;
+use super::known_file::KnownFile;
+use super::link::{End, Link, Origin, Stage};
+use super::log_throttle::LogThrottle;
+use super::resolve::Resolver;
+use super::roster::Roster;
+use super::route::{Route, lane_at};
+use super::security::{Security, explained};
+use crate::core::{Instant, Node, Now};
+use crate::disk::Disk;
+use crate::server::listener::Listener;
+use crate::server::logging::{Tone, say_event};
+use crate::storage::LogTail;
+use crate::tls::Handshakes;
+
+/// Marks the tokens of peers. Those of clients have a slot in their lower half, which never grows
+/// so large.
+const PEER_TOKEN: u64 = 1 << 31;
+
+/// Bytes read from one link per turn.
+const READ_BUDGET_BYTES: usize = 4 << 20;
+
+/// The most accepted connections in their handshake. Beyond that the least advanced, oldest one is
+/// closed; a real member finishes long before.
+pub(super) const STRANGERS_MAX: usize = 16;
+
+/// Returns the descriptors needed for `others` members, plus pending handshakes.
+pub fn descriptors(others: usize) -> u64 {
+    (4 * others + STRANGERS_MAX + 2) as u64
+}
+
+/// Whether a token is that of a peer's connection.
+pub fn is_peer(token: u64) -> bool {
+    token & PEER_TOKEN != 0
+}
+
+/// The initial peer configuration.
+pub struct PeersConfig {
+    /// This node.
+    pub id: NodeId,
+    /// All members.
+    pub members: MemberList,
+    /// The log index of that list, if this node is joining; otherwise 0.
+    pub told_index: LogIndex,
+    /// This node, with its advertised addresses.
+    pub place: Member,
+    /// The configured members, whose addresses may be newer than those in the log.
+    pub configured: Option<MemberList>,
+    /// Whether the configuration and the log share no address, so that the data directory may
+    /// belong to another cluster.
+    pub is_doubtful: bool,
+    /// The cluster that the data directory belongs to.
+    pub cluster: ClusterId,
+    /// The incarnation of the data directory.
+    pub incarnation: u64,
+    /// The durable log tail.
+    pub durable: LogTail,
+    /// The table of known voters.
+    pub known: Known,
+    /// The cluster secret.
+    pub secret: Option<Secret>,
+    /// Peer TLS, if enabled.
+    pub security: Option<Security>,
+    /// The peer port.
+    pub listener: Listener,
+    /// Whether to print each message.
+    pub trace: bool,
+    /// This node's HTTP port; 0 for none.
+    pub http_port: u16,
+    /// The data directory.
+    pub disk: Arc<dyn Disk>,
+}
+
+/// All peer connections, including those that are not yet authenticated.
+#[derive(Debug)]
+pub struct Peers {
+    pub(super) id: NodeId,
+    pub(super) roster: Roster,
+    /// This node, with its advertised addresses.
+    pub(super) place: Member,
+    /// See [`PeersConfig::is_doubtful`]. Cleared by the first connection to a member.
+    pub(super) is_doubtful: bool,
+    /// The cached member list with new addresses that the leader must log, if any. The outer `None`
+    /// means that it must be recomputed.
+    pub(super) moved: Option<Option<MemberList>>,
+    pub(super) cluster: ClusterId,
+    pub(super) incarnation: u64,
+    /// A random id of this process.
+    pub(super) boot: u64,
+    /// Counts the connections that it has dialed.
+    pub(super) epoch: u64,
+    /// The durable log tail.
+    pub(super) durable: LogTail,
+    pub(super) secret: Option<Secret>,
+    pub(super) security: Option<Security>,
+    pub(super) handshakes: Handshakes,
+    /// See [`PeersConfig::http_port`].
+    pub(super) http_port: u16,
+    pub(super) known: Known,
+    pub(super) known_file: KnownFile,
+    /// A fatal rejection: this node has lost data, was removed, or belongs to another cluster.
+    verdict: Option<Rejection>,
+    trace: bool,
+    pub(super) registry: Registry,
+    pub(super) listener: Listener,
+    /// When to accept next; `None` while no connection is known to be pending.
+    pub(super) accept_at: Option<Instant>,
+    pub(super) resolver: Resolver,
+    /// One for each other member.
+    pub(super) routes: BTreeMap<NodeId, Route>,
+    pub(super) links: BTreeMap<u64, Box<Link>>,
+    /// Holds `links` while they are lent to the watchdog.
+    pub(super) shared_links: SharedLinks,
+    /// Removed members, which stay connected while they are still the leader.
+    pub(super) leaving: Vec<NodeId>,
+    links_made: u32,
+    /// Links with something to do, each at most once.
+    queue: VecDeque<u64>,
+    /// Links with something to send, each at most once.
+    dirty: Vec<u64>,
+    pub(super) said: LogThrottle,
+}
+
+impl Peers {
+    /// Starts listening and dialing. `listener` is the token of the listening socket; `waker`
+    /// interrupts the poll.
+    ///
+    /// # Errors
+    /// A system call fails.
+    pub fn start(
+        mut config: PeersConfig,
+        registry: Registry,
+        listener: Token,
+        waker: Arc<Waker>,
+    ) -> std::io::Result<Peers> {
+        registry.register(config.listener.source(), listener, Interest::READABLE)?;
+        let roster = Roster::new(config.id, config.members, config.told_index);
+        let configured = |id| config.configured.as_ref().and_then(|list| list.get(id));
+        let routes = roster.others().map(|member| {
+            let configured = configured(member.id).map(|member| member.peer.clone());
+            (member.id, Route { configured, ..Route::new(member) })
+        });
+        Ok(Peers {
+            id: config.id,
+            routes: routes.collect(),
+            roster,
+            place: config.place,
+            is_doubtful: config.is_doubtful,
+            moved: None,
+            cluster: config.cluster,
+            incarnation: config.incarnation,
+            boot: rand::random(),
+            epoch: 0,
+            durable: config.durable,
+            secret: config.secret,
+            security: config.security,
+            handshakes: Handshakes::default(),
+            http_port: config.http_port,
+            known: config.known,
+            known_file: KnownFile::start(config.disk, Arc::clone(&waker))?,
+            verdict: None,
+            trace: config.trace,
+            registry,
+            listener: config.listener,
+            accept_at: None,
+            resolver: Resolver::new(waker),
+            links: BTreeMap::new(),
+            shared_links: SharedLinks::default(),
+            leaving: Vec::new(),
+            links_made: 0,
+            queue: VecDeque::new(),
+            dirty: Vec::new(),
+            said: LogThrottle::default(),
+        })
+    }
+
+    /// Returns the known incarnations of current and former voters.
+    pub fn incarnations(&self) -> BTreeMap<NodeId, u64> {
+        self.known.all_incarnations()
+    }
+
+    /// Returns a member's HTTP port, which is on the host of its client address.
+    pub fn http_port(&self, member: NodeId) -> Option<u16> {
+        self.routes.get(&member).map(|route| route.http_port).filter(|port| *port != 0)
+    }
+
+    // Readiness events
+
+    /// Records that a connection is pending on the peer port.
+    pub fn on_caller(&mut self, now: &Now) {
+        self.accept_at = Some(now.monotonic);
+    }
+
+    /// Records a readiness event for the link `token`.
+    pub fn on_event(&mut self, token: u64, event: &Event) {
+        let Some(link) = self.links.get_mut(&token) else { return };
+        link.on_event(event);
+        if !link.queued {
+            link.queued = true;
+            self.queue.push_back(token);
+        }
+    }
+
+    /// Whether the poll must not sleep.
+    pub fn has_work(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// When the poll must wake up, if nothing happens.
+    pub fn deadline(&self) -> Instant {
+        let routes = self.routes.values().map(Route::deadline);
+        let links = self.links.values().map(|link| link.deadline);
+        let accept = self.accept_at.unwrap_or(Instant::NEVER);
+        routes.chain(links).fold(accept, Instant::min)
+    }
+
+    // The turn
+
+    /// Passes received messages to the core, and maintains the connections.
+    pub fn receive(&mut self, now: &Now, node: &mut Node) {
+        self.follow_members(now, node);
+        self.handshakes.begin_turn();
+        for _ in 0..self.queue.len() {
+            let Some(id) = self.queue.pop_front() else { break };
+            self.serve(id, now, node);
+        }
+        self.let_in_judged(now, node);
+        self.accept(now, node);
+        self.take_resolved(now, node);
+        self.end_late(now, node);
+        self.dial_due(now, node);
+        self.miss_callers(now);
+        self.log_moves(now, node);
+    }
+
+    /// Queues a message, or drops it if the member is not connected.
+    pub fn send(&mut self, now: &Now, to: NodeId, message: &Message) {
+        let Some(route) = self.routes.get_mut(&to) else { return };
+        let Some(id) = route.open_link(message.lane()) else { return };
+        if self.trace {
+            trace(now, self.id, to, message);
+        }
+        let Some(link) = self.links.get_mut(&id) else { return };
+        link.outbox.push(message);
+        mark_dirty(link, &mut self.dirty);
+        // A leader sends no acknowledgements, so it reports its durable index with the heartbeat.
+        let LogTail { term, last } = self.durable;
+        let told = &mut route.told_durable;
+        if matches!(message, Message::Heartbeat { term: led, .. } if *led == term) && *told < last {
+            *told = last;
+            link.outbox.append(|out| wire::encode_durable(term, last, out));
+        }
+    }
+
+    /// Records the durable log tail, and reports a higher term to the other members.
+    pub fn set_durable(&mut self, durable: LogTail) {
+        let has_term = durable.term > self.durable.term;
+        self.durable = durable;
+        if !has_term {
+            return;
+        }
+        for route in self.routes.values_mut() {
+            route.told_durable = LogIndex(0);
+            let Some(id) = route.open_link(Lane::Control) else { continue };
+            let Some(link) = self.links.get_mut(&id) else { continue };
+            link.outbox.append(|out| wire::encode_durable(durable.term, LogIndex(0), out));
+            mark_dirty(link, &mut self.dirty);
+        }
+    }
+
+    /// Sends the queued messages, with one write per connection.
+    pub fn flush(&mut self, now: &Now, node: &mut Node) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for id in dirty.drain(..) {
+            let Some(link) = self.links.get_mut(&id) else { continue };
+            link.dirty = false;
+            if let Err(end) = link.send() {
+                self.end(id, end, now, node);
+            }
+        }
+        self.dirty = dirty;
+    }
+
+    /// Replaces the cluster secret for new connections.
+    pub fn set_secret(&mut self, secret: Secret) {
+        self.secret = Some(secret);
+    }
+
+    /// Takes a rejection that must stop this node: it has lost data, was removed, or belongs to
+    /// another cluster.
+    pub fn take_verdict(&mut self) -> Option<Rejection> {
+        self.verdict.take()
+    }
+
+    // Links
+
+    /// Returns a new link id.
+    pub(super) fn next_id(&mut self) -> u64 {
+        self.links_made = self.links_made.wrapping_add(1);
+        u64::from(self.links_made) << 32 | PEER_TOKEN
+    }
+
+    fn serve(&mut self, id: u64, now: &Now, node: &mut Node) {
+        let Some(mut link) = self.links.remove(&id) else { return };
+        link.queued = false;
+        let advanced = self.advance(&mut link, now, node);
+        if advanced.is_ok() && link.is_readable() {
+            link.queued = true;
+            self.queue.push_back(id);
+        }
+        self.links.insert(id, link);
+        if let Err(end) = advanced {
+            self.end(id, end, now, node);
+        }
+    }
+
+    /// Advances a link: connects, sends and reads.
+    fn advance(&mut self, link: &mut Link, now: &Now, node: &mut Node) -> Result<(), End> {
+        if matches!(link.stage, Stage::Connecting) {
+            if !link.is_connected()? {
+                return Ok(());
+            }
+            self.secure_dialed(link)?;
+            self.greet(link, now);
+        }
+        if link.is_new && !self.tell_apart(link)? {
+            return Ok(());
+        }
+        link.send()?;
+        // The TLS handshake budget is spent; read in the next turn.
+        if link.is_readable() && !self.may_go_on(link) {
+            return Ok(());
+        }
+        let mut bytes = 0;
+        while link.is_readable() && bytes < READ_BUDGET_BYTES {
+            bytes += link.fill()?;
+            while let Some(frame) = link.next_frame()? {
+                match link.stage {
+                    Stage::Open => self.take_message(link, &frame, now, node)?,
+                    _ => self.take_introduction(link, &frame, now, node)?,
+                }
+            }
+        }
+        if bytes > 0 && link.is_unfinished() {
+            self.take_sign_of_life(link, now, node);
+        }
+        link.send()
+    }
+
+    fn take_message(
+        &mut self,
+        link: &Link,
+        frame: &bytes::Bytes,
+        now: &Now,
+        node: &mut Node,
+    ) -> Result<(), End> {
+        let Origin::Accepted(Some(caller)) = link.origin else {
+            // Members send on what they have dialed themselves.
+            return Err(End::Malformed(kvorum_protocol::DecodeError::Invalid("direction")));
+        };
+        let from = caller.member;
+        match wire::decode(frame)? {
+            Frame::Message(message) => {
+                if self.trace {
+                    trace(now, from, self.id, &message);
+                }
+                let acknowledged = match message {
+                    Message::Ack { term, durable, .. } => Some((term, durable)),
+                    _ => None,
+                };
+                node.receive(now, from, message)?;
+                if let Some((term, durable)) = acknowledged {
+                    self.known.learn_durable(from, term, durable);
+                }
+            }
+            Frame::Durable { term, last } => {
+                self.known.learn_durable(from, term, last);
+                if self.known.learn_term(from, term) {
+                    self.known_file.submit(&self.known);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a partly received message as a sign that its sender is alive.
+    fn take_sign_of_life(&self, link: &Link, now: &Now, node: &mut Node) {
+        if let (Stage::Open, Origin::Accepted(Some(caller))) = (&link.stage, &link.origin) {
+            node.heard(now, caller.member);
+        }
+    }
+
+    fn end_late(&mut self, now: &Now, node: &mut Node) {
+        loop {
+            let late = self.links.values().find(|link| link.deadline <= now.monotonic);
+            let Some(id) = late.map(|link| link.id) else { return };
+            self.end(id, End::Late, now, node);
+        }
+    }
+
+    /// Closes a link, updates its route, and logs the reason.
+    pub(super) fn end(&mut self, id: u64, end: End, now: &Now, node: &mut Node) {
+        let Some(mut link) = self.links.remove(&id) else { return };
+        let end = explained(end, &link);
+        if matches!(end, End::Refuses(_)) {
+            link.take_leave();
+        }
+        // Closing the descriptor would do; a failure here means that it is gone already.
+        let _ = self.registry.deregister(link.source());
+        match &end {
+            // A learner has no votes or acknowledgements to lose.
+            End::Refused { refusal, is_authentic: true }
+                if refusal.reason == Reason::Amnesia && self.roster.is_voter()
+                    || refusal.reason == Reason::Removed =>
+            {
+                self.verdict = Some(refusal.clone());
+                return;
+            }
+            _ => {}
+        }
+        match link.origin {
+            Origin::Dialed { member, lane, .. } => {
+                if self.is_of_another_cluster(member, &end)
+                    && let End::Refused { refusal, .. } | End::Refuses(refusal) = &end
+                {
+                    self.verdict = Some(refusal.clone());
+                    return;
+                }
+                let was_open = matches!(link.stage, Stage::Open);
+                self.dial_ended((member, lane), was_open, &end, now, node);
+            }
+            Origin::Accepted(Some(caller)) => {
+                let Some(route) = self.routes.get_mut(&caller.member) else { return };
+                let incoming = &mut route.incoming[lane_at(caller.lane)];
+                if *incoming == Some(id) {
+                    *incoming = None;
+                    // Redial now, to detect quickly whether its process is gone.
+                    route.hurry(now.monotonic);
+                }
+                match end {
+                    End::Malformed(_) | End::Violation(_) => {
+                        log::warn!("member {}: {end}", route.member)
+                    }
+                    _ => log::debug!("member {}: {end}", route.member),
+                }
+            }
+            Origin::Accepted(None) => self.stranger_ended(&link.address, &end, now),
+        }
+    }
+
+    pub(super) fn dial_ended(
+        &mut self,
+        (member, lane): (NodeId, Lane),
+        was_open: bool,
+        end: &End,
+        now: &Now,
+        node: &mut Node,
+    ) {
+        let Some(route) = self.routes.get_mut(&member) else { return };
+        let dial = route.dial(lane);
+        let is_other_version = matches!(
+            end,
+            End::Refused { refusal, .. } if refusal.reason == Reason::Version
+        );
+        if is_other_version && dial.speak_older(now.monotonic) {
+            log::debug!("member {member}: runs an older release");
+            return;
+        }
+        let is_optional = self.security.as_ref().is_some_and(|security| !security.is_required);
+        if matches!(end, End::NoTls) && is_optional {
+            dial.speak_plainly(now.monotonic);
+            log::debug!("member {member}: speaks no TLS yet");
+            return;
+        }
+        if was_open {
+            dial.broke(now.monotonic);
+        } else {
+            dial.failed(now.monotonic);
+        }
+        let is_only_place = route.is_only_place(lane);
+        let address = &route.dials[lane_at(lane)].place;
+        let line = match end {
+            End::Broken(_) | End::Closed | End::Late if !was_open => "can not be reached".into(),
+            _ => end.to_string(),
+        };
+        if std::mem::take(&mut route.is_joined) {
+            node.member_parted(member);
+            log::warn!("member {member} ({address}): connection lost: {end}; trying again");
+            // Do not also log the failed redials that follow.
+            route.told = Some("can not be reached".into());
+        } else if !was_open && route.told.as_ref() != Some(&line) {
+            log::warn!("member {member} ({address}) can not be reached: {end}; trying on");
+            route.told = Some(line);
+        }
+        let nobody_listens = matches!(
+            end,
+            End::Broken(error) if error.kind() == std::io::ErrorKind::ConnectionRefused
+        );
+        if nobody_listens && is_only_place && !route.is_heard() {
+            node.member_lost(now, member);
+        }
+    }
+
+    fn stranger_ended(&mut self, address: &str, end: &End, now: &Now) {
+        match end {
+            // A port probe, or an abandoned attempt.
+            End::Broken(_) | End::Closed => log::debug!("peer port: {address}: {end}"),
+            // Expected during a migration to TLS: the peer redials in plaintext.
+            End::InTls => log::info!("peer port: {address}: {end}"),
+            _ => {
+                let line = end.to_string();
+                if self.said.is_new(&line, now.monotonic) {
+                    log::warn!("peer port: connection from {address} closed: {line}");
+                }
+            }
+        }
+    }
+}
+
+fn mark_dirty(link: &mut Link, dirty: &mut Vec<u64>) {
+    if !link.dirty {
+        link.dirty = true;
+        dirty.push(link.id);
+    }
+}
+
+/// Prints a message as one line: seconds since the start, sender, receiver, and the message in
+/// Raft's words.
+fn trace(now: &Now, from: NodeId, to: NodeId, message: &Message) {
+    let since_start: Duration = now.monotonic.since(Instant::default());
+    let (seconds, micros) = (since_start.as_secs(), since_start.subsec_micros());
+    let line = message.trace(from);
+    say_event(Tone::Trace, &format!("{seconds}.{micros:06} {from}->{to} {line}"));
+}

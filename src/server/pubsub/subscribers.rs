@@ -1,0 +1,202 @@
+//! Pub/sub subscribers, which receive published messages and keyspace notifications.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
+use kvorum_protocol::resp::{Push, SubscriptionKind, matches};
+use kvorum_protocol::{Class, Event, Notices, What};
+
+use crate::core::state::history::Told;
+use crate::server::pubsub::frames::{Fanout, OpenBuffers};
+use crate::server::reactor::PushSender;
+
+/// The subscribers by channel name or pattern.
+type Listeners = HashMap<Arc<[u8]>, Recipients>;
+
+/// The subscribers of one channel or pattern.
+#[derive(Default)]
+struct Recipients {
+    /// Their connections; never empty.
+    ids: Vec<u64>,
+    buffers: OpenBuffers,
+}
+
+impl Recipients {
+    fn send(&self, push: &Push<'_>, sender: &mut PushSender<'_>) {
+        let mut fanout = Fanout::new(&self.buffers);
+        self.ids.iter().for_each(|id| sender.push_shared(*id, push, &mut fanout));
+    }
+}
+
+/// One connection's subscriptions.
+type Names = HashSet<(SubscriptionKind, Arc<[u8]>)>;
+
+/// The connections that have subscribed to something.
+#[derive(Default)]
+pub struct Subscribers {
+    channels: Listeners,
+    patterns: Listeners,
+    shard_channels: Listeners,
+    /// The subscriptions by connection.
+    connections: HashMap<u64, Names>,
+    /// Approximate memory of all subscriptions.
+    bytes: usize,
+}
+
+impl Subscribers {
+    /// Whether there are no subscribers.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.connections.is_empty()
+    }
+
+    /// Returns the number of channels or patterns with subscribers.
+    pub fn count(&self, kind: SubscriptionKind) -> usize {
+        self.of(kind).len()
+    }
+
+    /// Returns the memory left for subscriptions, in bytes.
+    pub fn room_bytes(&self) -> usize {
+        SUBSCRIPTION_BYTES_MAX.saturating_sub(self.bytes)
+    }
+
+    fn of(&self, kind: SubscriptionKind) -> &Listeners {
+        match kind {
+            SubscriptionKind::Channel => &self.channels,
+            SubscriptionKind::Pattern => &self.patterns,
+            SubscriptionKind::ShardChannel => &self.shard_channels,
+        }
+    }
+
+    fn of_mut(&mut self, kind: SubscriptionKind) -> &mut Listeners {
+        match kind {
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
+            SubscriptionKind::ShardChannel => &mut self.shard_channels,
+        }
+    }
+
+    /// Adds a subscription that the connection does not have yet.
+    pub fn add(&mut self, id: u64, kind: SubscriptionKind, name: Box<[u8]>) {
+        let listeners = self.of_mut(kind);
+        let name = match listeners.get_key_value(&*name) {
+            Some((name, _)) => Arc::clone(name),
+            None => name.into(),
+        };
+        listeners.entry(Arc::clone(&name)).or_default().ids.push(id);
+        self.bytes += kind.weight(&name);
+        let is_new = self.connections.entry(id).or_default().insert((kind, name));
+        assert!(is_new, "a connection knows what it listens to");
+    }
+
+    /// Removes a subscription, if it exists.
+    pub fn remove(&mut self, id: u64, kind: SubscriptionKind, name: Box<[u8]>) {
+        let Some(names) = self.connections.get_mut(&id) else { return };
+        let key = (kind, name.into());
+        let has_listened = names.remove(&key);
+        if names.is_empty() {
+            self.connections.remove(&id);
+        }
+        if has_listened {
+            self.forget_name(id, kind, &key.1);
+        }
+    }
+
+    fn forget_name(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
+        self.bytes -= kind.weight(name);
+        let listeners = self.of_mut(kind);
+        let ids = &mut listeners.get_mut(name).expect("somebody listens").ids;
+        ids.swap_remove(ids.iter().position(|other| *other == id).expect("it listens"));
+        if ids.is_empty() {
+            listeners.remove(name);
+        }
+    }
+
+    /// Removes all subscriptions of a connection.
+    pub fn forget(&mut self, id: u64) {
+        for (kind, name) in self.connections.remove(&id).into_iter().flatten() {
+            self.forget_name(id, kind, &name);
+        }
+    }
+
+    /// Returns the number of local deliveries of a message on this channel.
+    pub fn receivers(&self, channel: &[u8], is_sharded: bool) -> u32 {
+        if self.is_empty() {
+            return 0;
+        }
+        let kind =
+            if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
+        let mut count = self.of(kind).get(channel).map_or(0, |all| all.ids.len());
+        if !is_sharded {
+            let patterns = self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel));
+            count += patterns.map(|(_, all)| all.ids.len()).sum::<usize>();
+        }
+        u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    /// Delivers a published message or a keyspace notification from the history.
+    #[inline]
+    pub fn hear(&self, told: &Told<'_>, notices: Notices, sender: &mut PushSender<'_>) {
+        match *told {
+            Told::Published { channel, message, is_sharded: false } => {
+                self.publish(channel, message, sender);
+            }
+            Told::Published { channel, message, is_sharded: true } => {
+                if let Some(recipients) = self.shard_channels.get(channel) {
+                    recipients.send(&Push::ShardMessage { channel, message }, sender);
+                }
+            }
+            Told::Skipped { .. } => {}
+            Told::Named { database, key, name } => {
+                self.notify(database, key, name, notices, sender)
+            }
+            Told::Event(Event { database, what, .. }) => match what {
+                What::Expired(key) if notices.have(Class::Expired) => {
+                    self.notify(database, key, b"expired", notices, sender);
+                }
+                What::Evicted(key) if notices.have(Class::Evicted) => {
+                    self.notify(database, key, b"evicted", notices, sender);
+                }
+                What::Expired(_) | What::Evicted(_) => {}
+                What::Set { .. } | What::Deleted(_) | What::Replaced => {}
+            },
+        }
+    }
+
+    fn publish(&self, channel: &[u8], message: &[u8], sender: &mut PushSender<'_>) {
+        if let Some(recipients) = self.channels.get(channel) {
+            recipients.send(&Push::Message { channel, message }, sender);
+        }
+        for (pattern, all) in self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel))
+        {
+            all.send(&Push::PatternMessage { pattern, channel, message }, sender);
+        }
+    }
+
+    /// Publishes a keyspace notification, as Redis does.
+    fn notify(
+        &self,
+        database: u8,
+        key: &[u8],
+        name: &[u8],
+        notices: Notices,
+        sender: &mut PushSender<'_>,
+    ) {
+        let channel =
+            |way: &str, of: &[u8]| [format!("__{way}@{database}__:").as_bytes(), of].concat();
+        if notices.are_by_key() {
+            self.publish(&channel("keyspace", key), name, sender);
+        }
+        if notices.are_by_event() {
+            self.publish(&channel("keyevent", name), key, sender);
+        }
+    }
+
+    /// Closes all subscribers after messages were lost, so that they notice the gap.
+    pub fn lose(&self, sender: &mut PushSender<'_>) {
+        self.connections.keys().for_each(|id| {
+            sender.dismiss(*id, "messages were published that this node has skipped");
+        });
+    }
+}

@@ -1,0 +1,169 @@
+//! Client-side caching (`CLIENT TRACKING`): sends invalidations to clients that cache values.
+//!
+//! A key is invalidated once, and again only after the client has reread it. An invalidation
+//! follows the replies to all earlier requests, because a queued reply may hold the value from
+//! before the change.
+
+use std::collections::{HashMap, VecDeque};
+
+use kvorum_protocol::resp::{Push, Tracking, TrackingMode};
+use kvorum_protocol::{Event, LogIndex, Term, What};
+
+use super::copies::{Copies, Reader};
+use crate::core::Node;
+use crate::server::reactor::PushSender;
+use crate::watch::{Index, Target};
+
+/// A tracking client.
+struct Tracker {
+    tracking: Tracking,
+    /// The `REDIRECT` target's connection.
+    redirect: Option<u64>,
+}
+
+/// A write by a `NOLOOP` connection.
+struct OwnWrite {
+    version: LogIndex,
+    /// The term of its admission. In a later term, another entry may have its index.
+    term: Term,
+    connection: u64,
+}
+
+/// Tracking ignores the database number.
+const ANY_DATABASE: u8 = 0;
+
+fn keys_with(prefix: &[u8]) -> Target {
+    Target { database: ANY_DATABASE, is_whole_key: false, prefix: prefix.into() }
+}
+
+/// All tracking clients.
+#[derive(Default)]
+pub struct Trackers {
+    trackers: HashMap<u64, Tracker>,
+    copies: Copies,
+    /// The connections in `BCAST` mode, by prefix.
+    prefixes: Index<u64>,
+    /// In the order of their versions.
+    own_writes: VecDeque<OwnWrite>,
+    /// The entry that has last replaced all keys of a database.
+    replaced: LogIndex,
+}
+
+impl Trackers {
+    /// Whether there are no tracking clients.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.trackers.is_empty()
+    }
+
+    /// Returns the number of tracking clients.
+    pub fn len(&self) -> usize {
+        self.trackers.len()
+    }
+
+    /// Returns the number of tracked keys.
+    pub fn keys(&self) -> usize {
+        self.copies.len()
+    }
+
+    /// Enables tracking for a connection. Invalidations go to `redirect`, if given.
+    pub fn add(&mut self, id: u64, tracking: Tracking, redirect: Option<u64>) {
+        // Keep its tracked keys: it may still cache them.
+        self.remove(id);
+        if tracking.mode == TrackingMode::Broadcast {
+            for prefix in &tracking.prefixes {
+                self.prefixes.insert(&keys_with(prefix), id);
+            }
+        }
+        self.trackers.insert(id, Tracker { tracking, redirect });
+    }
+
+    fn remove(&mut self, id: u64) {
+        let Some(Tracker { tracking, .. }) = self.trackers.remove(&id) else { return };
+        if tracking.mode == TrackingMode::Broadcast {
+            for prefix in &tracking.prefixes {
+                self.prefixes.remove_anywhere(&keys_with(prefix), id);
+            }
+        }
+    }
+
+    /// Disables tracking for a connection.
+    pub fn forget(&mut self, id: u64) {
+        self.remove(id);
+        if self.trackers.is_empty() {
+            self.copies = Copies::default();
+            self.own_writes = VecDeque::new();
+        }
+    }
+
+    /// Tracks a key that a connection reads after its write `behind`. `None` means that the read is
+    /// part of its next write.
+    pub fn remember(&mut self, id: u64, key: &[u8], behind: Option<LogIndex>) {
+        self.copies.add(key, Reader { id, behind: behind.unwrap_or(LogIndex(u64::MAX)) });
+    }
+
+    /// Records a write by a `NOLOOP` connection.
+    pub fn note_own(&mut self, connection: u64, version: LogIndex, term: Term) {
+        // Entries from an earlier term may have been replaced.
+        while self.own_writes.pop_back_if(|last| last.version >= version).is_some() {}
+        self.own_writes.push_back(OwnWrite { version, term, connection });
+    }
+
+    /// Sends the invalidations for an event.
+    pub fn hear(&mut self, event: &Event<'_>, node: &Node, sender: &mut PushSender<'_>) {
+        if self.is_empty() {
+            return;
+        }
+        let key = match event.what {
+            What::Set { key, .. } | What::Deleted(key) => key,
+            What::Expired(key) | What::Evicted(key) => key,
+            // An entry that flushes several databases invalidates only once.
+            What::Replaced if self.replaced == event.version => return,
+            What::Replaced => {
+                self.replaced = event.version;
+                return self.lose(sender);
+            }
+        };
+        while self.own_writes.pop_front_if(|first| first.version < event.version).is_some() {}
+        let own = self.own_writes.front();
+        let own = own.filter(|own| own.version == event.version);
+        let own = own.filter(|own| own.term == node.status().term);
+        let writer = own.map(|own| own.connection);
+        for reader in self.copies.remove(key) {
+            if writer == Some(reader.id) && reader.behind >= event.version {
+                // It already caches the new value.
+                self.copies.add(key, reader);
+            } else {
+                self.tell(reader.id, Some(key), writer, sender);
+            }
+        }
+        self.prefixes.each(ANY_DATABASE, key, |id| self.tell(id, Some(key), writer, sender));
+    }
+
+    /// Invalidates all keys.
+    pub fn lose(&mut self, sender: &mut PushSender<'_>) {
+        self.copies = Copies::default();
+        self.trackers.keys().for_each(|id| self.tell(*id, None, None, sender));
+    }
+
+    /// Evicts tracked keys beyond the table's limits, and invalidates them at their readers.
+    pub fn make_room(&mut self, sender: &mut PushSender<'_>) {
+        while let Some((key, readers)) = self.copies.take_surplus() {
+            readers.iter().for_each(|reader| self.tell(reader.id, Some(&key), None, sender));
+        }
+    }
+
+    fn tell(&self, id: u64, key: Option<&[u8]>, writer: Option<u64>, sender: &mut PushSender<'_>) {
+        let Some(Tracker { tracking, redirect }) = self.trackers.get(&id) else { return };
+        if tracking.skips_own && writer == Some(id) {
+            return;
+        }
+        match (tracking.redirect, *redirect) {
+            (Some(_), Some(other)) if sender.reaches(other) => {
+                sender.push(other, &Push::Invalid { key, is_redirected: true });
+            }
+            (Some(number), _) => sender.push(id, &Push::NobodyThere(number)),
+            (None, _) => sender.push(id, &Push::Invalid { key, is_redirected: false }),
+        }
+    }
+}

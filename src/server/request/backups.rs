@@ -1,0 +1,98 @@
+//! Passes requests for snapshots and exports on to the reactor, which replies later.
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use kvorum_protocol::resp::ExportCommand;
+use kvorum_protocol::{ErrorCode, Read, Request, Response, SnapshotRead};
+
+use super::requests::ClientState;
+use super::turn::Turn;
+use crate::server::stats::latencies::Group;
+use crate::server::workers::snapshots::{Format, SnapshotRequest};
+use crate::snapshot::Downgrade;
+
+/// The command line of the release with cluster version 3 sends no version of its own. But before
+/// a backup or export, and only then, it reads the length of this key from a majority.
+pub const OLD_BACKUP_KEY: &[u8] = b"kvorum";
+
+/// The form in which a connection receives snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotForm {
+    /// The file as it is on disk.
+    Stored,
+    /// The same, unless the client cannot parse it: the client has read [`OLD_BACKUP_KEY`].
+    Old,
+    /// A [`Downgrade`] of the file.
+    Downgraded,
+}
+
+/// Whether a request is served from a snapshot.
+#[inline]
+pub(in crate::server) fn needs_snapshot(request: &Request<'_>) -> bool {
+    match request {
+        Request::Read(Read::Call(call)) => ExportCommand::is_named_by(*call),
+        other => matches!(other, Request::Snapshot),
+    }
+}
+
+impl ClientState {
+    /// `SNAPSHOT` and `BACKUP`.
+    pub(in crate::server) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
+        let to = self.reply_to(turn, tag, Group::Other);
+        if self.snapshot_form == SnapshotForm::Stored
+            || turn.node.state().metadata.version <= Downgrade::CLUSTER_VERSION
+        {
+            return turn.snapshot_requests.push(SnapshotRequest::Take(to));
+        }
+        log::warn!(
+            "{}: an older kvorum makes a backup or export, which will lack leases, leased keys and \
+             replicated settings; upgrade it",
+            self.peer
+        );
+        self.snapshot_form = SnapshotForm::Downgraded;
+        turn.snapshot_requests.push(SnapshotRequest::BeginStream(to, Format::Downgrade));
+    }
+
+    /// `SNAPSHOT_READ`.
+    pub(in crate::server) fn read_snapshot(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        read: SnapshotRead,
+    ) {
+        let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
+        self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
+        let to = self.reply_to(turn, tag, Group::Other);
+        turn.snapshot_requests.push(match self.snapshot_form {
+            SnapshotForm::Downgraded => SnapshotRequest::ReadStream(to, Some(read)),
+            SnapshotForm::Stored | SnapshotForm::Old => SnapshotRequest::Read(to, read),
+        });
+    }
+
+    /// `EXPORT`.
+    ///
+    /// # Errors
+    /// The response to a syntax error.
+    #[cold]
+    pub(in crate::server) fn export(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        call: Call<'_>,
+    ) -> Result<(), Response<'static>> {
+        let message = "expected EXPORT BEGIN [LEASED] [NOEXPIRY] or EXPORT NEXT";
+        let refusal = Response::Error { code: ErrorCode::BadRequest, message };
+        let command = ExportCommand::parse(call).ok_or(refusal)?;
+        let to = self.reply_to(turn, tag, Group::Other);
+        turn.snapshot_requests.push(match command {
+            ExportCommand::Begin(options) => {
+                SnapshotRequest::BeginStream(to, Format::Export(options))
+            }
+            ExportCommand::Next => {
+                self.waiting_bytes += SNAPSHOT_CHUNK_BYTES_MAX;
+                SnapshotRequest::ReadStream(to, None)
+            }
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! Runtime control by RESP commands: killing and pausing clients, settings, and statistics.
+
+use std::time::Duration;
+
+use kvorum_protocol::resp::{LogLevel, ServerEffect, Setting, SlowLog};
+use log::LevelFilter;
+
+use super::requests::ClientState;
+use super::turn::{Pause, Turn};
+use crate::core::Instant;
+use crate::server::connection::Connection;
+use crate::server::logging;
+
+/// An active `CLIENT PAUSE`.
+#[derive(Clone, Copy, Debug)]
+struct Break {
+    until: Instant,
+    writes_only: bool,
+}
+
+/// Counters as they were at `CONFIG RESETSTAT`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Baseline {
+    /// Connections accepted.
+    pub connections: u64,
+    /// Connections refused.
+    pub rejected: u64,
+    /// Requests served.
+    pub requests: u64,
+    /// Reads that found their key, and those that did not.
+    pub reads: [u64; 2],
+    /// Bytes received from clients, and sent to them.
+    pub traffic_bytes: [u64; 2],
+}
+
+/// The part of the server that connections control.
+#[derive(Debug)]
+pub struct Control {
+    /// Commands that took long.
+    pub slow_log: SlowLog,
+    /// The counters that `INFO stats` subtracts.
+    pub baseline: Baseline,
+    /// Connections to be closed in this turn.
+    pub killed: Vec<u64>,
+    /// The highest connection limit that can be set.
+    pub connections_room: usize,
+    pause: Option<Break>,
+}
+
+impl Control {
+    /// Creates the initial state.
+    pub fn new(connections_room: usize) -> Control {
+        Control {
+            slow_log: SlowLog::default(),
+            baseline: Baseline::default(),
+            killed: Vec::new(),
+            connections_room,
+            pause: None,
+        }
+    }
+
+    /// Whether a command has to wait for the end of a pause.
+    #[inline]
+    pub fn delays(&self, now: Instant, writes: bool) -> bool {
+        self.pause.is_some_and(|pause| now < pause.until && (writes || !pause.writes_only))
+    }
+}
+
+/// Applies a command's effect on the server.
+///
+/// # Errors
+/// [`Pause::Close`] if the command kills its own connection.
+pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: ServerEffect) -> Result<(), Pause> {
+    match order {
+        ServerEffect::Kill(numbers) => {
+            let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
+            let killed = others.filter(|other| numbers.contains(&other.client().number));
+            turn.server.control.killed.extend(killed.map(|other| other.id()));
+            if numbers.contains(&client.number) {
+                return Err(Pause::Close);
+            }
+        }
+        ServerEffect::Pause { for_ms, writes_only } => {
+            let until = turn.now.monotonic.after(Duration::from_millis(for_ms));
+            turn.server.control.pause = Some(Break { until, writes_only });
+        }
+        ServerEffect::Unpause => turn.server.control.pause = None,
+        ServerEffect::Configure(settings) => {
+            settings.into_iter().for_each(|setting| configure(turn, setting));
+        }
+        ServerEffect::ResetStatistics => {
+            let (server, status) = (&mut *turn.server, turn.node.status());
+            server.control.baseline = Baseline {
+                connections: server.connections_total,
+                rejected: server.connections_rejected,
+                requests: server.requests_total,
+                reads: [status.reads_found, status.reads_missed],
+                traffic_bytes: [server.input_bytes_total, server.output_bytes_total],
+            };
+            server.observers.reset(turn.now.monotonic);
+        }
+        ServerEffect::ForgetDenials => turn.server.users.denials.clear(),
+        ServerEffect::ForgetSlow => turn.server.control.slow_log.clear(),
+        ServerEffect::Subscribe(kind, names) => {
+            turn.pubsub.open_first(turn.node);
+            let subscribers = &mut turn.pubsub.subscribers;
+            names.into_iter().for_each(|name| subscribers.add(client.id, kind, name));
+        }
+        ServerEffect::Unsubscribe(kind, names) => {
+            let subscribers = &mut turn.pubsub.subscribers;
+            names.into_iter().for_each(|name| subscribers.remove(client.id, kind, name));
+        }
+        ServerEffect::Track(Some(tracking)) => {
+            turn.pubsub.open_first(turn.node);
+            let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
+            let clients = others.map(Connection::client).chain([client]);
+            let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
+            let redirect = redirect.map(|other| other.id).next();
+            turn.pubsub.trackers.add(client.id, tracking, redirect);
+        }
+        ServerEffect::Track(None) => turn.pubsub.trackers.forget(client.id),
+        ServerEffect::Monitor => {
+            turn.server.observers.monitors.add(client.id);
+            turn.server.observers.settle();
+        }
+        ServerEffect::TellNothing => {
+            turn.server.observers.forget(client.id);
+            turn.pubsub.subscribers.forget(client.id);
+            turn.pubsub.trackers.forget(client.id);
+        }
+    }
+    Ok(())
+}
+
+fn configure(turn: &mut Turn<'_>, setting: Setting) {
+    let server = &mut *turn.server;
+    match setting {
+        Setting::ClientOutputMax(bytes) => server.config.client_output_bytes_max = bytes,
+        Setting::MemoryMax(bytes) => {
+            server.config.memory_bytes_max = bytes;
+            turn.node.set_memory_max(bytes);
+        }
+        Setting::Notices(notices) => turn.node.set_notices(notices),
+        Setting::ScriptStepsMax(_) => unreachable!("it is only set through the log"),
+        Setting::ConnectionsMax(count) => server.connections_max = count,
+        Setting::SlowerThan(threshold_us) => server.control.slow_log.threshold_us = threshold_us,
+        Setting::LogLevel(level) => logging::set_level(match level {
+            LogLevel::Debug => LevelFilter::Trace,
+            LogLevel::Verbose => LevelFilter::Debug,
+            LogLevel::Notice => LevelFilter::Info,
+            LogLevel::Warning => LevelFilter::Warn,
+        }),
+        Setting::SlowLogLength(length) => {
+            server.control.slow_log.length_max = length;
+            server.control.slow_log.shorten();
+        }
+    }
+    log::info!("CONFIG SET {setting}: in force until this node starts again");
+}

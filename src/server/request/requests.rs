@@ -1,0 +1,568 @@
+//! Request execution, shared by all protocols: the only place where they call the core. A protocol
+//! decodes a request, passes it to [`ClientState::execute`], encodes the response, and orders its
+//! own replies.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::resp::ExportCommand;
+use kvorum_protocol::resp::acl::{DEFAULT, in_name_of, uses_leases};
+use kvorum_protocol::{
+    Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch, resp,
+};
+
+use super::backups::{OLD_BACKUP_KEY, SnapshotForm, needs_snapshot};
+use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
+use crate::core::state::store::{Item, KeyHash};
+use crate::core::{
+    Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
+    WriteOutcome,
+};
+use crate::server::auth::{Access, Login, Lookup, Unhashed, refused};
+use crate::server::connection::detect_protocol::TOO_MANY_OF_USER;
+use crate::server::connection::quotas::Share;
+use crate::server::pubsub::{Target, TooMany};
+use crate::server::stats::latencies::{Group, reason_of};
+use crate::server::stats::status;
+
+/// The error for a failed login. It omits the cause, to hide which users exist.
+const NO_LOGIN: &str = "there is no such user with this password, or it is switched off";
+
+/// The immediate outcome of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The reply is encoded.
+    Answered,
+    /// Its answer comes later, under its tag.
+    Waiting,
+    /// Not executed: the core is at capacity. Retry later.
+    Later,
+    /// Not executed: a password is being hashed. Retry when the connection is woken.
+    Password,
+}
+
+/// Per-request options.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestOptions {
+    /// W or R.
+    pub level: Option<Quorum>,
+    /// How long it may wait.
+    pub timeout: Option<Duration>,
+    /// A read waits until this index is applied.
+    pub min_version: LogIndex,
+    /// The hash of the key of a read, if that is known already.
+    pub hash: Option<KeyHash>,
+    /// The request is already authorized.
+    pub is_judged: bool,
+    /// The command concerns the node itself, and bypasses the core.
+    pub asks_node: bool,
+}
+
+/// Per-connection client state, shared by all protocols.
+#[derive(Debug)]
+pub struct ClientState {
+    /// The connection id: a generation and a slot. It repeats only after 2^32 connections.
+    pub id: u64,
+    /// Its number, counted from 1.
+    pub number: u64,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// When it connected.
+    pub since: Instant,
+    /// When its input was last served.
+    pub served_at: Instant,
+    /// The index of its last write, which its reads wait for.
+    pub last_write: LogIndex,
+    /// The largest value among its unapplied writes, as of the last check.
+    value_bytes_under_way: usize,
+    /// Estimated reply bytes of its waiting reads. Reset when nothing waits.
+    pub waiting_bytes: usize,
+    /// Error code of the last rejected request, read by the request observers.
+    pub refusal: Option<ErrorCode>,
+    /// The deadline for the core to admit the next request.
+    later_until: Option<Instant>,
+    /// W, where the connection has set it.
+    pub write_quorum: Option<Quorum>,
+    /// R, where the connection has set it.
+    pub read_quorum: Option<Quorum>,
+    /// Its identity and permissions.
+    pub access: Access,
+    /// Its share of its address's quota. `None` without per-address limits.
+    pub address_share: Option<Share>,
+    /// Its pending password check, if any.
+    pub lookup: Option<Box<Lookup>>,
+    /// The form in which it receives snapshots.
+    pub(in crate::server) snapshot_form: SnapshotForm,
+}
+
+impl ClientState {
+    /// Creates the state of a new connection.
+    pub fn new(
+        id: u64,
+        number: u64,
+        peer: SocketAddr,
+        now: Instant,
+        access: Access,
+    ) -> ClientState {
+        crate::crash::set_user(id, access.user());
+        ClientState {
+            id,
+            number,
+            peer,
+            since: now,
+            served_at: now,
+            last_write: LogIndex(0),
+            value_bytes_under_way: 0,
+            waiting_bytes: 0,
+            refusal: None,
+            later_until: None,
+            write_quorum: None,
+            read_quorum: None,
+            access,
+            address_share: None,
+            lookup: None,
+            snapshot_form: SnapshotForm::Stored,
+        }
+    }
+
+    /// Returns the pause that the next request must wait for, if any. `out` ends with this turn's
+    /// replies, `owed` requests are unanswered, and `ready_bytes` of replies wait for an earlier
+    /// one.
+    #[inline]
+    pub fn must_pause(
+        &self,
+        turn: &Turn<'_>,
+        out: &[u8],
+        owed: usize,
+        ready_bytes: usize,
+    ) -> Option<Pause> {
+        if out.len() > turn.outbox_end {
+            return Some(Pause::Output);
+        }
+        if turn.node.state().script_steps() >= turn.script_steps_end {
+            return Some(Pause::Share);
+        }
+        let is_much =
+            owed >= WAITING_MAX || ready_bytes > OUTBOX_BYTES_SOFT || self.waits_for_much();
+        is_much.then_some(Pause::Answers)
+    }
+
+    /// Executes a request. Either calls `print` with the response and a GET's item, or lets the
+    /// request wait under `tag`.
+    #[inline]
+    pub fn execute(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        request: &Request<'_>,
+        terms: &RequestOptions,
+        print: impl FnOnce(&Response<'_>, Option<&Item>),
+    ) -> Outcome {
+        if self.access.is_judged || uses_leases(request) && self.user() != DEFAULT {
+            return self.authorize_and_execute(turn, tag, request, terms, print);
+        }
+        self.execute_authorized(turn, tag, request, terms, print)
+    }
+
+    /// Executes a request that depends on its user: for its permissions, or as a lease's owner.
+    #[cold]
+    fn authorize_and_execute(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        request: &Request<'_>,
+        terms: &RequestOptions,
+        print: impl FnOnce(&Response<'_>, Option<&Item>),
+    ) -> Outcome {
+        if !terms.is_judged
+            && let Some(refusal) = self.refuses(turn, request)
+        {
+            let mut words = String::new();
+            let response = refused(&refusal, &mut words);
+            let reason = self.note_refusal(&response);
+            print(&response, None);
+            turn.server.latencies.refuse(reason);
+            return Outcome::Answered;
+        }
+        let with_leases = match request {
+            Request::Write(_) if uses_leases(request) => match turn.node.version_for_writes() {
+                Some(version) => version >= HARDENED,
+                None => return Outcome::Later,
+            },
+            _ => true,
+        };
+        let mut scratch = Vec::new();
+        let named = in_name_of(self.user(), request, with_leases, &mut scratch);
+        let request = named.as_ref().unwrap_or(request);
+        // Use `dyn` here, so that the copy for unrestricted users keeps one caller and is inlined.
+        let mut print = Some(print);
+        let print: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
+            &mut |response, item| print.take().expect("one answer")(response, item);
+        self.execute_authorized(turn, tag, request, terms, print)
+    }
+
+    #[inline]
+    fn execute_authorized(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        request: &Request<'_>,
+        terms: &RequestOptions,
+        print: impl FnOnce(&Response<'_>, Option<&Item>),
+    ) -> Outcome {
+        let response = match request {
+            Request::Read(Read::Call(call)) if terms.asks_node => status::answer(self, turn, *call),
+            // A snapshot must include the connection's earlier writes.
+            _ if needs_snapshot(request) && turn.node.applied() < self.last_write => {
+                match self.later(turn, terms.timeout) {
+                    Ok(()) => return Outcome::Later,
+                    Err(refusal) => refusal.response(turn.node.members()),
+                }
+            }
+            Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
+                self.later_until = None;
+                match self.export(turn, tag, *call) {
+                    Ok(()) => return waits(turn),
+                    Err(response) => response,
+                }
+            }
+            Request::Read(read) => match self.read(turn, tag, read, terms) {
+                Ok(ReadOutcome::Ready(response, item)) => {
+                    // Most requests end here: the answer goes straight to the protocol.
+                    print(&response, item);
+                    turn.server.latencies.answer(Group::of_read(read));
+                    return Outcome::Answered;
+                }
+                Ok(ReadOutcome::Waiting { .. }) => return waits(turn),
+                Ok(ReadOutcome::Later) => return Outcome::Later,
+                Err(refusal) => refusal.response(turn.node.members()),
+            },
+            Request::Write(command) => {
+                let outcome = if ClientState::may_have_passwords(command) {
+                    self.change_users(turn, tag, command, terms)
+                } else {
+                    self.write(turn, tag, command, terms)
+                };
+                match outcome {
+                    Ok(outcome) => return outcome,
+                    Err(response) => response,
+                }
+            }
+            Request::ChangeMembers { change, base } => {
+                let change = Change::parse(change).expect("the protocol has read it so");
+                match self.change_members(turn, tag, &change, *base, terms.timeout) {
+                    Ok(()) => return waits(turn),
+                    Err(refusal) => no_change(turn, &refusal),
+                }
+            }
+            Request::Snapshot => {
+                self.later_until = None;
+                self.take_snapshot(turn, tag);
+                return waits(turn);
+            }
+            Request::SnapshotRead(read) => {
+                self.read_snapshot(turn, tag, *read);
+                return waits(turn);
+            }
+            Request::Watch(watch) => self.watch(turn, tag, watch),
+            Request::Unwatch(tag) => {
+                turn.pubsub.watchers.end(self.id, *tag);
+                Response::Ok
+            }
+            Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
+                Some(Login::Done) => Response::Ok,
+                Some(Login::Denied) => {
+                    Response::Error { code: ErrorCode::Denied, message: NO_LOGIN }
+                }
+                Some(Login::TooMany) => {
+                    Response::Error { code: ErrorCode::Busy, message: TOO_MANY_OF_USER }
+                }
+                None => return Outcome::Password,
+            },
+            Request::Quorum { write, read } => self.set_quorum(turn, *write, *read),
+            Request::Transfer { to } => transfer(turn, *to),
+            Request::WhoIsLeader => status::leader(turn),
+            Request::Status => status::status(turn),
+            Request::Members => status::members(turn),
+            Request::Ping => Response::Ok,
+        };
+        let reason = self.note_refusal(&response);
+        print(&response, None);
+        turn.server.latencies.refuse(reason);
+        Outcome::Answered
+    }
+
+    /// Records an error code for the observers. Returns the refusal reason, if any.
+    #[inline]
+    fn note_refusal(&mut self, response: &Response<'_>) -> Option<usize> {
+        if let Response::Error { code, .. } = response {
+            self.refusal = Some(*code);
+        }
+        reason_of(response)
+    }
+
+    /// Like [`write`](ClientState::write), but first replaces passwords with their hashes.
+    #[cold]
+    fn change_users<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        tag: u32,
+        command: &Command<'_>,
+        terms: &RequestOptions,
+    ) -> Result<Outcome, Response<'t>> {
+        let mut scratch = Vec::new();
+        let mut command = *command;
+        if let Op::Call(call) = command.op {
+            match self.hash_passwords(turn, call, &mut scratch) {
+                Ok(None) => {}
+                Ok(Some(call)) => command.op = Op::Call(call),
+                Err(Unhashed::Pending) => return Ok(Outcome::Password),
+                Err(Unhashed::Unusable(message)) => {
+                    return Err(Response::Error { code: ErrorCode::BadRequest, message });
+                }
+            }
+        }
+        let outcome = self.write(turn, tag, &command, terms);
+        if !matches!(outcome, Ok(Outcome::Later)) {
+            self.lookup = None;
+        }
+        outcome
+    }
+
+    /// Executes `WAIT` for this connection's last write. Replies like
+    /// [`execute`](ClientState::execute).
+    pub fn wait(
+        &self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        wait: &resp::Wait,
+        print: impl FnOnce(&Response<'_>),
+    ) -> Outcome {
+        let wait = Wait {
+            // Without a write, wait for the first entry, which every replica has.
+            index: self.last_write.max(LogIndex(1)),
+            here: wait.here,
+            others: wait.others,
+            timeout: wait.timeout_ms.map(Duration::from_millis),
+        };
+        match turn.node.wait(turn.now, self.reply_to(turn, tag, Group::Other), wait) {
+            Ok(None) => return waits(turn),
+            Ok(Some(copies)) => print(&Response::Copies(copies)),
+            Err(refusal) => print(&refusal.response(turn.node.members())),
+        }
+        Outcome::Answered
+    }
+
+    /// Returns the reply address for a new request.
+    #[inline]
+    pub(in crate::server) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
+        ReplyTo { connection: self.id, tag, stamp: turn.server.latencies.stamp(group) }
+    }
+
+    /// Admits a write, whose reply comes under `tag`, unless it must be retried later.
+    ///
+    /// # Errors
+    /// The response to a refused write, which is not applied.
+    #[inline]
+    fn write<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        tag: u32,
+        command: &Command<'_>,
+        terms: &RequestOptions,
+    ) -> Result<Outcome, Response<'t>> {
+        let options = Options { quorum: terms.level.or(self.write_quorum), timeout: terms.timeout };
+        let to = self.reply_to(turn, tag, Group::of(command));
+        let refusal = match turn.node.write(turn.now, to, command, &options) {
+            WriteOutcome::Waiting(index) => {
+                self.later_until = None;
+                self.last_write = index;
+                self.value_bytes_under_way =
+                    self.value_bytes_under_way.max(command.op.value_bytes());
+                return Ok(waits(turn));
+            }
+            WriteOutcome::Forwarded => return Ok(waits(turn)),
+            WriteOutcome::Later => match self.later(turn, terms.timeout) {
+                Ok(()) => return Ok(Outcome::Later),
+                Err(refusal) => refusal,
+            },
+            WriteOutcome::Refused(refusal) => {
+                turn.server.note_refusal(refusal);
+                refusal
+            }
+        };
+        Err(match refusal {
+            Refusal::OldMembers => old_members(turn, command.op.cluster_version()),
+            refusal => refusal.response(turn.node.members()),
+        })
+    }
+
+    /// Lets a request that the core cannot admit yet wait, at most for the quorum timeout.
+    ///
+    /// # Errors
+    /// [`Refusal::Busy`] after the timeout.
+    fn later(&mut self, turn: &Turn<'_>, timeout: Option<Duration>) -> Result<(), Refusal> {
+        let now = turn.now.monotonic;
+        let timeout = timeout.unwrap_or(turn.node.config().quorum_timeout);
+        if now < *self.later_until.get_or_insert(now.after(timeout)) {
+            return Ok(());
+        }
+        self.later_until = None;
+        Err(Refusal::Busy)
+    }
+
+    /// Answers a read, or lets it wait under `tag`.
+    ///
+    /// # Errors
+    /// A refusal.
+    #[inline(always)]
+    fn read<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        tag: u32,
+        read: &Read<'_>,
+        terms: &RequestOptions,
+    ) -> Result<ReadOutcome<'t>, Refusal> {
+        if matches!(read, Read::Length(OLD_BACKUP_KEY)) && terms.level == Some(Quorum::Majority) {
+            self.snapshot_form = SnapshotForm::Old;
+        }
+        let asker = Asker {
+            to: self.reply_to(turn, tag, Group::of_read(read)),
+            after: self.last_write.max(terms.min_version),
+            hash: terms.hash,
+            options: Options { quorum: terms.level.or(self.read_quorum), timeout: terms.timeout },
+        };
+        if turn.node.applied() >= self.last_write {
+            self.value_bytes_under_way = 0;
+        }
+        if turn.node.is_full_of_reads(asker.after) {
+            return self.later(turn, terms.timeout).map(|()| ReadOutcome::Later);
+        }
+        self.later_until = None;
+        let outcome = turn.node.read(turn.now, &asker, read, turn.scratch)?;
+        if let ReadOutcome::Waiting { value_bytes } = outcome {
+            let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
+            self.waiting_bytes += value_bytes + values * self.value_bytes_under_way;
+        }
+        Ok(outcome)
+    }
+
+    /// Begins a membership change, whose reply comes under `tag`.
+    ///
+    /// # Errors
+    /// The change is refused, and has no effect.
+    fn change_members(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        change: &Change,
+        base: Option<LogIndex>,
+        timeout: Option<Duration>,
+    ) -> Result<(), ChangeRefusal> {
+        let to = self.reply_to(turn, tag, Group::Other);
+        let index = turn.node.change_members(turn.now, to, change, base, timeout)?;
+        log::info!("the members change at index {index}: {change}");
+        self.last_write = index;
+        Ok(())
+    }
+
+    /// Begins a watch, whose further answers come under `tag`.
+    fn watch(&self, turn: &mut Turn<'_>, tag: u32, watch: &Watch<'_>) -> Response<'static> {
+        let live = turn.pubsub.open(turn.node);
+        let from = watch.from.unwrap_or(turn.node.applied());
+        let Watch { database, prefix, is_whole_key, .. } = *watch;
+        let target = Target { database, is_whole_key, prefix: prefix.into() };
+        let is_chosen = watch.from.is_some();
+        match turn.pubsub.watchers.begin(self.id, tag, target, from, is_chosen, live) {
+            Ok(()) => Response::Watching { from },
+            Err(TooMany::OfConnection) => Response::Error {
+                code: ErrorCode::BadRequest,
+                message: "this connection has 4096 watches, and may not have more: open another",
+            },
+            Err(TooMany::OfNode) => Response::Error {
+                code: ErrorCode::Busy,
+                message: "the watches of all clients take 64 MiB on this node, and may not take \
+                          more: end some, or watch at another member",
+            },
+        }
+    }
+
+    /// Whether the connection's R is 1. `default` is the node's read quorum.
+    pub fn reads_locally(&self, default: Quorum) -> bool {
+        self.read_quorum.unwrap_or(default) == Quorum::Count(1)
+    }
+
+    /// Whether the waiting reads' estimated replies exceed the output limit.
+    #[inline]
+    pub fn waits_for_much(&self) -> bool {
+        self.waiting_bytes > OUTBOX_BYTES_SOFT
+    }
+
+    /// Sets W and R of this connection.
+    fn set_quorum<'t>(
+        &mut self,
+        turn: &'t Turn<'_>,
+        write: Option<Quorum>,
+        read: Option<Quorum>,
+    ) -> Response<'t> {
+        if let Err(refusal) = turn.node.check_quorum(write).and(turn.node.check_quorum(read)) {
+            return refusal.response(turn.node.members());
+        }
+        self.write_quorum = write.or(self.write_quorum);
+        self.read_quorum = read.or(self.read_quorum);
+        Response::Ok
+    }
+}
+
+/// Counts a request whose reply comes later.
+#[inline]
+fn waits(turn: &mut Turn<'_>) -> Outcome {
+    turn.server.latencies.wait();
+    Outcome::Waiting
+}
+
+/// Hands leadership over.
+fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
+    let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
+    // The same request may succeed soon.
+    let put_off = |message| Response::Error { code: ErrorCode::Busy, message };
+    match turn.node.transfer(turn.now, to) {
+        Ok(()) => Response::Ok,
+        Err(TransferError::NotLeader(leader)) => {
+            let refusal = leader.map_or(Refusal::NoLeader, |leader| Refusal::NotLeader { leader });
+            refusal.response(turn.node.members())
+        }
+        Err(TransferError::Alone) => refuse("there is no other voter"),
+        Err(TransferError::NotVoter(_)) => refuse("no voter has this id"),
+        Err(TransferError::Silent(_)) => put_off("this voter does not answer"),
+        Err(TransferError::AllSilent) => put_off("no other voter answers"),
+    }
+}
+
+/// Returns the error for a command that needs a newer cluster version, naming the members that lack
+/// it.
+#[cold]
+fn old_members<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
+    let old = turn.node.oldest_members(version).map(|(id, known)| match known {
+        Some(_) => format!("node {id} runs an older release"),
+        None => format!("node {id} was not seen"),
+    });
+    let words = format!(
+        "this command needs a release on all members that has it, not applied: {}; upgrade them, \
+         or remove those that are gone",
+        old.collect::<Vec<_>>().join(", ")
+    );
+    Response::Error { code: ErrorCode::BadRequest, message: status::lend(turn, &words) }
+}
+
+/// Returns the response to a refused membership change, built in the turn's scratch buffer.
+fn no_change<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
+    match refusal {
+        ChangeRefusal::Refused(refusal) => refusal.response(turn.node.members()),
+        other => {
+            let (code, words) = (other.code(), other.to_string());
+            Response::Error { code, message: status::lend(turn, &words) }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The context in which a protocol serves a connection, and the reasons for which it stops.
+
+use super::context::ServerContext;
+use crate::core::{Node, Now};
+use crate::server::peer::Peers;
+use crate::server::pubsub::PubSub;
+use crate::server::reactor::Connections;
+use crate::server::workers::snapshots::SnapshotRequest;
+
+/// A connection whose unsent replies hold more than this is not served until it reads.
+pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;
+
+/// A connection waits with further requests when this many have no answer yet.
+pub const WAITING_MAX: usize = 16_384;
+
+/// Why serving a connection stopped before its input was used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pause {
+    /// The remaining input is an incomplete request.
+    NeedMore {
+        /// Bytes, counted from the request's start.
+        at_least: usize,
+    },
+    /// Its client does not read its replies.
+    Output,
+    /// The turn's budget of script steps is spent.
+    Share,
+    /// The core has too much waiting to take this request now.
+    Backlog,
+    /// A password is being hashed; the connection is woken afterwards.
+    Password,
+    /// The next request needs all earlier replies first, or too many are pending.
+    Answers,
+    /// Send the pending replies, then close.
+    Close,
+    /// Close now, without a reply.
+    Abort,
+}
+
+/// The result of serving a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Served {
+    /// Input bytes consumed.
+    pub consumed: usize,
+    /// Why it stopped.
+    pub pause: Pause,
+}
+
+/// The node and server state that a connection borrows while it is served.
+pub struct Turn<'a> {
+    /// The clocks of this turn.
+    pub now: &'a Now,
+    /// The core.
+    pub node: &'a mut Node,
+    /// Settings and counters.
+    pub server: &'a mut ServerContext,
+    /// The other members; `None` for a lone node.
+    pub peers: Option<&'a Peers>,
+    /// The other connections.
+    pub clients: &'a Connections,
+    /// The outbox length beyond which the connection pauses until its client reads.
+    pub outbox_end: usize,
+    /// The script step count at which this turn stops serving.
+    pub script_steps_end: u64,
+    /// Watchers, subscribers and tracking clients.
+    pub pubsub: &'a mut PubSub,
+    /// Clients' snapshot requests.
+    pub snapshot_requests: &'a mut Vec<SnapshotRequest>,
+    /// Scratch buffer for building replies; its contents do not last between calls.
+    pub scratch: &'a mut Vec<u8>,
+}
+
+impl Turn<'_> {
+    /// Requests a background snapshot.
+    pub fn save_snapshot(&mut self) {
+        self.snapshot_requests.push(SnapshotRequest::Save);
+        // Make it visible to queries later in this turn.
+        self.server.snapshots.in_progress = true;
+    }
+}

@@ -1,0 +1,181 @@
+//! Builds the reactor from the results of the earlier startup stages.
+
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use super::credentials::Credentials;
+use super::data::Opened;
+use super::data::first_members::{self, Start};
+use super::error::ServeError;
+use super::places::Place;
+use super::ports::Ports;
+use crate::config::{self, Config, TlsMode};
+use crate::core::pending::eviction::Evict;
+use crate::core::{Node, NodeConfig};
+use crate::disk::Disk;
+use crate::server::auth::Users;
+use crate::server::clock;
+use crate::server::connection::security::Security;
+use crate::server::logging::{AuditFile, AuditLog};
+use crate::server::peer::{PeersConfig, load_known};
+use crate::server::reactor::{Parts, Reactor};
+use crate::server::request::context::ServerContext;
+use crate::server::startup::signals::{Orders, ToNode};
+use crate::snapshot::SnapshotInfo;
+use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
+
+/// An open connection loses no messages, so resending can wait.
+const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The results of the earlier stages.
+pub struct Prepared {
+    /// The node's credentials.
+    pub credentials: Credentials,
+    /// Its data and members.
+    pub opened: Opened,
+    /// Its addresses.
+    pub place: Place,
+    /// Its bound ports.
+    pub ports: Ports,
+    /// How many clients it has descriptors for.
+    pub connections_max: usize,
+}
+
+/// The channels between the node and the main thread, which handles signals.
+pub struct Shared {
+    /// Commands from the signal thread.
+    pub orders: Orders,
+    /// Requests to reload the certificates.
+    pub read_certificates: Receiver<()>,
+    /// Sends reloaded certificates to the reactor.
+    pub to_node: ToNode,
+    /// The audit log.
+    pub audit: Option<AuditFile>,
+}
+
+impl Prepared {
+    /// Builds the reactor and starts its threads. Serves nothing yet.
+    ///
+    /// # Errors
+    /// A system call fails.
+    pub fn assemble(mut self, config: Config, shared: Shared) -> Result<Reactor, ServeError> {
+        // A single node reports its listen address, and a member its advertised address.
+        let address = match &config.advertise {
+            None if !self.place.can_be_reached() => {
+                self.ports.lone_address().map_err(ServeError::system("learn the port"))?
+            }
+            _ => self.place.told.client.clone(),
+        };
+        let peers = self.peers_config(&config, &address)?;
+        let Prepared { credentials, opened, ports, connections_max, .. } = self;
+        let Opened { disk, data, start } = opened;
+        let identity = *data.writer.identity();
+        let is_reachable = ports.are_open();
+        let awaited = data.recovery.open_change_of_users();
+        let mut node = Node::new(node_config(&config, start), data.recovery, data.writer.room());
+        node.set_notices(config.notices);
+        node.time_writes(clock::monotonic);
+        let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);
+        let fsync = config.fsync;
+        let is_tls_required = config.client_tls == TlsMode::Required;
+        let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
+        let users = Users::new(config.require_login, credentials.password, awaited);
+        let mut server =
+            ServerContext::new(config, identity, address, connections_max, audit, users);
+        server.is_reachable = is_reachable;
+        server.security = credentials.tls.clients.map(|tls| Security::new(tls, is_tls_required));
+        if let Some(certificates) = credentials.certificates {
+            certificates.watch(shared.read_certificates, shared.to_node);
+        }
+        let mut reactor = Reactor::new(Parts {
+            listener: ports.clients,
+            node,
+            writer: data.writer,
+            fsync,
+            server,
+            peers,
+            snapshots,
+            disk,
+            orders: shared.orders,
+        })
+        .map_err(ServeError::system("set up the loop"))?;
+        if let Some(listener) = ports.resp {
+            reactor.serve_resp(listener).map_err(ServeError::system("serve RESP"))?;
+        }
+        if let Some(http) = ports.http {
+            reactor.inform(http.responder);
+        }
+        Ok(reactor)
+    }
+
+    /// Builds the peer configuration, or `None` without a peer port. `address` is this node's
+    /// client address.
+    fn peers_config(
+        &mut self,
+        config: &Config,
+        address: &str,
+    ) -> Result<Option<PeersConfig>, ServeError> {
+        let Some(listener) = self.ports.peers.take() else { return Ok(None) };
+        let Opened { disk, data, start } = &self.opened;
+        let identity = data.writer.identity();
+        Ok(Some(PeersConfig {
+            id: config.id,
+            members: start.members.clone(),
+            told_index: start.told_index,
+            place: self.place.told.clone(),
+            configured: config.members.clone(),
+            is_doubtful: first_members::is_doubtful(config, &start.members, identity.cluster),
+            cluster: identity.cluster,
+            incarnation: identity.incarnation,
+            durable: LogTail { term: data.recovery.term(), last: data.recovery.claimed_index() },
+            listener,
+            known: load_known(&**disk).map_err(ServeError::Known)?,
+            secret: self.credentials.cluster_secret.take(),
+            security: self.credentials.tls.peers.take(),
+            trace: config.trace_peers,
+            http_port: self.ports.http.as_ref().map_or(0, |http| http.told(address)),
+            disk: Arc::clone(disk),
+        }))
+    }
+}
+
+/// Builds the core's configuration.
+fn node_config(config: &Config, start: Start) -> NodeConfig {
+    NodeConfig {
+        joins: start.joins,
+        write_quorum: config.write_quorum,
+        read_quorum: config.read_quorum,
+        quorum_timeout: Duration::from_millis(config.quorum_timeout_ms),
+        memory_max: config.memory_bytes_max,
+        evict: match config.evict {
+            config::Evict::None => Evict::None,
+            config::Evict::Ttl => Evict::Ttl,
+            config::Evict::Lru => Evict::Lru,
+            config::Evict::Lfu => Evict::Lfu,
+        },
+        history_bytes: config.history_bytes,
+        history_ms: config.history_ms,
+        log_cache_bytes: config.log_cache_bytes,
+        heartbeat: Duration::from_millis(config.heartbeat_ms),
+        election_timeout: Duration::from_millis(config.election_timeout_ms),
+        resend_timeout: RESEND_TIMEOUT,
+        seed: rand::random(),
+        ..NodeConfig::new(config.id, start.members)
+    }
+}
+
+/// Builds the snapshot configuration.
+fn snapshots_config(
+    config: &Config,
+    disk: &dyn Disk,
+    kept: Vec<SnapshotInfo>,
+    log_bytes: u64,
+) -> SnapshotsConfig {
+    let suits_disk = || log_bytes_min(disk.free_bytes().unwrap_or(0));
+    let trigger = Trigger {
+        log_percent: config.snapshot_log_percent,
+        log_bytes_min: config.snapshot_log_bytes_min.unwrap_or_else(suits_disk),
+    };
+    SnapshotsConfig { trigger, sizes: SnapshotSizes::default(), kept, log_bytes }
+}

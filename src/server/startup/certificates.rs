@@ -1,0 +1,153 @@
+//! This node's certificate, for clients and peers. It is loaded at startup, and reloaded when its
+//! files change or on SIGHUP. Existing connections are unaffected.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use crate::config::{Config, TlsMode};
+use crate::server::peer;
+use crate::server::startup::signals::{Order, ToNode};
+use crate::tls::{
+    Concern, FileError, FileStamp, Identity, ServerConfig, ServerFiles, Validity, stamps,
+};
+
+/// The interval between checks for changed files.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The TLS configurations for new connections.
+#[derive(Default)]
+pub struct Loaded {
+    /// For clients; `None` if client TLS is off.
+    pub clients: Option<Arc<ServerConfig>>,
+    /// For peers; `None` if peer TLS is off.
+    pub peers: Option<peer::Security>,
+}
+
+/// The certificate files, and their state when last loaded.
+pub struct Certificates {
+    files: ServerFiles,
+    client_tls: TlsMode,
+    peer_tls: TlsMode,
+    seen: Vec<FileStamp>,
+    validity: Option<Validity>,
+    /// When the loaded certificate expires, in seconds since 1970, for the monitoring endpoint.
+    pub expiry_s: Arc<AtomicU64>,
+    /// The last logged warning about the validity period.
+    told: Option<Concern>,
+}
+
+impl Certificates {
+    /// The files that `config` names; `None`: there is no certificate.
+    pub fn new(config: &Config) -> Option<Certificates> {
+        let Config { tls_cert_file, tls_key_file, tls_ca_cert_file: authority, .. } = config;
+        let (certificate, key) = tls_cert_file.clone().zip(tls_key_file.clone())?;
+        let files = ServerFiles {
+            identity: Identity { certificate, key },
+            authority: authority.clone(),
+            requires_client_certificate: config.tls_require_client_cert,
+        };
+        let Config { client_tls, peer_tls, .. } = *config;
+        let (seen, expiry_s) = Default::default();
+        Some(Certificates {
+            files,
+            client_tls,
+            peer_tls,
+            seen,
+            validity: None,
+            expiry_s,
+            told: None,
+        })
+    }
+
+    /// Loads the files.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn load(&mut self) -> Result<Loaded, FileError> {
+        // Stamp before reading, so that the next check sees a concurrent change.
+        self.seen = stamps(self.files.paths());
+        let (clients, validity) = self.files.load()?;
+        let peers = peer::Security::load(&self.files, self.peer_tls)?;
+        self.validity = Some(validity);
+        self.expiry_s.store(validity.ends_s(), Relaxed);
+        let clients = (self.client_tls != TlsMode::Off).then_some(clients);
+        Ok(Loaded { clients, peers })
+    }
+
+    /// Watches the files on a separate thread, which may block on the disk. A message on `asked`
+    /// forces a reload. The thread ends when that channel closes.
+    pub fn watch(mut self, asked: Receiver<()>, node: ToNode) {
+        let watch = move || loop {
+            self.tell_concern(SystemTime::now());
+            let is_asked = match asked.recv_timeout(LOOK_INTERVAL) {
+                Ok(()) => true,
+                Err(RecvTimeoutError::Timeout) => false,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            if let Some(loaded) = self.look(is_asked) {
+                node.tell(Order::UseCertificates(loaded));
+            }
+        };
+        if let Err(error) = thread::Builder::new().name("kvorum-certs".into()).spawn(watch) {
+            log::error!("the certificates are not looked after: {error}");
+        }
+    }
+
+    /// Reloads the files if they have changed or `is_asked`. Invalid files change nothing.
+    fn look(&mut self, is_asked: bool) -> Option<Loaded> {
+        if !is_asked && stamps(self.files.paths()) == self.seen {
+            return None;
+        }
+        self.load().map_err(|error| log::error!("{error}; the certificate stays as it was")).ok()
+    }
+
+    /// Warns of the certificate's expiry, once per remaining day.
+    fn tell_concern(&mut self, now: SystemTime) {
+        let concern = self.validity.and_then(|validity| validity.concern(now));
+        if let Some(concern) = concern.filter(|_| concern != self.told) {
+            log::warn!("{}: the certificate {concern}", self.files.identity.certificate.display());
+        }
+        self.told = concern;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::tls::{Authority, Subject, days_from_now};
+
+    #[test]
+    fn files_are_read_again_when_they_change_and_a_broken_one_changes_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let [certificate, key] = ["node.crt", "node.key"].map(|name| directory.path().join(name));
+        let (authority, _) = Authority::new(days_from_now(9)).unwrap();
+        let renew = || {
+            let made = authority.certify(Subject::User("node"), days_from_now(9)).unwrap();
+            fs::write(&certificate, made.certificate).unwrap();
+            fs::write(&key, made.key).unwrap();
+        };
+        renew();
+        let config = Config {
+            tls_cert_file: Some(certificate.clone()),
+            tls_key_file: Some(key.clone()),
+            client_tls: TlsMode::Optional,
+            ..Config::new(&crate::config::RawConfig::default()).unwrap()
+        };
+        let mut certificates = Certificates::new(&config).unwrap();
+        assert!(certificates.load().unwrap().clients.is_some());
+        assert!(certificates.look(false).is_none(), "nothing has changed");
+        assert!(certificates.look(true).is_some(), "somebody has asked");
+        fs::write(&certificate, "half").unwrap();
+        assert!(certificates.look(false).is_none(), "it cannot be used");
+        renew();
+        assert!(certificates.look(false).is_some());
+        assert!(certificates.look(false).is_none());
+        certificates.tell_concern(SystemTime::now());
+        assert!(matches!(certificates.told, Some(Concern::EndsSoon(_, 8 | 9))));
+    }
+}

@@ -1,0 +1,40 @@
+//! The file descriptors of the process: enough for the log, the other members and the clients.
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+use crate::config::Config;
+use crate::server::admin;
+use crate::server::peer;
+use crate::server::reactor::SURPLUS_MAX;
+
+/// Descriptors beside those of client connections: log, listener, poll, spare.
+const RESERVED: u64 = 64;
+
+// Connections that are being refused must leave enough for the log to open its next segment.
+const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED);
+
+/// Raises the descriptor limit to fit the clients, `others` peers and the log. Returns how many
+/// client connections the limit allows.
+pub fn raise_limit(config: &Config, others: usize) -> usize {
+    let connections_max = config.connections_max;
+    let windows = config.http_listen.as_ref().map_or(0, |_| admin::CONNECTIONS_MAX as u64);
+    let reserved = RESERVED + peer::descriptors(others) + windows;
+    let wanted = connections_max as u64 + reserved;
+    let mut limit = getrlimit(Resource::Nofile);
+    let current = limit.current.unwrap_or(u64::MAX);
+    if current >= wanted {
+        return connections_max;
+    }
+    let allowed = wanted.min(limit.maximum.unwrap_or(u64::MAX));
+    limit.current = Some(allowed);
+    let reached = setrlimit(Resource::Nofile, limit).map_or(current, |()| allowed);
+    if reached >= wanted {
+        return connections_max;
+    }
+    let served = reached.saturating_sub(reserved).max(1);
+    log::warn!(
+        "--connections-max {connections_max} needs {wanted} file descriptors, the limit is \
+         {reached} (ulimit -n): serving {served} connections at once"
+    );
+    usize::try_from(served).unwrap_or(connections_max)
+}

@@ -1,0 +1,248 @@
+//! Every error that prevents a start or stops a node, each as a one-line message.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kvorum_protocol::peer::{Reason, Rejection};
+use kvorum_protocol::{MemberList, NodeId};
+
+use super::data::join;
+use crate::config::ConfigError;
+use crate::disk::{Disk, DiskError, advice};
+use crate::server::peer::{KnownError, SecretError, list_members};
+use crate::server::reactor::Fatal;
+use crate::snapshot::SnapshotError;
+use crate::tls::FileError;
+use crate::wal::WalError;
+
+/// Why the server could not start, or had to stop.
+#[derive(Debug)]
+pub enum ServeError {
+    /// The data directory cannot be used.
+    Disk(DiskError),
+    /// The log cannot be used.
+    Log(WalError),
+    /// The snapshots cannot be read.
+    Snapshot(SnapshotError),
+    /// A snapshot without the log that belongs to it.
+    NoLog {
+        /// The snapshot.
+        snapshot: PathBuf,
+    },
+    /// No node has ever used the directory.
+    NoData {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The log is damaged, and no other voter can have the lost entries.
+    NobodyElse {
+        /// The data directory.
+        directory: PathBuf,
+    },
+    /// A client or peer address cannot be bound.
+    Listen {
+        /// The address asked for.
+        address: String,
+        /// The system error.
+        source: io::Error,
+    },
+    /// The HTTP address cannot be bound.
+    ListenForHttp {
+        /// The address asked for.
+        address: String,
+        /// The system error.
+        source: io::Error,
+    },
+    /// This node is not in the log's member list.
+    NotMember {
+        /// The data directory.
+        directory: PathBuf,
+        /// This node.
+        id: NodeId,
+    },
+    /// The data directory belongs to another cluster than `--member` describes.
+    OtherCluster {
+        /// The data directory.
+        directory: PathBuf,
+        /// The members of its cluster, as far as its log names them.
+        found: Option<MemberList>,
+    },
+    /// The settings conflict with the log's membership.
+    Config(ConfigError),
+    /// The table of known voters cannot be read.
+    Known(KnownError),
+    /// The data directory has lost votes or entries that the other members count on.
+    Forgot {
+        /// The data directory.
+        directory: PathBuf,
+        /// This node.
+        id: NodeId,
+        /// The other member's rejection.
+        refusal: Rejection,
+    },
+    /// The same entries produced a different state here than on most voters.
+    Outvoted {
+        /// The data directory.
+        directory: PathBuf,
+        /// This node.
+        id: NodeId,
+        /// The index, and both hashes.
+        words: String,
+    },
+    /// This node was removed from its cluster.
+    Removed {
+        /// The data directory.
+        directory: PathBuf,
+        /// This node.
+        id: NodeId,
+    },
+    /// The cluster secret cannot be used.
+    Secret(SecretError),
+    /// A TLS file cannot be used.
+    Tls(FileError),
+    /// The peer port would be reachable from other machines without authentication.
+    OpenPeerPort {
+        /// The address.
+        address: String,
+    },
+    /// The join file or the audit log cannot be used.
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system error.
+        source: io::Error,
+    },
+    /// The process was asked to stop, and the disk did not take the last writes.
+    LogStuck {
+        /// How long it was waited for.
+        patience: Duration,
+    },
+    /// A system call that the server needs has failed.
+    System {
+        /// The action that failed.
+        action: &'static str,
+        /// The system error.
+        source: io::Error,
+    },
+}
+
+impl fmt::Display for ServeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ServeError::Disk(error) => error.fmt(f),
+            ServeError::Log(error) => error.fmt(f),
+            ServeError::Snapshot(error) => error.fmt(f),
+            ServeError::NoLog { snapshot } => write!(
+                f,
+                "{}: there is no log with this snapshot, as when a restore was interrupted: \
+                 empty the directory and run kvorum restore again",
+                snapshot.display()
+            ),
+            ServeError::NoData { directory } => write!(
+                f,
+                "{}: it is not the data directory of a node: name that with --data",
+                directory.display()
+            ),
+            ServeError::NobodyElse { directory } => write!(
+                f,
+                "{}: the log has lost entries, and what is left of it names no other voter that \
+                 could have them: give the --member list of the first boot (kvorum serve \
+                 --repair-from-peers --member ...), replace the node (kvorum member remove, then \
+                 kvorum member add), or, if it was alone, restore a backup (kvorum restore)",
+                directory.display()
+            ),
+            ServeError::Config(error) => error.fmt(f),
+            ServeError::Listen { address, source } => {
+                write!(f, "can not listen on {address}: {source}; choose another with --listen")
+            }
+            ServeError::ListenForHttp { address, source } => {
+                write!(
+                    f,
+                    "can not listen on {address}: {source}; choose another with --http-listen"
+                )
+            }
+            ServeError::NotMember { directory, id } => write!(
+                f,
+                "{}: the log says that node {id} is no member of its cluster: start it with \
+                 another --data",
+                directory.display()
+            ),
+            ServeError::Removed { directory, id } => write!(
+                f,
+                "{}: node {id} was removed from its cluster: it has nothing to serve any more; to \
+                 come back it needs an empty --data and a new --id (kvorum member add)",
+                directory.display()
+            ),
+            ServeError::OtherCluster { directory, found } => {
+                write!(f, "{}: it belongs to another cluster", directory.display())?;
+                if let Some(found) = found {
+                    write!(f, ", with the members {}", list_members(found))?;
+                }
+                write!(f, ": start with another --data, or with the --member flags of that cluster")
+            }
+            ServeError::Known(error) => error.fmt(f),
+            ServeError::Forgot { directory, id, refusal } => write!(
+                f,
+                "{}: {refusal}: bring back the newest directory that this node had, or replace \
+                 the node by one with a new id (kvorum member remove {id}, then kvorum member add)",
+                directory.display()
+            ),
+            ServeError::Outvoted { directory, id, words } => write!(
+                f,
+                "{}: {words}; do not serve from it again: replace the node by one with a \
+                 new id and an empty --data, which the cluster fills (kvorum member remove {id}, \
+                 then kvorum member add)",
+                directory.display()
+            ),
+            ServeError::Secret(error) => error.fmt(f),
+            ServeError::Tls(error) => error.fmt(f),
+            ServeError::OpenPeerPort { address } => write!(
+                f,
+                "peers are not served on {address}, where other machines can reach them, without \
+                 a secret: give all nodes the same --cluster-secret-file, or --peer-tls required"
+            ),
+            ServeError::File { path, source } => {
+                write!(f, "{}: can not use it: {source}: {}", path.display(), advice(source))
+            }
+            ServeError::LogStuck { patience } => write!(
+                f,
+                "stopped before the log took the last writes: the disk did not answer for \
+                 {patience:?}; no acknowledgement counts on a copy of them here"
+            ),
+            ServeError::System { action, source } => write!(f, "can not {action}: {source}"),
+        }
+    }
+}
+
+impl std::error::Error for ServeError {}
+
+impl ServeError {
+    /// Returns a function that wraps the I/O error of `action`.
+    pub(super) fn system(action: &'static str) -> impl FnOnce(io::Error) -> ServeError {
+        move |source| ServeError::System { action, source }
+    }
+
+    /// Wraps an I/O error on the join file.
+    pub(super) fn note(disk: &dyn Disk, source: io::Error) -> ServeError {
+        ServeError::File { path: disk.path(join::NAME), source }
+    }
+
+    pub(super) fn new(fatal: Fatal, id: NodeId, directory: &Path) -> ServeError {
+        let directory = directory.to_owned();
+        match fatal {
+            Fatal::Log(error) => ServeError::Log(error),
+            Fatal::LogStuck(patience) => ServeError::LogStuck { patience },
+            Fatal::Forgot(refusal) if refusal.reason == Reason::Cluster => {
+                ServeError::OtherCluster { directory, found: None }
+            }
+            Fatal::Forgot(refusal) => ServeError::Forgot { directory, id, refusal },
+            Fatal::Outvoted(disagreement) => {
+                ServeError::Outvoted { directory, id, words: disagreement.to_string() }
+            }
+            Fatal::Removed => ServeError::Removed { directory, id },
+            Fatal::Poll(source) => ServeError::System { action: "wait for events", source },
+        }
+    }
+}

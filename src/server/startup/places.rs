@@ -1,0 +1,166 @@
+//! A node's listen addresses and advertised addresses.
+
+use std::net::SocketAddr;
+
+use kvorum_protocol::{Member, MemberList, Role};
+use mio::net::TcpStream;
+
+use super::error::ServeError;
+use crate::config::{Config, LISTEN_DEFAULT, is_wildcard};
+use crate::core::Recovery;
+use crate::server::request::context::ServerContext;
+
+/// This node's addresses.
+pub struct Place {
+    /// The listen addresses.
+    pub listens: Member,
+    /// The advertised addresses.
+    pub told: Member,
+    /// The advertised addresses differ from those in the member list.
+    pub has_moved: bool,
+}
+
+impl Place {
+    /// Determines the addresses from the flags and the log.
+    ///
+    /// # Errors
+    /// This node is not a member of its cluster.
+    pub fn find(
+        config: &Config,
+        members: &MemberList,
+        recovery: &Recovery,
+    ) -> Result<Place, ServeError> {
+        let listens = own_entry(config, members, recovery)?;
+        let told = told(config, &listens);
+        let known = members.get(config.id).filter(|_| !told.peer.is_empty());
+        let has_moved =
+            known.is_some_and(|known| (&known.client, &known.peer) != (&told.client, &told.peer));
+        Ok(Place { listens, told, has_moved })
+    }
+
+    /// Whether it has a peer address. Without one it remains a single node.
+    pub fn can_be_reached(&self) -> bool {
+        !self.told.peer.is_empty()
+    }
+}
+
+impl ServerContext {
+    /// Prepares to serve a client. A single node with several addresses has none that suits every
+    /// client, so `address` becomes the local address of this connection.
+    #[inline]
+    pub fn serve_at(&mut self, client: &TcpStream) {
+        if self.tells_local
+            && let Ok(local) = client.local_addr()
+        {
+            // Give an IPv4 client an IPv4 address, even on a dual-stack `[::]` socket.
+            self.address = SocketAddr::new(local.ip().to_canonical(), local.port()).to_string();
+        }
+    }
+}
+
+/// Returns the member of a single-node cluster. Others can join only if it has `--peer-listen`.
+pub fn lone(config: &Config) -> Member {
+    let id = config.id;
+    let unreachable =
+        || Member { id, role: Role::Voter, client: LISTEN_DEFAULT.to_owned(), peer: String::new() };
+    let Some(peer) = config.peer_listen.clone() else { return unreachable() };
+    let configured = config.members.as_ref().and_then(|members| members.get(id));
+    let client = config.listen.clone().or_else(|| configured.map(|own| own.client.clone()));
+    let client = client.unwrap_or_else(|| LISTEN_DEFAULT.to_owned());
+    if client.ends_with(":0") || peer.ends_with(":0") {
+        log::warn!("--peer-listen is not used: others can find a node at a fixed port only");
+        return unreachable();
+    }
+    Member { client, peer, ..unreachable() }
+}
+
+/// Returns this node's member entry. A removal in the last list is ignored until it is known to be
+/// committed, because it may be rolled back.
+fn own_entry(
+    config: &Config,
+    members: &MemberList,
+    recovery: &Recovery,
+) -> Result<Member, ServeError> {
+    let id = config.id;
+    let lone = lone(config);
+    if let [only] = members.members()
+        && only.id == id
+        && only.peer.is_empty()
+        && !lone.peer.is_empty()
+    {
+        return Ok(lone);
+    }
+    if let Some(own) = members.get(id).or_else(|| recovery.earlier_member(id)) {
+        // The role comes from the log, and the addresses from the flags: the node may have moved.
+        let configured = config.members.as_ref().and_then(|members| members.get(id));
+        let configured = configured.filter(|it| own.peer.is_empty() || !it.peer.is_empty());
+        let mut entry = Member { role: own.role, ..configured.unwrap_or(own).clone() };
+        if configured.is_none() && config.advertise.is_some() {
+            // The log holds the advertised address, not the listen address.
+            LISTEN_DEFAULT.clone_into(&mut entry.client);
+        }
+        return Ok(entry);
+    }
+    let directory = config.data.clone();
+    Err(match members.is_retired(id) {
+        true => ServeError::Removed { directory, id },
+        false => ServeError::NotMember { directory, id },
+    })
+}
+
+/// Returns the advertised addresses of the node that listens at `entry`. A member never advertises
+/// a wildcard, which would lead each peer to itself.
+pub fn told(config: &Config, entry: &Member) -> Member {
+    if entry.peer.is_empty() {
+        let client = config.advertise.as_ref().unwrap_or(&entry.client).clone();
+        return Member { client, ..entry.clone() };
+    }
+    let client = config.advertise.as_ref().unwrap_or(&entry.client);
+    let peer = config.peer_advertise.as_ref().unwrap_or(&entry.peer);
+    if is_wildcard(client) && is_wildcard(peer) {
+        log::warn!(
+            "nodes on other machines cannot find this one at {peer}, nor clients at {client}: \
+             give --advertise and --peer-advertise"
+        );
+    }
+    let (client, peer) = (beside(client, peer), beside(peer, client));
+    Member { client, peer, ..entry.clone() }
+}
+
+/// Replaces a wildcard host with the host of `other`, or with loopback if that is a wildcard too.
+fn beside(address: &str, other: &str) -> String {
+    if !is_wildcard(address) {
+        return address.to_owned();
+    }
+    let host_and_port = |address: &str| {
+        let (host, port) = address.rsplit_once(':').expect("a checked address has a port");
+        (host.to_owned(), port.to_owned())
+    };
+    let host = if is_wildcard(other) { "127.0.0.1".to_owned() } else { host_and_port(other).0 };
+    format!("{host}:{}", host_and_port(address).1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::RawConfig;
+
+    #[test]
+    fn nobody_is_told_a_wildcard() {
+        let mut config = Config::new(&RawConfig::default()).unwrap();
+        for (entry, expected) in [
+            ("1=a:1/a:2", "1=a:1/a:2"),
+            ("1=0.0.0.0:1/a:2", "1=a:1/a:2"),
+            ("1=[2001:db8::1]:1/[::]:2", "1=[2001:db8::1]:1/[2001:db8::1]:2"),
+            ("1=0.0.0.0:1/0.0.0.0:2", "1=127.0.0.1:1/127.0.0.1:2"),
+        ] {
+            let entry = Member::parse(entry, Role::Voter).unwrap();
+            assert_eq!(told(&config, &entry).to_string(), expected);
+        }
+        config.advertise = Some("b:3".into());
+        let entry = Member::parse("1=0.0.0.0:1/0.0.0.0:2", Role::Voter).unwrap();
+        assert_eq!(told(&config, &entry).to_string(), "1=b:3/b:2");
+        config.peer_advertise = Some("c:4".into());
+        assert_eq!(told(&config, &entry).to_string(), "1=b:3/c:4");
+    }
+}

@@ -1,0 +1,163 @@
+//! A node's ports: client, RESP-only, HTTP and peer.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::certificates::Certificates;
+use super::error::ServeError;
+use super::places::Place;
+use crate::config::Config;
+use crate::server::admin::{self, StatusResponder};
+use crate::server::listener::Listener;
+
+/// How long to retry an unresolvable listen address. When containers start together, DNS may lag
+/// behind the processes.
+const LOOK_UP_MAX: Duration = Duration::from_secs(30);
+
+/// The pause between lookups.
+const LOOK_UP_PAUSE: Duration = Duration::from_millis(500);
+
+/// The non-peer ports that the flags name. They are bound first, so that an address in use is
+/// reported before the log is read.
+pub struct EarlyPorts {
+    clients: Option<Listener>,
+    resp: Option<Listener>,
+    http: Option<HttpPort>,
+}
+
+/// All bound ports.
+pub struct Ports {
+    /// The client port.
+    pub clients: Listener,
+    /// The RESP-only port.
+    pub resp: Option<Listener>,
+    /// The monitoring endpoint.
+    pub http: Option<HttpPort>,
+    /// The peer port, if this node has a peer address.
+    pub peers: Option<Listener>,
+}
+
+/// A port that answers over HTTP, on a thread of its own.
+pub struct HttpPort {
+    /// The reactor's channel to the HTTP thread.
+    pub responder: StatusResponder,
+    local: SocketAddr,
+}
+
+impl EarlyPorts {
+    /// Binds the ports. HTTP is served from now on, also during recovery.
+    ///
+    /// # Errors
+    /// An address cannot be bound.
+    pub fn bind(
+        config: &Config,
+        certificates: Option<&Certificates>,
+    ) -> Result<EarlyPorts, ServeError> {
+        Ok(EarlyPorts {
+            clients: config.listen.as_deref().map(bind).transpose()?,
+            resp: config.resp_listen.as_deref().map(bind).transpose()?,
+            http: config
+                .http_listen
+                .as_deref()
+                .map(|address| HttpPort::open(address, config, certificates))
+                .transpose()?,
+        })
+    }
+
+    /// Binds the remaining ports, now that this node's addresses are known.
+    ///
+    /// # Errors
+    /// An address cannot be bound, or would expose an unauthenticated peer port.
+    pub fn complete(self, config: &Config, place: &Place) -> Result<Ports, ServeError> {
+        let EarlyPorts { clients, resp, http } = self;
+        let clients = match clients {
+            Some(listener) => listener,
+            None => bind(&place.listens.client)?,
+        };
+        let peers = match place.can_be_reached() {
+            false => None,
+            true => {
+                let address = config.peer_listen.as_deref().unwrap_or(&place.listens.peer);
+                Some(bind_peers(address, config.proves_peers())?)
+            }
+        };
+        Ok(Ports { clients, resp, http, peers })
+    }
+}
+
+impl Ports {
+    /// Returns a single node's client address: a wildcard if it listens on several.
+    ///
+    /// # Errors
+    /// getsockname(2) fails.
+    pub fn lone_address(&self) -> io::Result<String> {
+        Ok(match self.clients.local_addrs()?[..] {
+            [only] => only.to_string(),
+            [first, ..] => SocketAddr::from((Ipv4Addr::UNSPECIFIED, first.port())).to_string(),
+            [] => unreachable!("it listens somewhere"),
+        })
+    }
+
+    /// Whether clients on other machines may find this node.
+    pub fn are_open(&self) -> bool {
+        let listeners = std::iter::once(&self.clients).chain(&self.resp);
+        let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
+        addresses.any(|address| !address.ip().to_canonical().is_loopback())
+    }
+}
+
+impl HttpPort {
+    fn open(
+        address: &str,
+        config: &Config,
+        certificates: Option<&Certificates>,
+    ) -> Result<HttpPort, ServeError> {
+        let listener = Listener::bind(address)
+            .map_err(|source| ServeError::ListenForHttp { address: address.to_owned(), source })?;
+        let local = listener.local_addr();
+        let opened = local.and_then(|local| {
+            log::info!("metrics, health and a page: http://{local}/");
+            let expiry_s = certificates.map(|it| it.expiry_s.clone());
+            Ok(HttpPort { responder: admin::open(listener, config, expiry_s)?, local })
+        });
+        opened.map_err(ServeError::system("serve HTTP"))
+    }
+
+    /// Returns the HTTP port to advertise, or 0 if it is not reachable on the host of `client`.
+    pub fn told(&self, client: &str) -> u16 {
+        let is_loopback = |address: SocketAddr| address.ip().is_loopback();
+        let is_found = !is_loopback(self.local) || client.parse().is_ok_and(is_loopback);
+        if is_found { self.local.port() } else { 0 }
+    }
+}
+
+fn bind(address: &str) -> Result<Listener, ServeError> {
+    let start = Instant::now();
+    let mut is_told = false;
+    loop {
+        match Listener::bind(address) {
+            // Resolver errors have no errno.
+            Err(source) if source.raw_os_error().is_none() && start.elapsed() < LOOK_UP_MAX => {
+                if !std::mem::replace(&mut is_told, true) {
+                    log::warn!("cannot listen on {address} yet: {source}; trying on");
+                }
+                thread::sleep(LOOK_UP_PAUSE);
+            }
+            Err(source) => return Err(ServeError::Listen { address: address.to_owned(), source }),
+            Ok(listener) => return Ok(listener),
+        }
+    }
+}
+
+/// The peer port. It must not be reachable from other machines unless callers prove that they
+/// belong to the cluster.
+fn bind_peers(address: &str, proves_peers: bool) -> Result<Listener, ServeError> {
+    let listener = bind(address)?;
+    let local = listener.local_addrs().map_err(ServeError::system("learn the port"))?;
+    match local.iter().find(|local| !local.ip().is_loopback()) {
+        Some(open) if !proves_peers => Err(ServeError::OpenPeerPort { address: open.to_string() }),
+        _ => Ok(listener),
+    }
+}

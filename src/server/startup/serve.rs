@@ -1,0 +1,149 @@
+//! The life cycle of a node, from configuration to shutdown.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+use std::{panic, thread};
+
+use kvorum_protocol::{Member, NodeId};
+
+use super::assembly::{Prepared, Shared};
+use super::credentials::Credentials;
+use super::data::join::AskMembers;
+use super::data::{self, directory, outvoted};
+use super::descriptors;
+use super::error::ServeError;
+use super::places::Place;
+use super::ports::EarlyPorts;
+use crate::config::{Config, LogFormat, Relaxed};
+use crate::disk::Disk;
+use crate::server::logging::AuditFile;
+use crate::server::reactor::{Fatal, Reactor};
+use crate::server::startup::signals;
+
+/// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
+const OTHERS_EXPECTED: usize = 8;
+
+/// The node thread's stack size, equal to that of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
+/// How long the node waits for its ready line to be written.
+const ANNOUNCE_MAX: Duration = Duration::from_millis(250);
+
+/// Runs a node until a signal stops it. Call it on the main thread, which then handles signals
+/// while the node runs on another.
+///
+/// # Errors
+/// A one-line message with the failure, its location and the remedy.
+pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
+    if config.is_memory_tight() {
+        crate::allocator::save_memory();
+    }
+    if let Some((level, plan)) = config.memory_plan() {
+        log::log!(level, "{plan}");
+    }
+    let (signals, orders) = signals::register().map_err(ServeError::system("await signals"))?;
+    let (secret_file, password_file) =
+        (config.cluster_secret_file.clone(), config.password_file.clone());
+    let audit = config.audit_log_file.as_deref().map(|path| {
+        AuditFile::open(path).map_err(|source| ServeError::File { path: path.to_owned(), source })
+    });
+    let audit = audit.transpose()?;
+    let (read_certificates, asked) = channel();
+    let to_node = signals.to_node();
+    let shared = Shared { orders, read_certificates: asked, to_node, audit: audit.clone() };
+    thread::scope(|scope| {
+        let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
+        let node = node.spawn_scoped(scope, || run(config, ask, shared));
+        let node = node.map_err(ServeError::system("start a thread"))?;
+        let (secret_file, password_file) = (secret_file.as_deref(), password_file.as_deref());
+        signals.watch(secret_file, password_file, &read_certificates, audit.as_ref());
+        let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
+        audit.iter().for_each(AuditFile::finish);
+        result
+    })
+}
+
+/// Runs the startup stages, then the node.
+fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeError> {
+    crate::crash::install(config.log_format == LogFormat::Json);
+    let credentials = Credentials::read(&config)?;
+    let ports = EarlyPorts::bind(&config, credentials.certificates.as_ref())?;
+    let opened = data::open(&config, ask)?;
+    let (members, recovery) = (&opened.start.members, &opened.data.recovery);
+    let place = Place::find(&config, members, recovery)?;
+    let others = match place.can_be_reached() {
+        true => members.members().len().max(OTHERS_EXPECTED),
+        false => 0,
+    };
+    let connections_max = descriptors::raise_limit(&config, others);
+    let ports = ports.complete(&config, &place)?;
+    let service = Service {
+        id: config.id,
+        listen: ports.clients.local_addr().map_err(ServeError::system("learn the port"))?,
+        moved_to: place.has_moved.then(|| place.told.clone()),
+        relaxed: config.relaxed(members.voters().count()),
+        directory: config.data.clone(),
+        disk: Arc::clone(&opened.disk),
+    };
+    log::info!("{}", directory::whereabouts(&config.data, recovery.last_index()));
+    let prepared = Prepared { credentials, opened, place, ports, connections_max };
+    service.run(prepared.assemble(config, shared)?)
+}
+
+/// The details that a running node logs, or records when it must stop.
+struct Service {
+    id: NodeId,
+    /// The client address.
+    listen: SocketAddr,
+    /// The new advertised addresses, if they differ from the member list.
+    moved_to: Option<Member>,
+    /// The guarantees that the configuration relaxes.
+    relaxed: Vec<Relaxed>,
+    directory: PathBuf,
+    disk: Arc<dyn Disk>,
+}
+
+impl Service {
+    /// Serves until a stop signal or a fatal error.
+    fn run(self, mut reactor: Reactor) -> Result<(), ServeError> {
+        let served = reactor.run_until_ready().and_then(|is_ready| {
+            for relaxed in &self.relaxed {
+                log::warn!("relaxed: {}", relaxed.words());
+            }
+            reactor.warn_of_strangers();
+            crate::allocator::start();
+            if is_ready {
+                self.moved_to.iter().try_for_each(|place| reactor.move_lone(place))?;
+                announce(self.id, self.listen);
+            }
+            reactor.run()
+        });
+        if let Err(Fatal::Outvoted(disagreement)) = &served
+            && let Err(error) = outvoted::note(&*self.disk, &disagreement.to_string())
+        {
+            let directory = self.directory.display();
+            log::error!("{directory}: can not note it: {error}: do not start it again");
+        }
+        served.map_err(|fatal| ServeError::new(fatal, self.id, &self.directory))
+    }
+}
+
+/// Prints the ready line that scripts and tests wait for. Uses a separate thread, so that a parent
+/// that does not read stdout cannot block the node.
+fn announce(id: NodeId, listen: SocketAddr) {
+    let line = format!("kvorum ready id={id} listen={listen}\n");
+    let (hangs_up, written) = channel::<()>();
+    let write = move || {
+        let mut out = io::stdout().lock();
+        let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
+        drop(hangs_up);
+    };
+    match thread::Builder::new().name("kvorum-ready".into()).spawn(write) {
+        Ok(_) => _ = written.recv_timeout(ANNOUNCE_MAX),
+        Err(error) => log::error!("can not say that the node is ready: {error}"),
+    }
+}

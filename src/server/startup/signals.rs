@@ -1,0 +1,233 @@
+//! Signal handling. The main thread does nothing else, so a node stops in time even while other
+//! threads wait for a disk or a large snapshot.
+//!
+//! SIGTERM and SIGINT stop the node. During startup it exits at once, because it has acknowledged
+//! nothing and its files are always crash-safe; later the reactor finishes its pending work.
+//! SIGHUP, which log rotation and closed terminals send, does not stop it: the node reloads the
+//! cluster secret, the password file and the certificate, and reopens the audit log.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::peer::Secret;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use super::certificates::Loaded;
+use crate::server::logging::{AuditFile, Tone, finish, say_event};
+use crate::server::peer::{SecretError, read_password, read_secret};
+use crate::server::workers::watchdog::Activity;
+
+/// The shutdown time limit, even with a stuck disk. With the final log flush it makes two seconds.
+const STOP_MAX: Duration = Duration::from_millis(1750);
+
+/// The reactor's part of the shutdown time. The rest is for error reporting and destructors.
+pub const FINISH_MAX: Duration = Duration::from_millis(1500);
+
+/// A second signal at least this long after the first exits without waiting for the disk. An
+/// earlier one is probably a duplicate, from both a terminal and a supervisor.
+const SECOND_AFTER: Duration = Duration::from_secs(1);
+
+/// A command from the signal thread to the reactor.
+pub enum Order {
+    /// Shut down gracefully.
+    Stop,
+    /// The cluster secret for new peer connections.
+    UseSecret(Secret),
+    /// The new password of the `default` user.
+    UsePassword(Vec<u8>),
+    /// The certificates and CAs for new TLS connections.
+    UseCertificates(Loaded),
+}
+
+/// The signal thread's side of the channel.
+pub struct Signals {
+    stop: UnixStream,
+    read_again: UnixStream,
+    node: ToNode,
+    serves: Arc<AtomicBool>,
+    activity: Arc<Activity>,
+}
+
+/// Sends commands to the reactor.
+#[derive(Clone)]
+pub struct ToNode {
+    orders: Sender<Order>,
+    /// Closed by the node when it has ended.
+    bell: Arc<UnixStream>,
+}
+
+impl ToNode {
+    /// Queues a command and wakes the reactor.
+    pub fn tell(&self, order: Order) {
+        // Errors mean that the node is already stopping.
+        let _ = self.orders.send(order);
+        let _ = (&*self.bell).write_all(&[0]);
+    }
+}
+
+/// The reactor's side of the channel.
+pub struct Orders {
+    orders: Receiver<Order>,
+    /// Readable when commands are pending.
+    bell: UnixStream,
+    serves: Arc<AtomicBool>,
+    activity: Arc<Activity>,
+}
+
+/// Installs the signal handlers, which replace the default actions.
+///
+/// # Errors
+/// A system call fails.
+pub fn register() -> io::Result<(Signals, Orders)> {
+    let pipe = |signals: &[i32]| {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        for signal in signals {
+            signal_hook::low_level::pipe::register(*signal, theirs.try_clone()?)?;
+        }
+        io::Result::Ok(ours)
+    };
+    let (stop, read_again) = (pipe(&[SIGTERM, SIGINT])?, pipe(&[SIGHUP])?);
+    let (ours, bell) = UnixStream::pair()?;
+    bell.set_nonblocking(true)?;
+    let (sender, orders) = channel();
+    let serves = Arc::new(AtomicBool::new(false));
+    let node = ToNode { orders: sender, bell: Arc::new(ours) };
+    let activity = Arc::<Activity>::default();
+    let orders = Orders { orders, bell, serves: serves.clone(), activity: activity.clone() };
+    Ok((Signals { stop, read_again, node, serves, activity }, orders))
+}
+
+impl Signals {
+    /// Returns a sender for other threads.
+    pub fn to_node(&self) -> ToNode {
+        self.node.clone()
+    }
+
+    /// Forwards signals to the node until it has stopped. Notifies `certificates` on SIGHUP.
+    pub fn watch(
+        mut self,
+        secret_file: Option<&Path>,
+        password_file: Option<&Path>,
+        certificates: &Sender<()>,
+        audit: Option<&AuditFile>,
+    ) {
+        let mut asked_at: Option<Instant> = None;
+        loop {
+            let left = asked_at.map(|at| self.time_left(at));
+            if self.wait(left) {
+                return;
+            }
+            let mut signals = [0; 16];
+            if self.read_again.read(&mut signals).is_ok() {
+                log::info!("SIGHUP: the node goes on");
+                let use_secret = |file: &Path| read_secret(file).map(Order::UseSecret);
+                let use_password = |file: &Path| read_password(file).map(Order::UsePassword);
+                secret_file.inspect(|file| read_again(file, use_secret, &self.node));
+                password_file.inspect(|file| read_again(file, use_password, &self.node));
+                audit.inspect(|audit| audit.reopen());
+                // There is no receiver on a node without TLS.
+                let _ = certificates.send(());
+            }
+            if self.stop.read(&mut signals).is_err() {
+                continue;
+            }
+            match asked_at {
+                _ if !self.serves.load(Ordering::Acquire) => end(0, "stopped while starting"),
+                None => {
+                    asked_at = Some(Instant::now());
+                    self.node.tell(Order::Stop);
+                }
+                Some(at) if at.elapsed() >= SECOND_AFTER => {
+                    end(1, "stopped by a second signal, without waiting for the log");
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Returns how long to wait for a node that was asked to stop at `asked_at`, or ends the
+    /// process if its time is over.
+    fn time_left(&self, asked_at: Instant) -> Duration {
+        let left = |since: Instant| STOP_MAX.checked_sub(since.elapsed());
+        if let Some(left) = left(asked_at) {
+            return left;
+        }
+        if self.activity.is_busy() {
+            // Nothing is lost: the log has every acknowledged write, and is replayed at the start.
+            end(0, "stopped during a long command");
+        }
+        // The time that the reactor spent in a long command is not the disk's fault.
+        let left = self.activity.busy_at().and_then(left);
+        left.unwrap_or_else(|| end(1, "stopped without the last writes: the disk does not answer"))
+    }
+
+    /// Waits for a signal, at most for `left`. Returns whether the node has stopped.
+    fn wait(&self, left: Option<Duration>) -> bool {
+        let left = left.map(|left| Timespec::try_from(left).expect("it is short"));
+        let [stop, read_again, node] = [&self.stop, &self.read_again, &*self.node.bell];
+        let mut wishes = [stop, read_again, node].map(|pipe| PollFd::new(pipe, PollFlags::IN));
+        // EINTR does not matter: the caller checks the pipes.
+        let _ = poll(&mut wishes, left.as_ref());
+        !wishes[2].revents().is_empty()
+    }
+}
+
+/// Reloads a secret or password on a separate thread, which may block on the disk. An invalid file
+/// changes nothing.
+fn read_again(
+    file: &Path,
+    read: impl FnOnce(&Path) -> Result<Order, SecretError> + Send + 'static,
+    node: &ToNode,
+) {
+    let (file, node) = (file.to_owned(), node.clone());
+    let read = move || match read(&file) {
+        Ok(order) => node.tell(order),
+        Err(error) => log::error!("{error}; it stays as it was"),
+    };
+    if let Err(error) = thread::Builder::new().name("kvorum-secret".into()).spawn(read) {
+        log::error!("a secret is not read again: {error}");
+    }
+}
+
+/// Exits without waiting for other threads.
+fn end(code: i32, why: &str) -> ! {
+    match code {
+        0 => log::info!("{why}"),
+        _ => say_event(Tone::Error, why),
+    }
+    finish();
+    signal_hook::low_level::exit(code)
+}
+
+impl Orders {
+    /// Marks the end of startup. From now on a stop signal waits for pending work.
+    pub fn begin(&self) {
+        self.serves.store(true, Ordering::Release);
+    }
+
+    /// The reactor's activity, which the signal thread reads.
+    pub fn activity(&self) -> Arc<Activity> {
+        Arc::clone(&self.activity)
+    }
+
+    /// Returns a descriptor that is readable when commands are pending.
+    pub fn descriptor(&self) -> RawFd {
+        self.bell.as_raw_fd()
+    }
+
+    /// Takes the pending commands.
+    pub fn take(&mut self) -> Vec<Order> {
+        // Drain the pipe first: the sender writes to it after queueing, so no wake-up is lost.
+        while self.bell.read(&mut [0; 16]).is_ok_and(|count| count > 0) {}
+        self.orders.try_iter().collect()
+    }
+}

@@ -1,0 +1,218 @@
+//! Collects the node's status on demand, for STATUS, INFO, HELLO, ROLE and CLIENT LIST.
+
+use kvorum_protocol::NodeId;
+use kvorum_protocol::facts::{
+    ClusterFacts, Fsync, LeaderFacts, ReplicaFacts, ServerFacts, StatsFacts,
+};
+use kvorum_protocol::keyspace::{KeyCount, Keyspace};
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::resp::{
+    ClientFacts, ConnectionState, Facts, LogLevel, SubscriptionKind, UserFacts,
+};
+use log::LevelFilter;
+
+use crate::config::{self, Relaxed};
+use crate::server::logging;
+use crate::server::request::control::Baseline;
+use crate::server::request::requests::ClientState;
+use crate::server::request::turn::Turn;
+use crate::server::stats::process::ProcessUse;
+
+/// Calls `tell` with the current status. `login` is whether the command's password is correct.
+/// Process statistics cost two file reads, so they are included only if `wants_process`.
+pub fn with_facts<R>(
+    client: &ClientState,
+    addresses: [&str; 2],
+    turn: &Turn<'_>,
+    login: Option<bool>,
+    wants_process: bool,
+    tell: impl FnOnce(&Facts<'_>) -> R,
+) -> R {
+    let others = |visit: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {
+        let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
+        for connection in others.filter(|other| other.is_open()) {
+            let Some(resp) = connection.resp() else { continue };
+            let addresses = [resp.peer_address(), resp.local_address()];
+            visit(client_facts(connection.client(), addresses, turn), resp.state());
+        }
+    };
+    let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };
+    let data_dir = turn.server.config.data.to_string_lossy();
+    let state = turn.node.state().view(0);
+    let databases: Vec<KeyCount> = (0..DATABASES).map(|number| state.count(number)).collect();
+    with_cluster(turn, |cluster| {
+        tell(&Facts {
+            client: client_facts(client, addresses, turn),
+            other_clients: &others,
+            cluster: *cluster,
+            server: server_facts(turn, &data_dir),
+            stats: stats_facts(turn, &process, &turn.server.control.baseline),
+            databases: &databases,
+            users: UserFacts {
+                login,
+                needs_login: client.access.needs_login(),
+                default_is_open: turn.server.users.serve_anybody(),
+                has: &|name| turn.server.users.has(name),
+                denials: &turn.server.users.denials,
+                draw: &|bytes| rand::fill(bytes),
+            },
+            slow_log: &turn.server.control.slow_log,
+            commands: &turn.server.observers.commands,
+            hot_keys: &turn.server.observers.hot_keys,
+            connections_room: turn.server.control.connections_room,
+            client_output_max: turn.server.output_bytes_max(),
+            log_level: log_level(),
+            notices: turn.node.notices(),
+            script_steps_max: turn.node.script_steps_max(),
+            subscription_room_bytes: turn.pubsub.subscribers.room_bytes(),
+        })
+    })
+}
+
+fn log_level() -> LogLevel {
+    match logging::level() {
+        LevelFilter::Trace => LogLevel::Debug,
+        LevelFilter::Debug => LogLevel::Verbose,
+        LevelFilter::Info => LogLevel::Notice,
+        LevelFilter::Off | LevelFilter::Error | LevelFilter::Warn => LogLevel::Warning,
+    }
+}
+
+/// Calls `tell` with this node's current cluster status.
+pub fn with_cluster<R>(turn: &Turn<'_>, tell: impl FnOnce(&ClusterFacts<'_>) -> R) -> R {
+    let status = turn.node.status();
+    let node = turn.node.config();
+    // A known leader was in contact well within the last second.
+    let leader = status.leader.and_then(|node_id| {
+        let address = client_address(turn, node_id)?;
+        Some(LeaderFacts { node_id, address, connected: true, silent_s: 0 })
+    });
+    let learners: Vec<NodeId> = turn.node.members().learners().map(|member| member.id).collect();
+    let relaxed: Vec<&str> = relaxed(turn).iter().map(|relaxed| relaxed.word()).collect();
+    tell(&ClusterFacts {
+        cluster_id: turn.server.cluster_id,
+        node_id: node.id,
+        role: status.role.into(),
+        term: status.term,
+        leader,
+        commit: status.committed,
+        applied: status.applied,
+        last: status.last,
+        durable: status.durable,
+        voters: turn.node.voters(),
+        learners: &learners,
+        replicas: &replicas(turn),
+        write_quorum: node.write_quorum,
+        read_quorum: node.read_quorum,
+        relaxed: &relaxed,
+    })
+}
+
+/// Where clients reach a member.
+pub fn client_address<'t>(turn: &'t Turn<'_>, id: NodeId) -> Option<&'t str> {
+    // Use the actual port, which a single node's member list lacks.
+    if id == turn.node.config().id {
+        return Some(&turn.server.address);
+    }
+    turn.node.members().get(id).map(|member| member.client.as_str())
+}
+
+/// Returns the guarantees that the configuration relaxes.
+fn relaxed(turn: &Turn<'_>) -> Vec<Relaxed> {
+    turn.server.config.relaxed(turn.node.voters().len())
+}
+
+/// Returns this node's replicas; empty unless it is the leader.
+fn replicas<'t>(turn: &'t Turn<'_>) -> Vec<ReplicaFacts<'t>> {
+    let replicas = turn.node.progress().filter_map(|member| {
+        let silent = member.heard_at.map(|heard_at| turn.now.monotonic.since(heard_at));
+        Some(ReplicaFacts {
+            address: client_address(turn, member.id)?,
+            durable: member.durable,
+            connected: silent.is_some_and(|silent| silent < turn.node.config().election_timeout),
+            silent_s: silent.unwrap_or_default().as_secs(),
+        })
+    });
+    replicas.collect()
+}
+
+fn client_facts<'a>(
+    client: &'a ClientState,
+    [address, local_address]: [&'a str; 2],
+    turn: &Turn<'_>,
+) -> ClientFacts<'a> {
+    let now = turn.now.monotonic;
+    ClientFacts {
+        id: client.number,
+        user: client.user(),
+        address,
+        local_address,
+        age_s: now.since(client.since).as_secs(),
+        idle_s: now.since(client.served_at).as_secs(),
+    }
+}
+
+fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
+    let config = &turn.server.config;
+    let port = turn.server.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    ServerFacts {
+        version: env!("CARGO_PKG_VERSION"),
+        run_id: &turn.server.run_id,
+        process_id: std::process::id(),
+        tcp_port: port.unwrap_or_default(),
+        unix_time_us: turn.now.wall_ms * 1000,
+        uptime_s: turn.now.monotonic.since(crate::core::Instant::default()).as_secs(),
+        fsync: match config.fsync {
+            config::Fsync::Always => Fsync::Always,
+            config::Fsync::EveryMs(ms) => Fsync::EveryMs(ms),
+            config::Fsync::Never => Fsync::Never,
+        },
+        data_dir,
+        connections_max: turn.server.connections_max,
+        memory_max: config.memory_bytes_max,
+        memory_policy: match config.evict {
+            config::Evict::None => "noeviction",
+            config::Evict::Ttl => "volatile-ttl",
+            config::Evict::Lru => "allkeys-lru",
+            config::Evict::Lfu => "allkeys-lfu",
+        },
+        value_bytes_max: config.limits.value_bytes_max,
+        loading: turn.node.is_loading(),
+    }
+}
+
+/// Counters since `baseline`, and sizes now.
+pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
+    let status = turn.node.status();
+    let Baseline { connections, rejected, requests, reads, traffic_bytes } = *baseline;
+    let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffer_bytes);
+    let listeners = |kind| turn.pubsub.subscribers.count(kind) as u64;
+    StatsFacts {
+        keys: status.keys as u64,
+        sessions: status.sessions as u64,
+        channels: listeners(SubscriptionKind::Channel),
+        patterns: listeners(SubscriptionKind::Pattern),
+        shard_channels: listeners(SubscriptionKind::ShardChannel),
+        tracking_clients: turn.pubsub.trackers.len() as u64,
+        tracked_keys: turn.pubsub.trackers.keys() as u64,
+        snapshots: turn.server.snapshots,
+        used_memory: used_memory as u64,
+        used_memory_peak: used_memory.max(server.memory_bytes_peak) as u64,
+        commands_per_second: server
+            .request_rate
+            .per_second(turn.now.monotonic, server.requests_total),
+        input_bytes_total: server.input_bytes_total - traffic_bytes[0],
+        output_bytes_total: server.output_bytes_total - traffic_bytes[1],
+        resident_memory: process.resident_bytes,
+        connected_clients: turn.clients.len() as u64,
+        connections_total: turn.server.connections_total - connections,
+        connections_rejected: turn.server.connections_rejected - rejected,
+        commands_total: turn.server.requests_total - requests,
+        hits: status.reads_found - reads[0],
+        misses: status.reads_missed - reads[1],
+        expired: status.ended,
+        evicted: status.evicted,
+        cpu_user_us: process.cpu_user_us,
+        cpu_system_us: process.cpu_system_us,
+    }
+}

@@ -1,0 +1,202 @@
+//! Request observers: command statistics, hot key sampling, `MONITOR` and the audit log. Every
+//! request is counted; checking whether an observer needs it costs one comparison.
+
+mod monitors;
+mod spelled;
+mod timing;
+
+use std::time::Duration;
+
+use kvorum_protocol::resp::{
+    Args, CommandNumber, CommandStats, Deed, HotKeys, Observed, REQUESTS_PER_SAMPLE, Work,
+};
+
+pub use monitors::Monitors;
+pub use spelled::{command_of, show_request};
+
+use timing::Timing;
+
+use crate::core::{Instant, Now};
+use crate::server::clock;
+use crate::server::logging::{AuditLog, Entry};
+use crate::server::request::requests::ClientState;
+
+/// The most keys sampled from one command.
+const SAMPLED_KEYS_MAX: usize = 16;
+
+/// An executed command.
+pub struct Carried<'a> {
+    /// The command and its arguments.
+    pub command: Observed<'a>,
+    /// The number of its database.
+    pub database: u8,
+    /// The protocol in which it arrived.
+    pub protocol: &'static str,
+    /// Whether it was refused before execution.
+    pub is_refused: bool,
+    /// The outcome: [`DONE`], [`ACCEPTED`], or an error code.
+    pub outcome: &'a str,
+}
+
+/// The command is executed and answered.
+pub const DONE: &str = "done";
+/// The command is admitted, and its result is not yet known.
+pub const ACCEPTED: &str = "accepted";
+
+/// All request observers.
+#[derive(Debug)]
+pub struct Observers {
+    /// The number of the next request that an observer needs.
+    look_from: u64,
+    /// The number of the next request whose keys are sampled.
+    next_sample: u64,
+    timing: Timing,
+    /// How often each command was sent, and how long it took.
+    pub commands: CommandStats,
+    /// Which keys are used most.
+    pub hot_keys: HotKeys,
+    /// The `MONITOR` connections.
+    pub monitors: Monitors,
+    audit: Option<AuditLog>,
+}
+
+impl Observers {
+    /// Creates the observers, with an optional audit log.
+    pub fn new(audit: Option<AuditLog>) -> Observers {
+        let mut observers = Observers {
+            look_from: 0,
+            next_sample: REQUESTS_PER_SAMPLE,
+            timing: Timing::default(),
+            commands: CommandStats::default(),
+            hot_keys: HotKeys::default(),
+            monitors: Monitors::default(),
+            audit,
+        };
+        observers.settle();
+        observers
+    }
+
+    /// Counts request number `requests`. Returns whether an observer needs to see it.
+    #[inline]
+    pub fn count(&mut self, requests: u64, command: CommandNumber) -> bool {
+        self.commands.count(command);
+        requests >= self.look_from && self.look(requests, command)
+    }
+
+    #[cold]
+    fn look(&mut self, request: u64, command: CommandNumber) -> bool {
+        if request >= self.timing.look_from()
+            && let Some(took) = self.timing.end(request, clock::monotonic())
+        {
+            self.commands.time(command, Work::Serve, took);
+        }
+        self.settle();
+        self.see_all() || request >= self.next_sample
+    }
+
+    /// Records the apply times of sampled writes.
+    #[inline]
+    pub fn note_applied(&mut self, timed: &mut Vec<(CommandNumber, Duration)>) {
+        for (command, took) in timed.drain(..) {
+            self.commands.time(command, Work::Apply, took);
+        }
+    }
+
+    /// Marks the start of serving a connection. `now` is the turn's time.
+    #[inline]
+    pub fn begin(&mut self, now: Instant) {
+        if now >= self.timing.begins_from {
+            self.begin_timed();
+        }
+    }
+
+    #[cold]
+    fn begin_timed(&mut self) {
+        self.timing.begin(clock::monotonic());
+        self.settle();
+    }
+
+    /// Whether an observer needs every request.
+    pub fn see_all(&self) -> bool {
+        self.look_from == 0
+    }
+
+    /// Recomputes which request is observed next. Call it after the observers change.
+    pub fn settle(&mut self) {
+        let sees_all = self.audit.is_some() || !self.monitors.is_empty();
+        let next = self.next_sample.min(self.timing.look_from());
+        self.look_from = if sees_all { 0 } else { next };
+    }
+
+    /// Reports the command counted as `request` to the observers.
+    #[cold]
+    pub fn show(&mut self, now: &Now, request: u64, client: &ClientState, carried: &Carried<'_>) {
+        if request >= self.next_sample {
+            self.sample(now.monotonic, carried);
+            // Randomize the interval, so that sampling does not alias with periodic clients.
+            self.next_sample = request + rand::random_range(1..2 * REQUESTS_PER_SAMPLE);
+            self.settle();
+        }
+        if !carried.is_refused || carried.command.deed() == Deed::Login {
+            self.monitors.show(now.wall_ms, client.peer, carried);
+        }
+        if let Some(audit) = &mut self.audit {
+            audit.note(&Entry {
+                at_ms: now.wall_ms,
+                user: client.user(),
+                address: client.peer,
+                protocol: carried.protocol,
+                command: carried.command,
+                outcome: carried.outcome,
+            });
+        }
+    }
+
+    /// Audits a login as `name` by client certificate, which has no command of its own.
+    pub fn note_certificate(&mut self, now: &Now, client: &ClientState, name: &str, outcome: &str) {
+        let Some(audit) = &mut self.audit else { return };
+        let mut args = Args::new();
+        [&b"AUTH"[..], name.as_bytes(), b""].iter().for_each(|word| args.add(word));
+        audit.note(&Entry {
+            at_ms: now.wall_ms,
+            user: client.user(),
+            address: client.peer,
+            protocol: "tls",
+            command: Observed::new(args.of(&[])),
+            outcome,
+        });
+    }
+
+    /// Flushes this turn's audit entries.
+    pub fn end_turn(&mut self) {
+        if let Some(audit) = &mut self.audit {
+            audit.end_turn();
+        }
+    }
+
+    fn sample(&mut self, now: Instant, carried: &Carried<'_>) {
+        let now = since_start(now);
+        for key in carried.command.keys().into_iter().take(SAMPLED_KEYS_MAX) {
+            self.hot_keys.note(now, carried.database, key);
+        }
+    }
+
+    /// Removes a connection from the monitors.
+    pub fn forget(&mut self, connection: u64) {
+        if !self.monitors.is_empty() {
+            self.monitors.remove(connection);
+            self.settle();
+        }
+    }
+
+    /// `CONFIG RESETSTAT`.
+    pub fn reset(&mut self, now: Instant) {
+        self.commands = CommandStats::default();
+        self.hot_keys.clear(since_start(now));
+    }
+}
+
+/// Returns the uptime.
+pub fn since_start(now: Instant) -> Duration {
+    now.since(Instant::default())
+}

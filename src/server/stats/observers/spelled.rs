@@ -1,0 +1,66 @@
+//! Translates binary and text requests to their RESP commands, for the observers.
+
+use kvorum_protocol::resp::{Args, Deed, Observed, Spelled};
+use kvorum_protocol::{ErrorCode, Request};
+
+use super::{ACCEPTED, Carried, DONE};
+use crate::server::request::requests::ClientState;
+use crate::server::request::turn::Turn;
+
+pub use kvorum_protocol::resp::command_of;
+
+/// Reports an executed request to the observers.
+#[cold]
+pub fn show_request(
+    turn: &mut Turn<'_>,
+    client: &mut ClientState,
+    protocol: &'static str,
+    request: &Request<'_>,
+    waits: bool,
+) {
+    let refusal = client.refusal.take().map(ErrorCode::word);
+    let outcome = refusal.unwrap_or(if waits { ACCEPTED } else { DONE });
+    each_command(request, &mut |command, database| {
+        let carried = Carried { command, database, protocol, is_refused: false, outcome };
+        let server = &mut *turn.server;
+        server.observers.show(turn.now, server.requests_total, client, &carried);
+    });
+}
+
+/// Visits the commands that a request stands for, each with the number of its database.
+fn each_command(request: &Request<'_>, visit: &mut dyn FnMut(Observed<'_>, u8)) {
+    let mut args = Args::new();
+    match Spelled::of(request, &mut args) {
+        Spelled::Command(args, database) => visit(Observed::new(args), database),
+        // Report the branch that runs if the transaction's conditions hold.
+        Spelled::Transaction(transaction) => transaction.calls(true).for_each(|call| {
+            visit(Observed::new(Args::new().load(call)), call.database());
+        }),
+        Spelled::Nothing => {
+            let Some((verb, words, deed)) = verb(request) else { return };
+            let mut args = Args::new();
+            args.add(verb.as_bytes());
+            words.iter().for_each(|word| args.add(word));
+            visit(Observed::verb(verb, deed, args.of(&[])), 0);
+        }
+    }
+}
+
+/// Names a request that has no RESP command by its text protocol verb.
+fn verb<'a>(request: &Request<'a>) -> Option<(&'static str, Vec<&'a [u8]>, Deed)> {
+    let administration = |verb, words| Some((verb, words, Deed::Administration));
+    match request {
+        Request::Transfer { .. } => administration("transfer", Vec::new()),
+        Request::ChangeMembers { change, .. } => {
+            administration("member", change.split(' ').map(str::as_bytes).collect())
+        }
+        Request::Snapshot => administration("snapshot", Vec::new()),
+        // A backup reads all data in parts; report only the first.
+        Request::SnapshotRead(read) if read.offset == 0 => administration("backup", Vec::new()),
+        Request::Watch(watch) => Some(("watch", vec![watch.prefix], Deed::Read)),
+        Request::WhoIsLeader => Some(("who_is_leader", Vec::new(), Deed::Other)),
+        Request::Status => Some(("status", Vec::new(), Deed::Other)),
+        Request::Members => Some(("members", Vec::new(), Deed::Other)),
+        _ => None,
+    }
+}

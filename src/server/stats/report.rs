@@ -1,0 +1,145 @@
+//! A point-in-time copy of everything that the monitoring endpoints show: the client-visible
+//! [status](super::facts) and a little more, owned so that another thread can keep it.
+
+use std::time::Duration;
+
+use kvorum_protocol::facts::{NodeRole, StatsFacts};
+use kvorum_protocol::{NodeId, Role};
+
+use super::facts::{client_address, stats_facts, with_cluster};
+use super::latencies::Latencies;
+use crate::server::request::control::Baseline;
+use crate::server::request::turn::Turn;
+use crate::server::stats::process::ProcessUse;
+
+/// A node's status at one moment. Contains no keys, values or client addresses.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// This node.
+    pub id: NodeId,
+    /// Its Raft role.
+    pub role: NodeRole,
+    /// The current term.
+    pub term: u64,
+    /// The leader, if known.
+    pub leader: Option<NodeId>,
+    /// The commit index.
+    pub committed: u64,
+    /// The last applied index.
+    pub applied: u64,
+    /// The last log index.
+    pub last: u64,
+    /// The last locally durable index.
+    pub durable: u64,
+    /// All members, including this node.
+    pub members: Vec<MemberReport>,
+    /// The relaxed guarantees: label and description.
+    pub relaxed: Vec<(&'static str, String)>,
+    /// Counters since the process began, and sizes.
+    pub stats: StatsFacts,
+    /// How long requests took.
+    pub latencies: Latencies,
+    /// Memory in bytes, by kind.
+    pub memory: [(&'static str, u64); 6],
+    /// `--memory-max`.
+    pub memory_max: Option<u64>,
+    /// Whether keys are evicted at the memory limit.
+    pub evicts: bool,
+    /// Whether remote clients are served without authentication.
+    pub is_open: bool,
+    /// Watches of keys.
+    pub watches: u64,
+    /// The connection limit.
+    pub connections_max: u64,
+    /// How often a connection was paused by a rate limit.
+    pub slowed_total: u64,
+}
+
+/// A member, as a node knows it.
+#[derive(Clone, Debug)]
+pub struct MemberReport {
+    /// Its node id.
+    pub id: NodeId,
+    /// Whether it has a vote.
+    pub is_voter: bool,
+    /// Where clients reach it.
+    pub address: String,
+    /// Its HTTP port, on the same host.
+    pub http_port: Option<u16>,
+    /// Its replication progress. `None` unless this node is the leader, and for the leader itself.
+    pub copy: Option<CopyReport>,
+    /// How much its clock is ahead of this machine's, in milliseconds.
+    pub clock_ahead_ms: Option<i64>,
+}
+
+/// The leader's view of a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyReport {
+    /// The last entry that it holds durably.
+    pub durable: u64,
+    /// Time since its last message; `None` if there was none in this term.
+    pub silent: Option<Duration>,
+    /// Whether `silent` is below the election timeout.
+    pub is_here: bool,
+}
+
+impl Report {
+    /// Captures the current status.
+    pub fn new(turn: &Turn<'_>) -> Report {
+        let (node, server) = (&turn.node, &turn.server);
+        let state = node.state();
+        let stats = stats_facts(turn, &ProcessUse::default(), &Baseline::default());
+        let relaxed = server.config.relaxed(node.voters().len());
+        let bytes = [
+            ("keys", state.store.bytes()),
+            ("sessions", state.sessions.bytes() + state.replies.bytes()),
+            ("history", state.history.bytes()),
+            ("buffers", server.buffer_bytes),
+            ("log", node.log_memory_bytes()),
+            ("watches", turn.pubsub.watchers.bytes()),
+        ];
+        with_cluster(turn, |cluster| Report {
+            id: cluster.node_id,
+            role: cluster.role,
+            term: cluster.term.0,
+            leader: cluster.leader.map(|leader| leader.node_id),
+            committed: cluster.commit.0,
+            applied: cluster.applied.0,
+            last: cluster.last.0,
+            durable: cluster.durable.0,
+            members: members(turn),
+            relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),
+            stats,
+            latencies: server.latencies.clone(),
+            memory: bytes.map(|(kind, bytes)| (kind, bytes as u64)),
+            memory_max: server.config.memory_bytes_max,
+            evicts: server.config.evict != crate::config::Evict::None,
+            is_open: server.is_open(),
+            watches: turn.pubsub.watchers.len() as u64,
+            connections_max: server.connections_max as u64,
+            slowed_total: server.slowed_total,
+        })
+    }
+}
+
+fn members(turn: &Turn<'_>) -> Vec<MemberReport> {
+    let node = &turn.node;
+    let clocks: Vec<(NodeId, i64)> = node.clock_offsets(turn.now).collect();
+    let members = node.members().members().iter().map(|member| {
+        let progress = node.progress().find(|progress| progress.id == member.id);
+        let clock = clocks.iter().find(|(id, _)| *id == member.id);
+        MemberReport {
+            id: member.id,
+            is_voter: member.role == Role::Voter,
+            address: client_address(turn, member.id).unwrap_or_default().to_owned(),
+            http_port: turn.peers.and_then(|peers| peers.http_port(member.id)),
+            copy: progress.map(|progress| {
+                let silent = progress.heard_at.map(|at| turn.now.monotonic.since(at));
+                let is_here = silent.is_some_and(|silent| silent < node.config().election_timeout);
+                CopyReport { durable: progress.durable.0, silent, is_here }
+            }),
+            clock_ahead_ms: clock.map(|(_, ahead_ms)| *ahead_ms),
+        }
+    });
+    members.collect()
+}

@@ -1,0 +1,137 @@
+//! Status replies: WHO_IS_LEADER, STATUS and MEMBERS, and INFO and HOTKEYS for non-RESP clients.
+
+use std::fmt::{self, Display, Write as _};
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::{CommandNumber, tell_of_node};
+use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
+
+use super::facts::{client_address, with_cluster, with_facts};
+use crate::server::peer::Peers;
+use crate::server::request::requests::ClientState;
+use crate::server::request::turn::Turn;
+
+/// Answers WHO_IS_LEADER with the leader's client address, if known.
+pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
+    let leader = turn.node.status().leader;
+    Response::Leader(leader.and_then(|leader| client_address(turn, leader)))
+}
+
+/// Answers STATUS, using the turn's scratch buffer.
+pub fn status<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
+    let line = line(turn);
+    Response::Status(lend(turn, &line))
+}
+
+/// Answers MEMBERS, using the turn's scratch buffer.
+pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
+    let mut members = turn.node.members().members().to_vec();
+    for member in &mut members {
+        if let Some(address) = client_address(turn, member.id) {
+            address.clone_into(&mut member.client);
+        }
+    }
+    let line = MembersLine {
+        id: turn.node.config().id,
+        leader: turn.node.status().leader,
+        members: MemberList::new(members).expect("the list of the node, and a real address"),
+        index: Some(turn.node.members_index()),
+        // The mark after the line includes the cluster id.
+        cluster: None,
+    };
+    let line = format!("{line} {}", mark(turn));
+    Response::Members(lend(turn, &line))
+}
+
+/// Returns the mark that identifies this cluster. It omits members that this node has not met.
+fn mark(turn: &Turn<'_>) -> ClusterMark {
+    let mut incarnations = turn.server.incarnations.clone();
+    incarnations.extend(turn.peers.map(Peers::incarnations).unwrap_or_default());
+    ClusterMark { cluster: turn.server.cluster_id, incarnations }
+}
+
+/// Commands about the node itself, which the other protocols may send, too: for `kvorum top`.
+pub const ABOUT_NODE: [CommandNumber; 2] =
+    [CommandNumber::of("info"), CommandNumber::of("hotkeys")];
+
+/// Answers a command in `ABOUT_NODE`, using the turn's scratch buffer.
+#[cold]
+pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) -> Response<'t> {
+    let mut reply = Vec::new();
+    with_facts(client, ["", ""], turn, None, true, |facts| tell_of_node(call, facts, &mut reply));
+    *turn.scratch = reply;
+    Response::Reply { version: turn.node.applied(), reply: turn.scratch }
+}
+
+/// Puts a line into the scratch of the turn, where it lives until the answer is encoded.
+pub fn lend<'t>(turn: &'t mut Turn<'_>, line: &str) -> &'t str {
+    turn.scratch.clear();
+    turn.scratch.extend_from_slice(line.as_bytes());
+    str::from_utf8(turn.scratch).expect("just written")
+}
+
+fn line(turn: &Turn<'_>) -> String {
+    let status = turn.node.status();
+    let limits = turn.server.limits();
+    let leader = status.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
+    let peers = turn.node.progress().map(|peer| Progress {
+        id: peer.id,
+        matched: peer.matched.0,
+        durable: peer.durable.0,
+    });
+    let mut line = String::with_capacity(256);
+    with_cluster(turn, |cluster| {
+        write!(
+            line,
+            "id={} role={} term={} leader={leader} commit={} applied={} last={} durable={} \
+             keys={} sessions={} voters={} learners={} members={} snapshot={} log_from={} w={} \
+             r={} fsync={} relaxed={} memory_bytes={} peers={} key_bytes_max={} \
+             value_bytes_max={} request_bytes_max={} quorum_timeout_ms={}",
+            cluster.node_id,
+            cluster.role.word(),
+            cluster.term,
+            cluster.commit,
+            cluster.applied,
+            cluster.last,
+            cluster.durable,
+            status.keys,
+            status.sessions,
+            list(cluster.voters),
+            list(cluster.learners),
+            turn.node.members_index(),
+            turn.server.snapshots.index,
+            turn.node.log_floor().next(),
+            cluster.write_quorum,
+            cluster.read_quorum,
+            turn.server.config.fsync,
+            list(cluster.relaxed),
+            status.memory_bytes,
+            list(peers),
+            limits.key_bytes_max,
+            limits.value_bytes_max,
+            limits.request_bytes_max(),
+            turn.node.config().quorum_timeout.as_millis(),
+        )
+    })
+    .expect("a String takes everything");
+    line
+}
+
+/// A member's replication progress: `id:matched/durable`.
+struct Progress {
+    id: NodeId,
+    matched: u64,
+    durable: u64,
+}
+
+impl Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}/{}", self.id, self.matched, self.durable)
+    }
+}
+
+/// Joins items with commas.
+fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    let words: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    words.join(",")
+}

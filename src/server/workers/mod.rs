@@ -1,0 +1,5 @@
+//! Background threads. They perform I/O for the reactor and never touch the state machine.
+
+pub mod snapshots;
+pub mod wal;
+pub mod watchdog;

@@ -1,0 +1,350 @@
+//! The thread that writes and syncs the log, so that the reactor never waits for the disk.
+//!
+//! It owns only the [`GroupWriter`]. The reactor submits a turn's records ([`LogThread::submit`])
+//! and reads the result from [`LogThread::news`]. At most one group is in flight, and the next one
+//! grows meanwhile, so batches grow with the disk's latency.
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::LogIndex;
+use mio::Waker;
+
+use super::times::SyncTimes;
+use crate::config::Fsync;
+use crate::server::busy_poll::{self, BusyPoll};
+use crate::storage::{Group, GroupWriter, LogNews};
+use crate::wal::{WalError, Writer};
+
+/// The timing of the last group.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tempo {
+    /// The time to write and sync it.
+    pub sync_time: Duration,
+    /// How long threads [busy-poll](busy_poll) after it.
+    pub window: Duration,
+}
+
+/// State shared by the reactor and the log thread.
+#[derive(Debug, Default)]
+struct Mailbox {
+    group: Option<Group>,
+    /// Entries up to this index may be dropped.
+    release: Option<LogIndex>,
+    /// A batch of this length waits for space.
+    wanted_bytes: Option<usize>,
+    news: Option<Result<LogNews, WalError>>,
+    tempo: Tempo,
+    /// The thread sleeps on `group_signal`.
+    thread_waits: bool,
+    stop: bool,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    mailbox: Mutex<Mailbox>,
+    group_signal: Condvar,
+}
+
+const NO_PANIC: &str = "neither side panics while it holds the mailbox";
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Mailbox> {
+        self.mailbox.lock().expect(NO_PANIC)
+    }
+
+    /// Leaves a message for the reactor.
+    fn post(&self, waker: &Waker, change: impl FnOnce(&mut Mailbox)) {
+        change(&mut self.lock());
+        if let Err(error) = waker.wake() {
+            log::error!("can not wake the reactor: {error}");
+        }
+    }
+}
+
+/// The reactor's handle of the thread.
+#[derive(Debug)]
+pub struct LogThread {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+    times: Arc<SyncTimes>,
+}
+
+impl LogThread {
+    /// Starts the thread. `waker` interrupts the reactor's poll when the log's status changes.
+    /// `window_max` limits the [polling window](Tempo::window).
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(
+        writer: Writer,
+        fsync: Fsync,
+        window_max: Duration,
+        waker: Arc<Waker>,
+    ) -> std::io::Result<LogThread> {
+        let shared = Arc::new(Shared::default());
+        let theirs = Arc::clone(&shared);
+        let log = GroupWriter::new(writer, fsync);
+        let times = Arc::new(SyncTimes::default());
+        let log_loop = LogLoop {
+            log,
+            shared: theirs,
+            waker,
+            told: None,
+            times: Arc::clone(&times),
+            window_max,
+            busy_poll: BusyPoll::default(),
+        };
+        let run = move || log_loop.run();
+        let thread = thread::Builder::new().name("kvorum-log".into()).spawn(run)?;
+        Ok(LogThread { shared, thread: Some(thread), times })
+    }
+
+    /// Returns the disk latency statistics.
+    pub fn times(&self) -> Arc<SyncTimes> {
+        Arc::clone(&self.times)
+    }
+
+    /// Submits a group. The previous one must have been reported durable.
+    pub fn submit(&mut self, group: Group) {
+        self.order(|mailbox| {
+            assert!(mailbox.group.is_none(), "one group at a time");
+            mailbox.group = Some(group);
+        });
+    }
+
+    /// Allows the log to drop entries up to `index`, which snapshots cover and no member needs.
+    pub fn release(&mut self, index: LogIndex) {
+        self.order(|mailbox| mailbox.release = Some(index));
+    }
+
+    /// Asks the log to make space for a waiting batch of `batch_bytes`.
+    pub fn make_room(&mut self, batch_bytes: usize) {
+        self.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
+    }
+
+    /// Leaves a task for the thread.
+    fn order(&self, change: impl FnOnce(&mut Mailbox)) {
+        let mut mailbox = self.shared.lock();
+        change(&mut mailbox);
+        if mailbox.thread_waits {
+            drop(mailbox);
+            self.shared.group_signal.notify_one();
+        }
+    }
+
+    /// Returns the log's status, if it has changed.
+    ///
+    /// # Errors
+    /// A fatal log error: the process must stop.
+    pub fn news(&mut self) -> Result<Option<LogNews>, WalError> {
+        self.shared.lock().news.take().transpose()
+    }
+
+    /// Returns the timing of the last group.
+    pub fn tempo(&self) -> Tempo {
+        self.shared.lock().tempo
+    }
+
+    /// Closes the log, and waits until the remaining records are synced and the end is marked.
+    ///
+    /// # Errors
+    /// Writes since the last sync may not be durable, although a relaxed `--fsync` acknowledged
+    /// them.
+    pub fn stop(&mut self) -> Result<(), WalError> {
+        let Some(thread) = self.thread.take() else { return Ok(()) };
+        self.shared.lock().stop = true;
+        self.shared.group_signal.notify_one();
+        // The thread panics only on a broken invariant, which ends the process.
+        let _ = thread.join();
+        match self.shared.lock().news.take() {
+            Some(Err(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Drop for LogThread {
+    /// Stops the thread without joining it, because the disk may be stuck. Acknowledged writes are
+    /// already durable according to the fsync policy.
+    fn drop(&mut self) {
+        self.shared.lock().stop = true;
+        self.shared.group_signal.notify_one();
+    }
+}
+
+/// The thread's side.
+struct LogLoop {
+    log: GroupWriter,
+    shared: Arc<Shared>,
+    waker: Arc<Waker>,
+    told: Option<LogNews>,
+    times: Arc<SyncTimes>,
+    window_max: Duration,
+    busy_poll: BusyPoll,
+}
+
+/// A task for the log thread.
+enum Task {
+    Group(Group),
+    /// Drop entries up to this index.
+    Release(LogIndex),
+    /// Make space for a batch of this length.
+    MakeRoom(usize),
+    /// The deadline that `tend` returned has passed.
+    Tend,
+    Stop,
+}
+
+impl LogLoop {
+    fn run(mut self) {
+        let served = self.serve();
+        let ended = served.and_then(|()| self.log.close());
+        if let Err(error) = ended {
+            self.shared.post(&self.waker, |mailbox| mailbox.news = Some(Err(error)));
+        }
+    }
+
+    fn serve(&mut self) -> Result<(), WalError> {
+        // Tend first: the first group may not fit until the next segment exists.
+        let mut wake_at = self.log.tend(Instant::now())?;
+        self.tell();
+        loop {
+            let is_due = match self.next_task(wake_at) {
+                Task::Stop => return Ok(()),
+                Task::Release(index) => {
+                    self.log.release(index);
+                    false
+                }
+                Task::MakeRoom(batch_bytes) => {
+                    self.log.make_room(Instant::now(), batch_bytes);
+                    false
+                }
+                Task::Tend => self.log.has_room_again(),
+                Task::Group(group) => {
+                    self.log.stage(&group);
+                    true
+                }
+            };
+            let tempo = if is_due { self.write()? } else { Tempo::default() };
+            (wake_at, _) = self.measure(|log| log.tend(Instant::now()))?;
+            self.tell();
+            self.busy_poll.wait(tempo.window, || self.shared.lock().group.is_some().then_some(()));
+        }
+    }
+
+    /// Writes and syncs the staged records, and notifies the reactor.
+    fn write(&mut self) -> Result<Tempo, WalError> {
+        let bytes_before = self.log.news().appended_bytes;
+        let ((), sync_time) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
+        let bytes = self.log.news().appended_bytes - bytes_before;
+        let tempo =
+            Tempo { sync_time, window: busy_poll::window(self.window_max, sync_time, bytes) };
+        self.shared.lock().tempo = tempo;
+        self.tell();
+        Ok(tempo)
+    }
+
+    /// Runs and times a disk operation. Records a sync in `times`.
+    fn measure<T>(
+        &mut self,
+        act: impl FnOnce(&mut GroupWriter) -> Result<T, WalError>,
+    ) -> Result<(T, Duration), WalError> {
+        let (syncs, began_at) = (self.log.syncs(), self.times.begin());
+        let done = act(&mut self.log)?;
+        Ok((done, self.times.end(began_at, self.log.syncs() > syncs)))
+    }
+
+    /// Sends the log's status to the reactor, if it has changed.
+    fn tell(&mut self) {
+        let news = self.log.news();
+        if self.told != Some(news) {
+            self.told = Some(news);
+            self.shared.post(&self.waker, |mailbox| mailbox.news = Some(Ok(news)));
+        }
+    }
+
+    fn next_task(&self, wake_at: Option<Instant>) -> Task {
+        let mut mailbox = self.shared.lock();
+        loop {
+            // Checked first, because back-to-back groups would starve it.
+            if let Some(batch_bytes) = mailbox.wanted_bytes.take() {
+                return Task::MakeRoom(batch_bytes);
+            }
+            if let Some(group) = mailbox.group.take() {
+                return Task::Group(group);
+            }
+            if let Some(index) = mailbox.release.take() {
+                return Task::Release(index);
+            }
+            if mailbox.stop {
+                return Task::Stop;
+            }
+            let Some(wake_at) = wake_at else {
+                mailbox.thread_waits = true;
+                mailbox = self.shared.group_signal.wait(mailbox).expect(NO_PANIC);
+                mailbox.thread_waits = false;
+                continue;
+            };
+            let left = wake_at.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Task::Tend;
+            }
+            mailbox.thread_waits = true;
+            let waited = self.shared.group_signal.wait_timeout(mailbox, left);
+            (mailbox, _) = waited.expect(NO_PANIC);
+            mailbox.thread_waits = false;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::{Lsn, NodeId, Term};
+    use mio::{Events, Poll, Token};
+
+    use super::*;
+    use crate::core::{Record, Recovery};
+    use crate::disk::FileDisk;
+    use crate::wal::{self, Identity, WalConfig};
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn what_is_synced_is_marked_when_nothing_follows() {
+        for fsync in [Fsync::Always, Fsync::EveryMs(20)] {
+            let temp = tempfile::tempdir().unwrap();
+            let disk = Arc::new(FileDisk::open(temp.path(), false).unwrap());
+            let config = WalConfig {
+                segment_bytes_min: 1 << 20,
+                segment_bytes_max: 1 << 20,
+                batch_bytes_max: 64 << 10,
+                ..WalConfig::new(Identity::random(NodeId(1), None))
+            };
+            let (writer, _) = wal::open(disk, config, &mut Recovery::new(1)).unwrap();
+            let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(1));
+            let waker = Waker::new(poll.registry(), Token(0)).unwrap();
+            let mut log = LogThread::start(writer, fsync, Duration::ZERO, Arc::new(waker)).unwrap();
+            let vote = Record::TermVote { term: Term(1), voted_for: Some(NodeId(1)) };
+            log.submit(Group { records: vec![(Lsn(1), vote)], committed: LogIndex(0) });
+            let deadline = Instant::now() + PATIENCE;
+            let mut durable = Lsn(0);
+            while durable == Lsn(0) && Instant::now() < deadline {
+                poll.poll(&mut events, Some(PATIENCE)).unwrap();
+                durable = log.news().unwrap().map_or(durable, |news| news.durable);
+            }
+            assert_eq!(durable, Lsn(1), "with {fsync}");
+            let is_marked = || {
+                let mut text = Vec::new();
+                wal::dump(temp.path(), &mut text).unwrap();
+                String::from_utf8(text).unwrap().contains(" MARK ")
+            };
+            while !is_marked() {
+                assert!(Instant::now() < deadline, "no mark with {fsync}");
+                poll.poll(&mut events, Some(Duration::from_millis(20))).unwrap();
+            }
+            log.stop().unwrap();
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Keeps a node in its cluster while the reactor executes one long command.
+//!
+//! A script or a command on a million keys can occupy the reactor for seconds. Clients wait, as
+//! they do with Redis, but the other members must not conclude that the node is dead. So the
+//! reactor marks the sections in which it executes commands ([`Activity`]), and a thread samples
+//! the mark twice per heartbeat interval. If one turn spans two samples, the thread sends
+//! [keepalives](crate::core::Keepalive) on the reactor's behalf. It never touches the state.
+//!
+//! The progress counter is the reactor's CPU time, which covers every command without its
+//! cooperation. Keepalives stop, and a leader is replaced, in three cases:
+//!
+//! - the reactor is stuck outside a marked section;
+//! - it is blocked or stopped, so that its CPU time stands still;
+//! - it has computed for [`LONG_COMMAND_MAX`], and is taken to be in an endless loop.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::limits::LONG_COMMAND_MAX;
+
+use crate::server::peer::SharedLinks;
+use crate::server::stats::process::ThreadProbe;
+
+/// The reactor counts as busy for this long after the last sample that found it so.
+const BUSY_FOR: Duration = Duration::from_millis(500);
+
+/// The longest time between two samples. It must stay below [`BUSY_FOR`].
+const INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// The lowest bit of [`Activity::mark`]. The other bits count turns.
+const IN_COMMANDS: u64 = 1;
+
+/// The reactor's activity, as other threads see it.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// Written by the reactor only.
+    mark: AtomicU64,
+    /// Set by the watchdog when it finds a long command, and cleared by the reactor.
+    is_long: AtomicBool,
+    /// The last sample that found a long command making progress.
+    busy_at: Mutex<Option<Instant>>,
+}
+
+impl Activity {
+    /// Marks the start of a turn.
+    #[inline]
+    pub fn begin_turn(&self) {
+        self.set_mark(|mark| (mark | IN_COMMANDS) + 1);
+    }
+
+    /// Marks the start or the end of a section that executes commands.
+    #[inline]
+    pub fn set_in_commands(&self, is_inside: bool) {
+        self.set_mark(|mark| mark & !IN_COMMANDS | u64::from(is_inside));
+    }
+
+    #[inline]
+    fn set_mark(&self, change: impl FnOnce(u64) -> u64) {
+        self.mark.store(change(self.mark.load(Ordering::Relaxed)), Ordering::Relaxed);
+    }
+
+    /// Whether the watchdog has found a long command since the last [`take_long`](Self::take_long).
+    #[inline]
+    pub fn is_long(&self) -> bool {
+        self.is_long.load(Ordering::Relaxed)
+    }
+
+    /// Returns and clears [`is_long`](Self::is_long).
+    #[inline]
+    pub fn take_long(&self) -> bool {
+        self.is_long() && self.is_long.swap(false, Ordering::Relaxed)
+    }
+
+    /// The last time at which a long command was seen to make progress.
+    pub fn busy_at(&self) -> Option<Instant> {
+        *self.busy_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a long command is making progress now.
+    pub fn is_busy(&self) -> bool {
+        self.busy_at().is_some_and(|at| at.elapsed() < BUSY_FOR)
+    }
+}
+
+/// The watchdog thread. It ends when this is dropped.
+pub struct Watchdog {
+    _running: Sender<()>,
+}
+
+impl Watchdog {
+    /// Starts to watch the calling thread. `links` is `None` for a node without a peer port.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(
+        activity: Arc<Activity>,
+        links: Option<SharedLinks>,
+        heartbeat: Duration,
+    ) -> io::Result<Watchdog> {
+        let mut probe = ThreadProbe::current();
+        let interval = (heartbeat / 2).min(INTERVAL_MAX);
+        let (running, stopped) = channel();
+        let watch = move || {
+            let mut samples = Samples { turn: 0, since: Instant::now() };
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                let (mark, now) = (activity.mark.load(Ordering::Relaxed), Instant::now());
+                let Some(took) = samples.long_command(mark, now) else { continue };
+                activity.is_long.store(true, Ordering::Relaxed);
+                if took < LONG_COMMAND_MAX && probe.is_running() {
+                    *activity.busy_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+                    links.iter().for_each(SharedLinks::send_keepalives);
+                }
+            }
+        };
+        thread::Builder::new().name("kvorum-watchdog".into()).spawn(watch)?;
+        Ok(Watchdog { _running: running })
+    }
+}
+
+/// The turn of the last sample, and the time of the first sample in that turn.
+struct Samples {
+    turn: u64,
+    since: Instant,
+}
+
+impl Samples {
+    /// Takes a sample. Returns how long the turn has lasted if the previous sample was in the same
+    /// turn, and the reactor is executing commands.
+    fn long_command(&mut self, mark: u64, now: Instant) -> Option<Duration> {
+        if mark >> 1 != self.turn {
+            *self = Samples { turn: mark >> 1, since: now };
+            return None;
+        }
+        (mark & IN_COMMANDS != 0).then(|| now - self.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_in_a_turn_that_spans_two_samples_are_long() {
+        let (activity, start) = (Activity::default(), Instant::now());
+        let mut samples = Samples { turn: 0, since: start };
+        let mut sample = |seconds| {
+            let now = start + Duration::from_secs(seconds);
+            let took = samples.long_command(activity.mark.load(Ordering::Relaxed), now);
+            took.map(|took| took.as_secs())
+        };
+        activity.begin_turn();
+        assert_eq!([sample(1), sample(2)], [None, None], "stuck outside of commands");
+        activity.set_in_commands(true);
+        assert_eq!([sample(3), sample(4)], [Some(2), Some(3)]);
+        activity.set_in_commands(false);
+        assert_eq!(sample(5), None);
+        activity.begin_turn();
+        activity.set_in_commands(true);
+        assert_eq!([sample(6), sample(7)], [None, Some(1)]);
+    }
+}
