@@ -74,7 +74,7 @@ fn many_nodes_meet_at_once() {
     cluster.wait_until_applied(&(1..=7).collect::<Vec<_>>());
     for id in 1..=7 {
         let exit = cluster.terminate(id);
-        assert!(lines(&exit, "took too long").is_empty(), "{}", exit.stderr);
+        assert!(lines(&exit, "handshake timed out").is_empty(), "{}", exit.stderr);
     }
 }
 

@@ -125,7 +125,10 @@ fn a_node_knows_its_cluster_from_its_directory() {
         assert_eq!(node.text().ask("GET k"), "VALUE v");
         let exit = node.terminate();
         assert_eq!(exit.code, Some(0));
-        assert_eq!(exit.stderr.contains("--member only says where"), flags == other_list);
+        assert_eq!(
+            exit.stderr.contains("--member differs from the membership in the log"),
+            flags == other_list
+        );
     }
     let elsewhere = "--member 3=127.0.0.1:1/127.0.0.1:2 --member 4=127.0.0.1:3/127.0.0.1:4";
     let named = format!("it belongs to another cluster, with the members 1={}", cluster.address(1));
@@ -151,5 +154,8 @@ fn the_directory_of_a_lone_node_is_no_member_s() {
     cluster.keep_data_in(3, lone.data().to_owned());
     let exit = cluster.start_in_vain(3);
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    assert!(exit.last_words().contains("it belongs to another cluster"), "{exit:?}");
+    assert!(
+        exit.last_words().contains("the data directory belongs to another cluster"),
+        "{exit:?}"
+    );
 }

@@ -72,7 +72,7 @@ fn a_damaged_follower_gives_up_what_is_bad_and_is_filled_again() {
             let (code, words) = repair(&data);
             assert_eq!(code, Some(0), "{words}");
             assert!(words.contains("is corrupt at offset 122880"), "{words}");
-            assert!(words.contains(": repaired: the log ends with index"), "{words}");
+            assert!(words.contains(": repaired: the log now ends at index"), "{words}");
             assert!(words.contains("start it as before"), "{words}");
             let (code, words) = repair(&data);
             assert_eq!(
@@ -181,9 +181,9 @@ fn what_can_not_be_repaired_is_left_as_it_is() {
     let before = image(server.data());
     let (code, words) = repair(server.data());
     assert_eq!(code, Some(1), "{words}");
-    assert!(words.contains("names no other voter"), "{words}");
+    assert!(words.contains("lists no other voter"), "{words}");
     let refused = Server::try_start(server.data(), &["--repair-from-peers"]).err().unwrap();
-    assert!(refused.last_words().contains("names no other voter"), "{refused:?}");
+    assert!(refused.last_words().contains("lists no other voter"), "{refused:?}");
     assert_eq!(image(server.data()), before);
     // The end itself is damaged: what the node has promised last can not be told.
     let mut cluster = Cluster::start(3);
@@ -211,6 +211,6 @@ fn what_can_not_be_repaired_is_left_as_it_is() {
     let nowhere = data.join("nowhere");
     let (code, words) = repair(&nowhere);
     assert_eq!(code, Some(1), "{words}");
-    assert!(words.contains("nowhere: it is not the data directory of a node"), "{words}");
+    assert!(words.contains("nowhere: not a kvorum data directory"), "{words}");
     assert!(!nowhere.exists());
 }

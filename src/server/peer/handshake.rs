@@ -65,8 +65,9 @@ impl Peers {
             route.expected_at = Instant::NEVER;
             if route.is_open() && !route.is_heard() {
                 log::warn!(
-                    "member {} is connected and does not call back: it looks for this node at {}; \
-                     if that is wrong, start this node with the right --member {}=CLIENT/PEER",
+                    "member {} accepts connections but does not connect back to this node at {}; \
+                     if that address is wrong, restart this node with the correct --member \
+                     {}=CLIENT/PEER",
                     route.member,
                     self.place.peer,
                     self.id
@@ -123,7 +124,7 @@ impl Peers {
                 let stage = Stage::Connecting;
                 let link = Link::new(stream, id, address.to_string(), origin, stage, deadline);
                 self.links.insert(id, Box::new(link));
-                let route = self.routes.get_mut(&member).expect("it is dialed");
+                let route = self.routes.get_mut(&member).expect("the route was found above");
                 route.dial(lane).state = DialState::Busy(id);
             }
             Err(error) => self.dial_failed(member, lane, error, now, node),
@@ -142,7 +143,7 @@ impl Peers {
     }
 
     fn register(&self, stream: &mut TcpStream, id: u64) -> io::Result<()> {
-        const { assert!(usize::BITS == 64, "tokens have two halves") };
+        const { assert!(usize::BITS == 64, "a token is two 32-bit halves") };
         #[allow(clippy::cast_possible_truncation)]
         let token = Token(id as usize);
         self.registry.register(stream, token, Interest::READABLE | Interest::WRITABLE)
@@ -151,7 +152,7 @@ impl Peers {
     /// Sends HELLO on a newly connected link.
     pub(super) fn greet(&mut self, link: &mut Link, now: &Now) {
         let Origin::Dialed { member, lane, .. } = link.origin else {
-            unreachable!("what is accepted is connected")
+            unreachable!("only dialed links have a connect stage")
         };
         self.epoch += 1;
         let Some(route) = self.routes.get(&member) else { return };
@@ -180,7 +181,7 @@ impl Peers {
 
     fn take_changes(&mut self, changes: Changes, now: &Now) {
         if changes.is_other_list {
-            log::info!("the members are {}", list_members(self.roster.list()));
+            log::info!("cluster members: {}", list_members(self.roster.list()));
         }
         for member in changes.here {
             let route = self.routes.entry(member.id).or_insert_with(|| Route::new(&member));
@@ -216,7 +217,7 @@ impl Peers {
         while let Some(link) = self.links.values().find(|link| is_its_own(link)) {
             self.end(link.id, End::Left, now, node);
         }
-        log::info!("node {member} is no member any more");
+        log::info!("node {member} is no longer a member");
     }
 
     // Accepting
@@ -230,11 +231,13 @@ impl Peers {
             match self.listener.accept() {
                 Ok(Accepted::Connection(stream, address)) => {
                     if let Err(error) = self.adopt(stream, address, now, node) {
-                        log::warn!("peer port: {address} can not be served: {error}");
+                        log::warn!(
+                            "peer port: cannot set up the connection from {address}: {error}"
+                        );
                     }
                 }
                 Ok(Accepted::OutOfDescriptors(stream)) => {
-                    log::warn!("peer port: the process is out of file descriptors");
+                    log::warn!("peer port: out of file descriptors; raise the limit (ulimit -n)");
                     drop(stream);
                     self.listener.restore_spare();
                 }
@@ -243,7 +246,7 @@ impl Peers {
                     return;
                 }
                 Err(error) => {
-                    log::warn!("peer port: accept: {error}");
+                    log::warn!("peer port: cannot accept a connection: {error}");
                     self.accept_at = Some(now.monotonic.after(ACCEPT_RETRY));
                     return;
                 }
@@ -304,7 +307,7 @@ impl Peers {
         }
     }
 
-    /// Takes a frame of a handshake.
+    /// Processes one handshake frame.
     pub(super) fn take_introduction(
         &mut self,
         link: &mut Link,
@@ -426,7 +429,7 @@ impl Peers {
         node: &mut Node,
     ) -> Result<(), End> {
         let Stage::Accepting(acceptor) = &mut link.stage else {
-            unreachable!("only callers are welcomed")
+            unreachable!("only accepted links are welcomed")
         };
         let Introduction { from: member, lane, boot, epoch, version, .. } = *theirs;
         let caller = Caller { member, lane, boot, epoch, version };
@@ -436,7 +439,7 @@ impl Peers {
         }
         let route = self.routes.entry(member).or_insert_with(|| {
             log::info!(
-                "node {member} ({}) knows of newer members, itself among them",
+                "node {member} ({}) has a newer member list that includes it; accepting it",
                 theirs.address
             );
             Route::at(member, theirs.places().1.to_owned())
@@ -456,11 +459,11 @@ impl Peers {
         link.origin = Origin::Accepted(Some(caller));
         self.end_older(&caller, now, node);
         node.met(member, theirs.cluster_version);
-        let route = self.routes.get_mut(&member).expect("it has one by now");
+        let route = self.routes.get_mut(&member).expect("the route was inserted above");
         route.incoming[lane_at(caller.lane)] = Some(link.id);
         route.http_port = theirs.http_port;
         self.hear_place(theirs, now, node);
-        let route = self.routes.get_mut(&member).expect("it has one by now");
+        let route = self.routes.get_mut(&member).expect("the route was inserted above");
         route.hurry(now.monotonic);
         Ok(())
     }
@@ -513,9 +516,9 @@ impl Peers {
         let (&Origin::Dialed { member, lane, .. }, Stage::Dialing(dialer)) =
             (&link.origin, &link.stage)
         else {
-            unreachable!("only dialers wait to be welcomed")
+            unreachable!("only dialed links wait for WELCOME")
         };
-        let theirs = dialer.theirs().expect("it has said WELCOME");
+        let theirs = dialer.theirs().expect("WELCOME was received");
         if self.speaks_newer(&theirs) {
             return Err(End::Replaced);
         }

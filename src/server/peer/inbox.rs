@@ -33,12 +33,12 @@ pub struct Inbox {
 pub enum Filled {
     /// Bytes, at least one.
     Bytes {
-        /// How many.
+        /// The number of bytes read.
         count: usize,
         /// The read filled its buffer, so more may be available.
         was_full: bool,
     },
-    /// The other side has sent its last byte.
+    /// End of stream.
     End,
 }
 
@@ -91,7 +91,7 @@ impl Inbox {
         Ok(None)
     }
 
-    /// Whether the start of a frame is here, and its end is not.
+    /// Whether a frame is partly received.
     pub fn is_unfinished(&self) -> bool {
         self.start < self.end || self.large.is_some()
     }

@@ -83,7 +83,7 @@ impl Known {
             true => self.voters.entry(theirs.from).or_insert(met),
             false => {
                 self.learners.insert(theirs.from, met);
-                self.learners.get_mut(&theirs.from).expect("just put there")
+                self.learners.get_mut(&theirs.from).expect("inserted above")
             }
         };
         voter.term = voter.term.max(theirs.term);
@@ -168,8 +168,8 @@ impl Known {
         self.voters.iter().map(line).collect()
     }
 
-    /// Reads the text, and the number of its version; `None` for anything that
-    /// [`encode`](Known::encode) has not written.
+    /// Parses the table and its version number. Returns `None` unless the bytes are exactly the
+    /// output of [`encode`](Known::encode).
     pub fn decode(bytes: &[u8]) -> Option<(u64, Known)> {
         let text = std::str::from_utf8(bytes).ok()?;
         let (_, version) = text.lines().next()?.rsplit_once(' ')?;
@@ -184,14 +184,14 @@ impl Known {
             let voter = Voter { term: Term(term.parse().ok()?), ..Voter::new(incarnation) };
             known.voters.insert(NodeId(id.parse().ok()?), voter);
         }
-        // The text has one form only, so writing it again checks every byte, the sum included.
+        // The encoding is canonical, so comparing with it checks every byte and the checksum.
         (known.encode(version) == text).then_some((version, known))
     }
 }
 
 #[cfg(test)]
 impl Known {
-    /// A table of these voters: id, incarnation, and the term that each remembers.
+    /// Creates a table from each voter's id, incarnation and durable term.
     pub fn of(voters: impl IntoIterator<Item = (NodeId, u64, Term)>) -> Known {
         let entry = |(id, incarnation, term)| (id, Voter { term, ..Voter::new(incarnation) });
         Known { voters: voters.into_iter().map(entry).collect(), ..Known::default() }

@@ -39,11 +39,11 @@ impl fmt::Display for KnownError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.source {
-            Some(source) => write!(f, "{path}: can not read it: {source}: {}", advice(source)),
+            Some(source) => write!(f, "cannot read {path}: {source}; {}", advice(source)),
             None => write!(
                 f,
-                "{path}: the table of peers is damaged: remove the file; the node then takes the \
-                 other members for what they say they are"
+                "{path}: the peer table is corrupt; delete the file to start without it (this \
+                 node then cannot detect that another member has already lost data)"
             ),
         }
     }
@@ -128,7 +128,7 @@ fn lock(durable: &Mutex<Known>) -> MutexGuard<'_, Known> {
 fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>, waker: &Waker) {
     let complain = |error: &io::Error| {
         let path = disk.path(NAME);
-        log::error!("{}: can not write it: {error}: {}", path.display(), advice(error));
+        log::error!("cannot write {}: {error}; {}", path.display(), advice(error));
     };
     // Create the file now: the disk may be full by the first write.
     let mut file = File::open(disk).inspect_err(complain).ok();
@@ -145,7 +145,7 @@ fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>,
         }
         *lock(durable) = known;
         if let Err(error) = waker.wake() {
-            log::error!("can not wake the reactor: {error}");
+            log::error!("cannot wake the reactor: {error}");
         }
     }
 }
@@ -158,7 +158,7 @@ struct File {
 }
 
 impl File {
-    /// Opens the file, and makes it if there is none.
+    /// Opens the file, or creates it.
     fn open(disk: &dyn Disk) -> io::Result<File> {
         if let Some((version, _)) = newest(disk)? {
             return Ok(File { file: disk.open(NAME)?, version });
@@ -172,7 +172,7 @@ impl File {
         Ok(made)
     }
 
-    /// Writes the next version; when this returns it is durable.
+    /// Writes and syncs the next version.
     fn write(&mut self, known: &Known) -> io::Result<()> {
         self.write_version(self.version + 1, known)
     }
@@ -253,7 +253,7 @@ mod tests {
         for damaged in [&bytes[..], &bytes[..SLOT_BYTES], b""] {
             fs::write(&path, damaged).unwrap();
             let error = load(&*disk).unwrap_err().to_string();
-            assert!(error.contains("/peers: the table of peers is damaged"), "{error}");
+            assert!(error.contains("/peers: the peer table is corrupt"), "{error}");
         }
     }
 

@@ -62,41 +62,41 @@ pub struct Caller {
     pub boot: u64,
     /// Counts the connections of that process.
     pub epoch: u64,
-    /// The version of the peer protocol that it speaks.
+    /// Its peer protocol version.
     pub version: u16,
 }
 
 /// Why a connection ends.
 #[derive(Debug)]
 pub enum End {
-    /// It could not be made, or is broken.
+    /// The connect failed, or the socket returned an error.
     Broken(io::Error),
-    /// The other side closed it.
+    /// The peer closed it.
     Closed,
     /// TLS has failed.
     Tls(tls::Failure),
-    /// The other side has not answered in TLS.
+    /// The peer did not complete the TLS handshake.
     NoTls,
-    /// The other side speaks TLS, and this node does not.
+    /// The peer uses TLS, and this node does not.
     InTls,
     /// The input is not the peer protocol.
     Malformed(DecodeError),
     /// A well-formed message that no correct node would send now.
     Violation(Violation),
-    /// This node refuses the other.
+    /// This node rejected the peer.
     Refuses(Rejection),
-    /// The other refuses this node.
+    /// The peer rejected this node.
     Refused {
         /// The reason.
         refusal: Rejection,
         /// Whether it is known to come from a member.
         is_authentic: bool,
     },
-    /// The other side took too long.
+    /// The connect or the handshake timed out.
     Late,
-    /// The other side does not read.
+    /// The send queue exceeded its limit.
     Unread,
-    /// A newer connection takes its place, or it leads to a process that is gone.
+    /// A newer connection replaces it, or the peer has restarted.
     Replaced,
     /// The peer is no longer a member.
     Left,
@@ -135,22 +135,22 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             End::Broken(error) => error.fmt(f),
-            End::Closed => f.write_str("closed by the other side"),
+            End::Closed => f.write_str("closed by the peer"),
             End::Tls(failure) => failure.fmt(f),
             End::NoTls => f.write_str(
-                "the other side has not answered in TLS: unless it has just stopped, give it \
-                 --peer-tls, too",
+                "the peer did not answer the TLS handshake; unless it has just stopped, set \
+                 --peer-tls on it too",
             ),
-            End::InTls => f.write_str("it speaks TLS, and this node does not: see --peer-tls"),
-            End::Malformed(error) => write!(f, "not the peer protocol: {error}"),
-            End::Violation(violation) => write!(f, "against the rules: {violation}"),
-            End::Refuses(refusal) => write!(f, "refused: {refusal}"),
-            End::Refused { refusal, .. } => write!(f, "refused by the other side: {refusal}"),
-            End::Late => f.write_str("the handshake took too long"),
-            End::Unread => f.write_str("the other side does not read"),
+            End::InTls => f.write_str("the peer uses TLS but this node does not; see --peer-tls"),
+            End::Malformed(error) => write!(f, "invalid peer protocol data: {error}"),
+            End::Violation(violation) => write!(f, "protocol violation: {violation}"),
+            End::Refuses(refusal) => write!(f, "rejected by this node: {refusal}"),
+            End::Refused { refusal, .. } => write!(f, "rejected by the peer: {refusal}"),
+            End::Late => f.write_str("the handshake timed out"),
+            End::Unread => f.write_str("the send queue is full because the peer is not reading"),
             End::Replaced => f.write_str("replaced by a newer connection"),
-            End::Left => f.write_str("it is no member any more"),
-            End::Crowded => f.write_str("too many connections are in their handshake"),
+            End::Left => f.write_str("the peer is no longer a member"),
+            End::Crowded => f.write_str("too many pending handshakes"),
         }
     }
 }
@@ -181,21 +181,21 @@ pub struct Link {
     pub stage: Stage,
     /// The authenticated peer, while its record is being persisted.
     pub judged: Option<Introduction>,
-    /// When the stage must be over; `NEVER` once it is open.
+    /// The timeout of the current stage; `NEVER` once the link is open.
     pub deadline: Instant,
     /// The send queue.
     pub outbox: Outbox,
     /// Accepted, and TLS detection is still pending.
     pub is_new: bool,
-    /// Whether it is in the list of those with something to do.
+    /// Whether the link is in the work queue.
     pub queued: bool,
-    /// Whether it is in the list of those with something to send.
+    /// Whether the link is in the flush list.
     pub dirty: bool,
     stream: Stream<TcpStream>,
     inbox: Inbox,
     /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
-    /// The kernel has announced the end of input: no shortcut may skip the read that sees it.
+    /// The kernel has reported a hang-up, so reading must continue until end of stream.
     end_announced: bool,
     writable: bool,
 }
@@ -315,12 +315,12 @@ impl Link {
         }
     }
 
-    /// Whether a read may bring something.
+    /// Whether the socket may have input.
     pub fn is_readable(&self) -> bool {
         self.readable
     }
 
-    /// Whether the start of a message has come, and its end has not.
+    /// Whether a frame is partly received.
     pub fn is_unfinished(&self) -> bool {
         self.inbox.is_unfinished()
     }
@@ -349,10 +349,10 @@ impl Link {
         }
     }
 
-    /// Takes the next whole frame.
+    /// Takes the next complete frame.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The frame header is invalid.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, End> {
         let phase = match self.stage {
             Stage::Open => Phase::Open,
@@ -361,10 +361,10 @@ impl Link {
         Ok(self.inbox.next(phase)?)
     }
 
-    /// Sends what the kernel takes.
+    /// Writes as much as the socket accepts.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The write failed, or the send queue exceeds its limit.
     pub fn send(&mut self) -> Result<(), End> {
         if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
             self.writable = self.outbox.send(&mut self.stream)? && self.flush()?;

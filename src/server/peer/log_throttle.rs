@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::core::Instant;
 
-/// A line is not repeated for so long.
+/// The minimum interval between identical lines.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// How many lines are remembered; with more, the oldest may be repeated earlier.
+/// The number of lines kept. Beyond that the oldest is dropped, and may be logged again early.
 const LINES_MAX: usize = 32;
 
 /// Recently logged lines.

@@ -12,7 +12,7 @@ const SHARED_BYTES_MIN: usize = 8 << 10;
 /// The most slices in one vectored write.
 const PIECES_MAX: usize = 64;
 
-/// A buffer larger than this is given back to the allocator when it is sent.
+/// A larger buffer is freed after it is sent.
 const KEPT_BYTES: usize = 256 << 10;
 
 /// Frames to send, in order.
@@ -29,9 +29,9 @@ pub struct Outbox {
 
 #[derive(Debug)]
 enum Piece {
-    /// Frames, or their heads.
+    /// Encoded frames or frame headers.
     Own(Vec<u8>),
-    /// A batch that the log holds too.
+    /// A batch shared with the log.
     Shared(Bytes),
 }
 
@@ -60,7 +60,7 @@ impl Outbox {
         }
     }
 
-    /// Adds whatever `write` appends to the buffer that it is given.
+    /// Queues the bytes that `write` appends to the given buffer.
     pub fn append<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         if !matches!(self.pieces.back(), Some(Piece::Own(_))) {
             self.pieces.push_back(Piece::Own(std::mem::take(&mut self.spare)));

@@ -27,8 +27,8 @@ use crate::server::logging::{Tone, say_event};
 use crate::storage::LogTail;
 use crate::tls::Handshakes;
 
-/// Marks the tokens of peers. Those of clients have a slot in their lower half, which never grows
-/// so large.
+/// The bit that marks a peer token. A client token has its slot in the lower half, which never
+/// reaches this bit.
 const PEER_TOKEN: u64 = 1 << 31;
 
 /// Bytes read from one link per turn.
@@ -43,7 +43,7 @@ pub fn descriptors(others: usize) -> u64 {
     (4 * others + STRANGERS_MAX + 2) as u64
 }
 
-/// Whether a token is that of a peer's connection.
+/// Whether a token belongs to a peer connection.
 pub fn is_peer(token: u64) -> bool {
     token & PEER_TOKEN != 0
 }
@@ -101,7 +101,7 @@ pub struct Peers {
     pub(super) incarnation: u64,
     /// A random id of this process.
     pub(super) boot: u64,
-    /// Counts the connections that it has dialed.
+    /// The number of connections that this process has dialed.
     pub(super) epoch: u64,
     /// The durable log tail.
     pub(super) durable: LogTail,
@@ -128,9 +128,9 @@ pub struct Peers {
     /// Removed members, which stay connected while they are still the leader.
     pub(super) leaving: Vec<NodeId>,
     links_made: u32,
-    /// Links with something to do, each at most once.
+    /// Links with pending events, each at most once.
     queue: VecDeque<u64>,
-    /// Links with something to send, each at most once.
+    /// Links with unsent output, each at most once.
     dirty: Vec<u64>,
     pub(super) said: LogThrottle,
 }
@@ -220,7 +220,7 @@ impl Peers {
         !self.queue.is_empty()
     }
 
-    /// When the poll must wake up, if nothing happens.
+    /// Returns the next timer deadline.
     pub fn deadline(&self) -> Instant {
         let routes = self.routes.values().map(Route::deadline);
         let links = self.links.values().map(|link| link.deadline);
@@ -369,7 +369,7 @@ impl Peers {
         node: &mut Node,
     ) -> Result<(), End> {
         let Origin::Accepted(Some(caller)) = link.origin else {
-            // Members send on what they have dialed themselves.
+            // A member sends only on connections that it has dialed.
             return Err(End::Malformed(kvorum_protocol::DecodeError::Invalid("direction")));
         };
         let from = caller.member;
@@ -419,7 +419,7 @@ impl Peers {
         if matches!(end, End::Refuses(_)) {
             link.take_leave();
         }
-        // Closing the descriptor would do; a failure here means that it is gone already.
+        // Errors are harmless: closing the descriptor also deregisters it.
         let _ = self.registry.deregister(link.source());
         match &end {
             // A learner has no votes or acknowledgements to lose.
@@ -477,13 +477,13 @@ impl Peers {
             End::Refused { refusal, .. } if refusal.reason == Reason::Version
         );
         if is_other_version && dial.speak_older(now.monotonic) {
-            log::debug!("member {member}: runs an older release");
+            log::debug!("member {member}: retrying with an older peer protocol version");
             return;
         }
         let is_optional = self.security.as_ref().is_some_and(|security| !security.is_required);
         if matches!(end, End::NoTls) && is_optional {
             dial.speak_plainly(now.monotonic);
-            log::debug!("member {member}: speaks no TLS yet");
+            log::debug!("member {member}: no TLS yet, retrying in plaintext");
             return;
         }
         if was_open {
@@ -494,16 +494,16 @@ impl Peers {
         let is_only_place = route.is_only_place(lane);
         let address = &route.dials[lane_at(lane)].place;
         let line = match end {
-            End::Broken(_) | End::Closed | End::Late if !was_open => "can not be reached".into(),
+            End::Broken(_) | End::Closed | End::Late if !was_open => "unreachable".into(),
             _ => end.to_string(),
         };
         if std::mem::take(&mut route.is_joined) {
             node.member_parted(member);
-            log::warn!("member {member} ({address}): connection lost: {end}; trying again");
+            log::warn!("member {member} ({address}): connection lost: {end}; reconnecting");
             // Do not also log the failed redials that follow.
-            route.told = Some("can not be reached".into());
+            route.told = Some("unreachable".into());
         } else if !was_open && route.told.as_ref() != Some(&line) {
-            log::warn!("member {member} ({address}) can not be reached: {end}; trying on");
+            log::warn!("cannot connect to member {member} ({address}): {end}; retrying");
             route.told = Some(line);
         }
         let nobody_listens = matches!(
@@ -538,8 +538,8 @@ fn mark_dirty(link: &mut Link, dirty: &mut Vec<u64>) {
     }
 }
 
-/// Prints a message as one line: seconds since the start, sender, receiver, and the message in
-/// Raft's words.
+/// Prints a message as one line: uptime in seconds, sender, receiver, and the message in the Raft
+/// paper's terms.
 fn trace(now: &Now, from: NodeId, to: NodeId, message: &Message) {
     let since_start: Duration = now.monotonic.since(Instant::default());
     let (seconds, micros) = (since_start.as_secs(), since_start.subsec_micros());

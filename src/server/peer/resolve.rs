@@ -49,14 +49,14 @@ impl Resolver {
         let look_up = move || {
             let addresses = address.to_socket_addrs().map(Vec::from_iter);
             let addresses = addresses.and_then(|addresses| match addresses.is_empty() {
-                true => Err(io::Error::other("the name has no address")),
+                true => Err(io::Error::other("the host name resolves to no address")),
                 false => Ok(addresses),
             });
             let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
             results.push(Resolved { member, lane, addresses });
             drop(results);
             if let Err(error) = waker.wake() {
-                log::error!("can not wake the reactor: {error}");
+                log::error!("cannot wake the reactor: {error}");
             }
         };
         thread::Builder::new().name("kvorum-resolve".into()).spawn(look_up).map(drop)

@@ -33,7 +33,7 @@ pub struct Route {
     pub http_port: u16,
     /// The connections that this node dials.
     pub dials: [Dial; 2],
-    /// The links that the member has opened and this node listens to.
+    /// The links that the member has dialed, on which this node receives.
     pub incoming: [Option<u64>; 2],
     /// The last durable index that this node, as leader, has sent to the member.
     pub told_durable: LogIndex,
@@ -74,7 +74,7 @@ pub struct Dial {
 pub enum DialState {
     /// Waiting to dial at this time.
     Waiting(Instant),
-    /// The name of the member's host is looked up.
+    /// The member's host name is being resolved.
     Resolving,
     /// This link is connecting, or in its handshake.
     Busy(u64),
@@ -232,7 +232,7 @@ impl Dial {
     /// Redials at once after an open connection broke.
     pub fn broke(&mut self, now: Instant) {
         self.failures = 0;
-        // Another release may run there by now, or one with TLS.
+        // The member may have restarted with another release or with TLS.
         (self.version, self.is_plain) = (VERSION, false);
         self.state = DialState::Waiting(now);
     }

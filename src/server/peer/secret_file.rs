@@ -37,22 +37,22 @@ impl fmt::Display for SecretError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (path, what) = (self.path.display(), self.what);
         match &self.fault {
-            Fault::Read(error) => write!(f, "{path}: can not read the {what}: {error}"),
+            Fault::Read(error) => write!(f, "cannot read the {what} from {path}: {error}"),
             Fault::Exposed(mode) => write!(
                 f,
-                "{path}: everybody on this machine may read or change the {what} (mode \
-                 {mode:03o}): chmod 600 it, or mount it read-only, as Kubernetes does with secrets"
+                "{path}: the {what} is readable or writable by all users (mode {mode:03o}); run \
+                 chmod 600 on the file, or mount it read-only as Kubernetes does with secrets"
             ),
-            Fault::Long(max) => write!(f, "{path}: a {what} has at most {max} bytes"),
+            Fault::Long(max) => write!(f, "{path}: the {what} is longer than {max} bytes"),
             Fault::Empty => write!(
                 f,
-                "{path}: there is no {what} in it: `head -c 18 /dev/urandom | base64` makes \
-                 a good one"
+                "{path}: the file contains no {what}; generate one with `head -c 18 /dev/urandom \
+                 | base64`"
             ),
             Fault::Short => write!(
                 f,
-                "{path}: a cluster secret needs at least {SECRET_BYTES_MIN} bytes: head -c 32 \
-                 /dev/urandom | base64 makes a good one"
+                "{path}: the cluster secret must be at least {SECRET_BYTES_MIN} bytes; generate \
+                 one with `head -c 32 /dev/urandom | base64`"
             ),
         }
     }
@@ -60,20 +60,20 @@ impl fmt::Display for SecretError {
 
 impl std::error::Error for SecretError {}
 
-/// Reads the secret. White space around it is not part of it.
+/// Reads the cluster secret, without surrounding whitespace.
 ///
 /// # Errors
-/// The file cannot be read, is open to everybody, or too short.
+/// The file is unreadable, accessible to all users, or too short.
 pub fn read_secret(path: &Path) -> Result<Secret, SecretError> {
     let what = "cluster secret";
     let secret = read(path).and_then(|bytes| Secret::new(bytes).ok_or(Fault::Short));
     secret.map_err(|fault| SecretError { path: path.to_owned(), what, fault })
 }
 
-/// Reads a password. White space around it is not part of it.
+/// Reads a password, without surrounding whitespace.
 ///
 /// # Errors
-/// The file cannot be read, is open to everybody, or empty.
+/// The file is unreadable, accessible to all users, or empty.
 pub fn read_password(path: &Path) -> Result<Vec<u8>, SecretError> {
     let password = read(path).and_then(|bytes| match bytes.len() {
         0 => Err(Fault::Empty),
@@ -130,7 +130,7 @@ mod tests {
     fn a_secret_is_private_and_long_enough() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("secret");
-        assert!(read_secret(&path).unwrap_err().to_string().contains("can not read"));
+        assert!(read_secret(&path).unwrap_err().to_string().contains("cannot read"));
         let write = |text: &str, mode| {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
@@ -140,7 +140,7 @@ mod tests {
         write("correct horse battery staple", 0o644);
         assert!(read_secret(&path).unwrap_err().to_string().contains("mode 644"));
         write(" \n", 0o600);
-        assert!(read_password(&path).unwrap_err().to_string().contains("there is no password"));
+        assert!(read_password(&path).unwrap_err().to_string().contains("contains no password"));
         write("two words\n", 0o600);
         assert_eq!(read_password(&path).unwrap(), b"two words");
         write("   too short          \n\n", 0o600);

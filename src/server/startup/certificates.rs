@@ -40,7 +40,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// The files that `config` names; `None`: there is no certificate.
+    /// Takes the file names from `config`. Returns `None` if no certificate is configured.
     pub fn new(config: &Config) -> Option<Certificates> {
         let Config { tls_cert_file, tls_key_file, tls_ca_cert_file: authority, .. } = config;
         let (certificate, key) = tls_cert_file.clone().zip(tls_key_file.clone())?;
@@ -92,7 +92,7 @@ impl Certificates {
             }
         };
         if let Err(error) = thread::Builder::new().name("kvorum-certs".into()).spawn(watch) {
-            log::error!("the certificates are not looked after: {error}");
+            log::error!("cannot start the thread that reloads certificates: {error}");
         }
     }
 
@@ -101,7 +101,7 @@ impl Certificates {
         if !is_asked && stamps(self.files.paths()) == self.seen {
             return None;
         }
-        self.load().map_err(|error| log::error!("{error}; the certificate stays as it was")).ok()
+        self.load().map_err(|error| log::error!("{error}; keeping the current certificate")).ok()
     }
 
     /// Warns of the certificate's expiry, once per remaining day.

@@ -1,4 +1,4 @@
-//! The file descriptors of the process: enough for the log, the other members and the clients.
+//! Raises the file descriptor limit to fit the log, the peers and the clients.
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -7,7 +7,7 @@ use crate::server::admin;
 use crate::server::peer;
 use crate::server::reactor::SURPLUS_MAX;
 
-/// Descriptors beside those of client connections: log, listener, poll, spare.
+/// Descriptors for everything but connections: log, listeners, poll and spares.
 const RESERVED: u64 = 64;
 
 // Connections that are being refused must leave enough for the log to open its next segment.
@@ -33,8 +33,8 @@ pub fn raise_limit(config: &Config, others: usize) -> usize {
     }
     let served = reached.saturating_sub(reserved).max(1);
     log::warn!(
-        "--connections-max {connections_max} needs {wanted} file descriptors, the limit is \
-         {reached} (ulimit -n): serving {served} connections at once"
+        "--connections-max {connections_max} needs {wanted} file descriptors, but the limit is \
+         {reached} (ulimit -n); accepting at most {served} connections"
     );
     usize::try_from(served).unwrap_or(connections_max)
 }

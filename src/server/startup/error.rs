@@ -41,16 +41,11 @@ pub enum ServeError {
         /// The data directory.
         directory: PathBuf,
     },
-    /// A client or peer address cannot be bound.
+    /// A port cannot be bound.
     Listen {
-        /// The address asked for.
-        address: String,
-        /// The system error.
-        source: io::Error,
-    },
-    /// The HTTP address cannot be bound.
-    ListenForHttp {
-        /// The address asked for.
+        /// The flag that sets the address.
+        flag: &'static str,
+        /// The requested address.
         address: String,
         /// The system error.
         source: io::Error,
@@ -66,7 +61,7 @@ pub enum ServeError {
     OtherCluster {
         /// The data directory.
         directory: PathBuf,
-        /// The members of its cluster, as far as its log names them.
+        /// The members of that cluster, if the log lists them.
         found: Option<MemberList>,
     },
     /// The settings conflict with the log's membership.
@@ -114,9 +109,9 @@ pub enum ServeError {
         /// The system error.
         source: io::Error,
     },
-    /// The process was asked to stop, and the disk did not take the last writes.
+    /// The disk did not complete the last writes during shutdown.
     LogStuck {
-        /// How long it was waited for.
+        /// How long the node waited.
         patience: Duration,
     },
     /// A system call that the server needs has failed.
@@ -136,82 +131,81 @@ impl fmt::Display for ServeError {
             ServeError::Snapshot(error) => error.fmt(f),
             ServeError::NoLog { snapshot } => write!(
                 f,
-                "{}: there is no log with this snapshot, as when a restore was interrupted: \
-                 empty the directory and run kvorum restore again",
+                "{}: the snapshot has no log, probably because a restore was interrupted; empty \
+                 the directory and run kvorum restore again",
                 snapshot.display()
             ),
-            ServeError::NoData { directory } => write!(
-                f,
-                "{}: it is not the data directory of a node: name that with --data",
-                directory.display()
-            ),
+            ServeError::NoData { directory } => {
+                write!(f, "{}: not a kvorum data directory; check --data", directory.display())
+            }
             ServeError::NobodyElse { directory } => write!(
                 f,
-                "{}: the log has lost entries, and what is left of it names no other voter that \
-                 could have them: give the --member list of the first boot (kvorum serve \
-                 --repair-from-peers --member ...), replace the node (kvorum member remove, then \
-                 kvorum member add), or, if it was alone, restore a backup (kvorum restore)",
+                "{}: the log has lost entries, and the remaining log lists no other voter to \
+                 fetch them from; pass the initial member list (kvorum serve --repair-from-peers \
+                 --member ...), replace the node (kvorum member remove, then kvorum member add), \
+                 or, for a single node, restore a backup (kvorum restore)",
                 directory.display()
             ),
             ServeError::Config(error) => error.fmt(f),
-            ServeError::Listen { address, source } => {
-                write!(f, "can not listen on {address}: {source}; choose another with --listen")
-            }
-            ServeError::ListenForHttp { address, source } => {
+            ServeError::Listen { flag, address, source } => {
                 write!(
                     f,
-                    "can not listen on {address}: {source}; choose another with --http-listen"
+                    "cannot listen on {address}: {source}; choose another address with {flag}"
                 )
             }
             ServeError::NotMember { directory, id } => write!(
                 f,
-                "{}: the log says that node {id} is no member of its cluster: start it with \
+                "{}: node {id} is not in the member list of this data directory; start it with \
                  another --data",
                 directory.display()
             ),
             ServeError::Removed { directory, id } => write!(
                 f,
-                "{}: node {id} was removed from its cluster: it has nothing to serve any more; to \
-                 come back it needs an empty --data and a new --id (kvorum member add)",
+                "{}: node {id} was removed from the cluster; to rejoin, use an empty --data and a \
+                 new --id (kvorum member add)",
                 directory.display()
             ),
             ServeError::OtherCluster { directory, found } => {
-                write!(f, "{}: it belongs to another cluster", directory.display())?;
+                write!(
+                    f,
+                    "{}: the data directory belongs to another cluster",
+                    directory.display()
+                )?;
                 if let Some(found) = found {
                     write!(f, ", with the members {}", list_members(found))?;
                 }
-                write!(f, ": start with another --data, or with the --member flags of that cluster")
+                write!(f, "; use another --data, or the --member flags of that cluster")
             }
             ServeError::Known(error) => error.fmt(f),
             ServeError::Forgot { directory, id, refusal } => write!(
                 f,
-                "{}: {refusal}: bring back the newest directory that this node had, or replace \
-                 the node by one with a new id (kvorum member remove {id}, then kvorum member add)",
+                "{}: {refusal}; restore this node's most recent data directory, or replace the \
+                 node with a new id (kvorum member remove {id}, then kvorum member add)",
                 directory.display()
             ),
             ServeError::Outvoted { directory, id, words } => write!(
                 f,
-                "{}: {words}; do not serve from it again: replace the node by one with a \
-                 new id and an empty --data, which the cluster fills (kvorum member remove {id}, \
-                 then kvorum member add)",
+                "{}: {words}; this data directory must not be used again: replace the node with a \
+                 new id and an empty --data (kvorum member remove {id}, then kvorum member add)",
                 directory.display()
             ),
             ServeError::Secret(error) => error.fmt(f),
             ServeError::Tls(error) => error.fmt(f),
             ServeError::OpenPeerPort { address } => write!(
                 f,
-                "peers are not served on {address}, where other machines can reach them, without \
-                 a secret: give all nodes the same --cluster-secret-file, or --peer-tls required"
+                "the peer port {address} is reachable from other machines and has no \
+                 authentication; give all nodes the same --cluster-secret-file, or --peer-tls \
+                 required"
             ),
             ServeError::File { path, source } => {
-                write!(f, "{}: can not use it: {source}: {}", path.display(), advice(source))
+                write!(f, "cannot access {}: {source}; {}", path.display(), advice(source))
             }
             ServeError::LogStuck { patience } => write!(
                 f,
-                "stopped before the log took the last writes: the disk did not answer for \
-                 {patience:?}; no acknowledgement counts on a copy of them here"
+                "stopped before the last log writes completed: the disk did not respond for \
+                 {patience:?}; no acknowledged write depends on this node's copy of them"
             ),
-            ServeError::System { action, source } => write!(f, "can not {action}: {source}"),
+            ServeError::System { action, source } => write!(f, "cannot {action}: {source}"),
         }
     }
 }

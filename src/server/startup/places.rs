@@ -68,7 +68,10 @@ pub fn lone(config: &Config) -> Member {
     let client = config.listen.clone().or_else(|| configured.map(|own| own.client.clone()));
     let client = client.unwrap_or_else(|| LISTEN_DEFAULT.to_owned());
     if client.ends_with(":0") || peer.ends_with(":0") {
-        log::warn!("--peer-listen is not used: others can find a node at a fixed port only");
+        log::warn!(
+            "ignoring --peer-listen: a cluster member needs fixed client and peer ports, not port \
+             0"
+        );
         return unreachable();
     }
     Member { client, peer, ..unreachable() }
@@ -119,8 +122,8 @@ pub fn told(config: &Config, entry: &Member) -> Member {
     let peer = config.peer_advertise.as_ref().unwrap_or(&entry.peer);
     if is_wildcard(client) && is_wildcard(peer) {
         log::warn!(
-            "nodes on other machines cannot find this one at {peer}, nor clients at {client}: \
-             give --advertise and --peer-advertise"
+            "other machines cannot connect to the wildcard addresses {peer} (peers) and {client} \
+             (clients); set --advertise and --peer-advertise"
         );
     }
     let (client, peer) = (beside(client, peer), beside(peer, client));

@@ -39,7 +39,7 @@ pub struct Ports {
     pub peers: Option<Listener>,
 }
 
-/// A port that answers over HTTP, on a thread of its own.
+/// The monitoring endpoint, which runs on its own thread.
 pub struct HttpPort {
     /// The reactor's channel to the HTTP thread.
     pub responder: StatusResponder,
@@ -56,8 +56,8 @@ impl EarlyPorts {
         certificates: Option<&Certificates>,
     ) -> Result<EarlyPorts, ServeError> {
         Ok(EarlyPorts {
-            clients: config.listen.as_deref().map(bind).transpose()?,
-            resp: config.resp_listen.as_deref().map(bind).transpose()?,
+            clients: config.listen.as_deref().map(|at| bind("--listen", at)).transpose()?,
+            resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             http: config
                 .http_listen
                 .as_deref()
@@ -74,7 +74,7 @@ impl EarlyPorts {
         let EarlyPorts { clients, resp, http } = self;
         let clients = match clients {
             Some(listener) => listener,
-            None => bind(&place.listens.client)?,
+            None => bind("--listen", &place.listens.client)?,
         };
         let peers = match place.can_be_reached() {
             false => None,
@@ -96,11 +96,11 @@ impl Ports {
         Ok(match self.clients.local_addrs()?[..] {
             [only] => only.to_string(),
             [first, ..] => SocketAddr::from((Ipv4Addr::UNSPECIFIED, first.port())).to_string(),
-            [] => unreachable!("it listens somewhere"),
+            [] => unreachable!("a listener has at least one address"),
         })
     }
 
-    /// Whether clients on other machines may find this node.
+    /// Whether a client port is reachable from other machines.
     pub fn are_open(&self) -> bool {
         let listeners = std::iter::once(&self.clients).chain(&self.resp);
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
@@ -114,11 +114,14 @@ impl HttpPort {
         config: &Config,
         certificates: Option<&Certificates>,
     ) -> Result<HttpPort, ServeError> {
-        let listener = Listener::bind(address)
-            .map_err(|source| ServeError::ListenForHttp { address: address.to_owned(), source })?;
+        let listener = Listener::bind(address).map_err(|source| ServeError::Listen {
+            flag: "--http-listen",
+            address: address.to_owned(),
+            source,
+        })?;
         let local = listener.local_addr();
         let opened = local.and_then(|local| {
-            log::info!("metrics, health and a page: http://{local}/");
+            log::info!("metrics, health checks and web page at http://{local}/");
             let expiry_s = certificates.map(|it| it.expiry_s.clone());
             Ok(HttpPort { responder: admin::open(listener, config, expiry_s)?, local })
         });
@@ -133,7 +136,8 @@ impl HttpPort {
     }
 }
 
-fn bind(address: &str) -> Result<Listener, ServeError> {
+/// Binds `address`, which `flag` sets. Retries while its host name does not resolve.
+fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
     let start = Instant::now();
     let mut is_told = false;
     loop {
@@ -141,21 +145,23 @@ fn bind(address: &str) -> Result<Listener, ServeError> {
             // Resolver errors have no errno.
             Err(source) if source.raw_os_error().is_none() && start.elapsed() < LOOK_UP_MAX => {
                 if !std::mem::replace(&mut is_told, true) {
-                    log::warn!("cannot listen on {address} yet: {source}; trying on");
+                    log::warn!("cannot listen on {address} yet: {source}; retrying");
                 }
                 thread::sleep(LOOK_UP_PAUSE);
             }
-            Err(source) => return Err(ServeError::Listen { address: address.to_owned(), source }),
+            Err(source) => {
+                return Err(ServeError::Listen { flag, address: address.to_owned(), source });
+            }
             Ok(listener) => return Ok(listener),
         }
     }
 }
 
-/// The peer port. It must not be reachable from other machines unless callers prove that they
-/// belong to the cluster.
+/// Binds the peer port. It must not be reachable from other machines unless peers authenticate.
 fn bind_peers(address: &str, proves_peers: bool) -> Result<Listener, ServeError> {
-    let listener = bind(address)?;
-    let local = listener.local_addrs().map_err(ServeError::system("learn the port"))?;
+    let listener = bind("--peer-listen", address)?;
+    let local =
+        listener.local_addrs().map_err(ServeError::system("get the address of the peer port"))?;
     match local.iter().find(|local| !local.ip().is_loopback()) {
         Some(open) if !proves_peers => Err(ServeError::OpenPeerPort { address: open.to_string() }),
         _ => Ok(listener),

@@ -128,7 +128,10 @@ impl Signals {
             }
             let mut signals = [0; 16];
             if self.read_again.read(&mut signals).is_ok() {
-                log::info!("SIGHUP: the node goes on");
+                log::info!(
+                    "received SIGHUP: reloading credentials and reopening the audit log, if \
+                     configured"
+                );
                 let use_secret = |file: &Path| read_secret(file).map(Order::UseSecret);
                 let use_password = |file: &Path| read_password(file).map(Order::UsePassword);
                 secret_file.inspect(|file| read_again(file, use_secret, &self.node));
@@ -167,12 +170,15 @@ impl Signals {
         }
         // The time that the reactor spent in a long command is not the disk's fault.
         let left = self.activity.busy_at().and_then(left);
-        left.unwrap_or_else(|| end(1, "stopped without the last writes: the disk does not answer"))
+        left.unwrap_or_else(|| {
+            end(1, "stopped before the last log writes completed: the disk is not responding")
+        })
     }
 
     /// Waits for a signal, at most for `left`. Returns whether the node has stopped.
     fn wait(&self, left: Option<Duration>) -> bool {
-        let left = left.map(|left| Timespec::try_from(left).expect("it is short"));
+        let left =
+            left.map(|left| Timespec::try_from(left).expect("the timeout is at most STOP_MAX"));
         let [stop, read_again, node] = [&self.stop, &self.read_again, &*self.node.bell];
         let mut wishes = [stop, read_again, node].map(|pipe| PollFd::new(pipe, PollFlags::IN));
         // EINTR does not matter: the caller checks the pipes.
@@ -191,10 +197,10 @@ fn read_again(
     let (file, node) = (file.to_owned(), node.clone());
     let read = move || match read(&file) {
         Ok(order) => node.tell(order),
-        Err(error) => log::error!("{error}; it stays as it was"),
+        Err(error) => log::error!("{error}; keeping the current value"),
     };
     if let Err(error) = thread::Builder::new().name("kvorum-secret".into()).spawn(read) {
-        log::error!("a secret is not read again: {error}");
+        log::error!("cannot start a thread to reload a secret: {error}");
     }
 }
 

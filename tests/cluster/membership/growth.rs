@@ -21,7 +21,7 @@ fn one_becomes_five_and_one_again_under_load() {
             let exit = cluster.wait_for_end(id);
             assert_eq!(exit.code, Some(1), "{exit:?}");
             let words = exit.last_words();
-            assert!(words.contains(&format!("node {id} was removed from its cluster")), "{words}");
+            assert!(words.contains(&format!("node {id} was removed from the cluster")), "{words}");
         }
         wait_for_voters(cluster, "4");
     });

@@ -24,7 +24,7 @@ fn a_dead_node_is_replaced_under_load() {
         let exit = cluster.start_in_vain(dead);
         assert_eq!(exit.code, Some(1), "{exit:?}");
         let words = exit.last_words().to_owned();
-        assert!(words.contains(&format!("node {dead} was removed from its cluster")), "{words}");
+        assert!(words.contains(&format!("node {dead} was removed from the cluster")), "{words}");
         // It knows now, or is told again.
         let exit = cluster.start_in_vain(dead);
         assert_eq!(exit.code, Some(1), "{exit:?}");

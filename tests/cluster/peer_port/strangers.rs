@@ -63,9 +63,9 @@ fn bytes_of_other_protocols_close_their_connection_and_nothing_else() {
     assert_works(&cluster);
     let exit = cluster.terminate(1);
     // The 'T' of "HTTP" stands where a frame has its kind.
-    assert_said_once(&exit, "not the peer protocol: opcode 0x54 is not known");
-    assert_said_once(&exit, "not the peer protocol: frame is over the limit");
-    assert_said_once(&exit, "not the peer protocol: opcode 0x16 is not known");
+    assert_said_once(&exit, "invalid peer protocol data: opcode 0x54 is not known");
+    assert_said_once(&exit, "invalid peer protocol data: frame is over the limit");
+    assert_said_once(&exit, "invalid peer protocol data: opcode 0x16 is not known");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_caller_that_says_nothing_is_not_waited_for() {
     let mut silent = Raw::connect(cluster.peer_address(1));
     assert_eq!(silent.rest(), b"");
     assert_works(&cluster);
-    assert_said_once(&cluster.terminate(1), "the handshake took too long");
+    assert_said_once(&cluster.terminate(1), "the handshake timed out");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_member_that_says_what_no_node_says_loses_its_connection() {
     cluster.start_node(3);
     cluster.wait_until_applied(&[1, 2, 3]);
     let exit = cluster.terminate(1);
-    assert_said_once(&exit, "member 3: not the peer protocol: the checksum does not match");
-    assert_said_once(&exit, "member 3: not the peer protocol: frame is over the limit");
-    assert_said_once(&exit, "member 3: against the rules: its term is far beyond");
+    assert_said_once(&exit, "member 3: invalid peer protocol data: the checksum does not match");
+    assert_said_once(&exit, "member 3: invalid peer protocol data: frame is over the limit");
+    assert_said_once(&exit, "member 3: protocol violation: its term is far beyond");
 }

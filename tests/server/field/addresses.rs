@@ -92,8 +92,8 @@ fn a_node_that_nobody_finds_says_where_they_look() {
         .unwrap();
     let _watchdog = Watchdog::over(&lost);
     let line = format!(
-        "does not call back: it looks for this node at {}; if that is wrong, start this node with \
-         the right --member 3=CLIENT/PEER",
+        "does not connect back to this node at {}; if that address is wrong, restart this node \
+         with the correct --member 3=CLIENT/PEER",
         cluster.peer_address(3)
     );
     until("the log says why it hears nothing", || {

@@ -1,6 +1,7 @@
 //! Load balancers, files of commands, and clients that read late.
 
 use std::io::Write as _;
+use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
 use kvorum_protocol::binary::{PREFACE, RequestHead, decode_response, encode_request};
@@ -8,6 +9,7 @@ use kvorum_protocol::{Read, Request, Response};
 
 use crate::support::child::Watchdog;
 use crate::support::client::Raw;
+use crate::support::cluster::Place;
 use crate::support::resources::{open_sockets, resident_bytes};
 use crate::support::server::Server;
 use crate::support::until;
@@ -255,4 +257,24 @@ fn whoever_leaves_too_much_unread_is_closed_and_nobody_else_feels_it() {
     assert_eq!(late.line(), None);
     let log = server.terminate().stderr;
     assert_eq!(log.matches("--client-output-max").count(), 2, "{log}");
+}
+
+#[test]
+fn a_port_in_use_is_reported_with_its_own_flag() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    for flag in ["--listen", "--resp-listen", "--http-listen", "--peer-listen"] {
+        let data = tempfile::tempdir().unwrap();
+        let client = Place::free().client;
+        let mut arguments = vec![flag, &address];
+        if flag != "--listen" {
+            // `--peer-listen` is ignored unless the client port is fixed.
+            arguments.extend(["--listen", &client]);
+        }
+        let exit = Server::try_start(data.path(), &arguments).err().expect("the port is in use");
+        assert_eq!(exit.code, Some(1), "{exit:?}");
+        let line = exit.last_words();
+        assert!(line.contains(&format!("cannot listen on {address}: ")), "{line}");
+        assert!(line.ends_with(&format!("; choose another address with {flag}")), "{line}");
+    }
 }

@@ -95,7 +95,7 @@ fn a_node_that_waits_for_its_cluster_stops_when_it_is_asked_to() {
         .unwrap();
     let _watchdog = Watchdog::over(&node);
     let mut log = BufReader::new(node.stderr.take().unwrap()).lines();
-    let waits = log.any(|line| line.unwrap().contains("trying on"));
+    let waits = log.any(|line| line.unwrap().contains("retrying"));
     assert!(waits);
     // A terminal that is closed, and a supervisor that is in a hurry.
     for signal in [Signal::HUP, Signal::TERM, Signal::TERM] {
@@ -159,7 +159,7 @@ fn a_node_whose_disk_has_died_ends_in_failure() {
     delay.kill();
     let exit = node.wait();
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    assert!(exit.stderr.contains("the disk did not answer"), "{exit:?}");
+    assert!(exit.stderr.contains("the disk did not respond"), "{exit:?}");
 }
 
 #[test]

@@ -63,11 +63,11 @@ pub fn whereabouts(directory: &Path, last: LogIndex) -> String {
     let place = format!("data directory {}", absolute.display());
     match last {
         LogIndex(0) if directory.is_relative() => format!(
-            "{place}: new and empty; data of a start in another folder is there still, and \
-             --data names it"
+            "{place}: new and empty; to use data from a start in another working directory, pass \
+             its path with --data"
         ),
         LogIndex(0) => format!("{place}: new and empty"),
-        last => format!("{place}: its data ends with log index {last}"),
+        last => format!("{place}: last log index {last}"),
     }
 }
 
@@ -105,15 +105,14 @@ fn read(
         (Ok(opened), _) => opened,
         // The log starts after a damaged snapshot, so report the snapshot as the cause.
         (Err(WalError::Missing { .. }), Some(_)) => {
-            let (_, error) = damaged.take().expect("there is one");
+            let (_, error) = damaged.take().expect("matched above");
             return Err(ServeError::Snapshot(error));
         }
         (Err(error), _) => return Err(ServeError::Log(error)),
     };
     if let Some(cut) = &recovered.cut {
         log::warn!(
-            "{}: cut at offset {}, where an unfinished write began ({}); nothing acknowledged \
-             was behind it",
+            "{}: truncated an incomplete write at offset {} ({}); no acknowledged data was lost",
             cut.path.display(),
             cut.offset,
             cut.fault
@@ -137,7 +136,7 @@ struct Loaded {
     snapshots: Vec<SnapshotInfo>,
     /// The contents of the newest valid snapshot.
     newest: Option<(SnapshotHead, State)>,
-    /// The newest one, when it cannot be used, and why.
+    /// The newest snapshot and its error, if it is unusable.
     damaged: Option<(SnapshotInfo, SnapshotError)>,
 }
 
@@ -160,14 +159,12 @@ fn load_newest(disk: &Arc<dyn Disk>, secret: HashSecret) -> Result<Loaded, Serve
                 let (keys, index, took) = (loaded.0.keys, newest.index, start.elapsed());
                 if took >= PROGRESS_INTERVAL {
                     let seconds = took.as_secs_f64();
-                    log::info!(
-                        "the snapshot is read: {keys} keys at index {index} in {seconds:.1} s"
-                    );
+                    log::info!("snapshot loaded: {keys} keys at index {index} in {seconds:.1} s");
                 }
                 return Ok(Loaded { snapshots, newest: Some(loaded), damaged });
             }
             Err(error) => {
-                log::error!("{error}; it is passed over");
+                log::error!("{error}; skipping this snapshot");
                 let info = snapshots.remove(0);
                 damaged.get_or_insert((info, error));
             }
@@ -196,7 +193,7 @@ impl Replay {
     fn finish(&self) {
         if self.was_told {
             log::info!(
-                "the log is read: {} keys at index {} in {:.1} s",
+                "log replayed: {} keys at index {} in {:.1} s",
                 self.recovery.keys(),
                 self.recovery.last_index(),
                 self.start.elapsed().as_secs_f64()
@@ -230,7 +227,7 @@ impl RecoverySink for Replay {
         }
         (self.told, self.was_told) = (Instant::now(), true);
         log::info!(
-            "reading the log: {} of {} MiB, {} keys",
+            "replaying the log: {} of {} MiB, {} keys",
             done_bytes >> 20,
             total_bytes >> 20,
             self.recovery.keys()

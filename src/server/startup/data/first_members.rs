@@ -60,8 +60,8 @@ pub fn at_start(
                     return Err(other_cluster(Some(logged)));
                 }
                 log::warn!(
-                    "--member only says where to look for others: the log says that the members \
-                     are {}",
+                    "--member differs from the membership in the log and is used only for \
+                     addresses; the members are {}",
                     list_members(logged)
                 );
             }
@@ -81,7 +81,7 @@ pub fn at_start(
         }
         (None, None, None) => {
             let lone = told(config, &lone(config));
-            Ok(own(MemberList::new(vec![lone]).expect("one good member")))
+            Ok(own(MemberList::new(vec![lone]).expect("a single member is a valid list")))
         }
     }
 }

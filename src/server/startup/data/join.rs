@@ -26,25 +26,25 @@ pub type AskMembers<'a> = &'a (dyn Fn(&[String]) -> Result<MembersLine, String> 
 pub struct Invitation {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its members, the new one among them.
+    /// Its members, including the new one.
     pub members: MemberList,
     /// The log index of that list.
     pub index: LogIndex,
 }
 
-/// Asks until the cluster says that node `id` is a member.
+/// Polls the cluster until its member list includes node `id`.
 pub fn wait_for_invitation(id: NodeId, servers: &[String], ask: AskMembers<'_>) -> Invitation {
     let mut said: Option<(String, Instant)> = None;
     loop {
         let line = match ask(servers).map(|line| judge(id, line)) {
             Ok(Ok(invitation)) => return invitation,
             Ok(Err(line)) => line,
-            Err(error) => format!("no server of the cluster to join answers: {error}"),
+            Err(error) => format!("cannot get the member list from the --join servers: {error}"),
         };
         let is_news =
             |(before, at): &(String, Instant)| *before != line || at.elapsed() >= REMINDER;
         if said.as_ref().is_none_or(is_news) {
-            log::warn!("{line}; trying on");
+            log::warn!("{line}; retrying");
             said = Some((line, Instant::now()));
         }
         thread::sleep(PAUSE);
@@ -54,12 +54,14 @@ pub fn wait_for_invitation(id: NodeId, servers: &[String], ask: AskMembers<'_>) 
 /// Returns the invitation if the node is a member, or else the message to log.
 fn judge(id: NodeId, line: MembersLine) -> Result<Invitation, String> {
     let (Some(cluster), Some(index)) = (line.cluster, line.index) else {
-        return Err("the cluster to join runs an older release, which takes no members".into());
+        return Err(
+            "the cluster to join runs an older release that cannot add members; upgrade it".into(),
+        );
     };
     if line.members.get(id).is_none() {
         return Err(format!(
-            "the cluster has no member {id} yet: kvorum member add {id}=CLIENT/PEER --servers ...; \
-             if it was removed, use a new id and an empty --data"
+            "node {id} is not a member of the cluster yet; run kvorum member add {id}=CLIENT/PEER \
+             --servers ... (a removed node needs a new id and an empty --data)"
         ));
     }
     Ok(Invitation { cluster, members: line.members, index })
@@ -101,7 +103,7 @@ mod tests {
         assert_eq!((invitation.cluster, invitation.index), (ClusterId(255), LogIndex(9)));
         let missing = judge(NodeId(5), line(whole)).unwrap_err();
         assert!(missing.contains("member add 5="), "{missing}");
-        assert!(missing.contains("use a new id"), "{missing}");
+        assert!(missing.contains("needs a new id"), "{missing}");
         let old = "id=1 member=1=a:1/a:2 learner=4=d:1/d:2";
         assert!(judge(NodeId(4), line(old)).is_err());
     }

@@ -39,7 +39,7 @@ pub struct Opened {
 /// Opens the data directory. A node that joins a cluster waits here until it is a member.
 ///
 /// # Errors
-/// The directory cannot be used, or belongs to another node, or its node may not serve any more.
+/// The directory is unusable, belongs to another node, or is marked as diverged.
 pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> {
     let disk = open_disk(config)?;
     let servers = servers_to_join(config, &*disk)?;
@@ -60,8 +60,9 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
     let recovery = &data.recovery;
     if let Some(former) = recovery.former_end() {
         log::warn!(
-            "the log was repaired: it ends with index {}, and once ended with {} of term {}; until \
-             it is filled again this node does not lead, and votes only for who has that",
+            "the log was repaired and ends at index {} instead of index {} of term {}; until it \
+             has caught up, this node cannot become leader and votes only for candidates whose \
+             log is at least that recent",
             recovery.last_index(),
             former.index,
             former.term
@@ -85,7 +86,9 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
 /// Locks the directory, and refuses it if its node was outvoted.
 fn open_disk(config: &Config) -> Result<Arc<dyn Disk>, ServeError> {
     let disk = FileDisk::open(&config.data, DIRECT_IO).map_err(ServeError::Disk)?;
-    match outvoted::noted(&disk).map_err(ServeError::system("look at the notes"))? {
+    match outvoted::noted(&disk)
+        .map_err(ServeError::system("read the file `outvoted` in the data directory"))?
+    {
         Some(words) => {
             Err(ServeError::Outvoted { directory: config.data.clone(), id: config.id, words })
         }

@@ -18,9 +18,9 @@ use crate::wal::{self, Identity, WalConfig, WalError};
 pub struct Repaired {
     /// The data directory.
     pub directory: PathBuf,
-    /// What was wrong with the log; `None` when only a snapshot was damaged.
+    /// The log error; `None` if only a snapshot was damaged.
     pub damage: Option<WalError>,
-    /// The last entry that is still there; 0 when there is none.
+    /// The last remaining entry; 0 if there is none.
     pub last: LogIndex,
     /// The last entry before the repair.
     pub former_end: EntryId,
@@ -35,8 +35,8 @@ impl fmt::Display for Repaired {
         }
         write!(
             f,
-            ": repaired: the log ends with index {last}, and once ended with index {} of term {}: \
-             the cluster fills it when the node is started",
+            ": repaired: the log now ends at index {last} instead of index {} of term {}; the \
+             node fetches the missing entries from the cluster when it starts",
             former_end.index, former_end.term
         )
     }
@@ -83,7 +83,9 @@ pub fn repair(
 
 /// Executes the recorded repair by opening the log.
 fn finish_repair(disk: &Arc<dyn Disk>, snapshot_index: LogIndex) -> Result<(), ServeError> {
-    let identity = wal::read_identity(&**disk).map_err(ServeError::Log)?.expect("it was read");
+    let identity = wal::read_identity(&**disk)
+        .map_err(ServeError::Log)?
+        .expect("the caller has read the identity");
     let config = WalConfig { snapshot_index, ..WalConfig::new(identity) };
     let (log, _) = wal::open(Arc::clone(disk), config, &mut ()).map_err(ServeError::Log)?;
     log.close().map_err(ServeError::Log)?;
@@ -92,9 +94,9 @@ fn finish_repair(disk: &Arc<dyn Disk>, snapshot_index: LogIndex) -> Result<(), S
 
 /// The snapshots of a directory.
 struct Snapshots {
-    /// The newest that can be used.
+    /// The newest valid snapshot.
     sound: Option<SnapshotInfo>,
-    /// Newer ones that cannot, the newest first.
+    /// Newer, damaged snapshots, newest first.
     damaged: Vec<SnapshotInfo>,
 }
 
@@ -105,7 +107,7 @@ fn look_at_snapshots(disk: &dyn Disk, identity: &Identity) -> Result<Snapshots, 
         match snapshot::verify(disk, &snapshot_name(info.index), Some(identity.cluster)) {
             Ok(_) => return Ok(Snapshots { sound: Some(info), damaged }),
             Err(error) if error.is_damage() => {
-                log::error!("{error}; it is passed over");
+                log::error!("{error}; skipping this snapshot");
                 damaged.push(info);
             }
             Err(error) => return Err(ServeError::Snapshot(error)),

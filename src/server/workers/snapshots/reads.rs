@@ -50,7 +50,7 @@ pub enum Found {
     Part(SnapshotPart),
     /// The snapshot does not exist.
     Gone,
-    /// It cannot be read.
+    /// The read failed.
     Failed {
         /// The error code.
         code: ErrorCode,
@@ -77,7 +77,7 @@ impl Found {
 type Job = (ReplyTo, SnapshotRead);
 type Done = (ReplyTo, Found);
 
-/// The reactor's handle. The thread starts with the first request: most nodes are never asked.
+/// The reactor's handle. The thread starts with the first request, since most nodes never get one.
 pub struct SnapshotReads {
     disk: Arc<dyn Disk>,
     waker: Arc<Waker>,
@@ -113,7 +113,9 @@ impl SnapshotReads {
                     self.running += 1;
                 }
                 Err(error) => {
-                    let message = format!("no thread to read it: {error}; try again later");
+                    let message = format!(
+                        "cannot start a thread to read the snapshot: {error}; try again later"
+                    );
                     done.push((job.0, Found::Failed { code: ErrorCode::Busy, message }));
                 }
             }
@@ -149,7 +151,7 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
                 break;
             }
             if let Err(error) = waker.wake() {
-                log::error!("can not wake the reactor: {error}");
+                log::error!("cannot wake the reactor: {error}");
             }
         }
     };
@@ -160,7 +162,7 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
 /// Lowers the priority of the calling thread, if the system allows it.
 pub(super) fn lower_priority() {
     if let Err(error) = rustix::process::nice(NICENESS) {
-        log::debug!("snapshots are read at the usual priority: {error}");
+        log::debug!("cannot lower the priority of the snapshot reader: {error}");
     }
 }
 
@@ -180,8 +182,8 @@ fn find(reader: &mut PartReader, read: SnapshotRead) -> Found {
             Found::Failed { code: ErrorCode::BadRequest, message }
         }
         Err(error) => {
-            log::error!("a snapshot can not be read for a client: {error}");
-            let message = format!("{error}; ask another node");
+            log::error!("cannot read a snapshot for a client: {error}");
+            let message = format!("{error}; try another node");
             Found::Failed { code: ErrorCode::Busy, message }
         }
     }

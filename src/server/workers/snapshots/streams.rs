@@ -20,7 +20,7 @@ use crate::core::{Instant, ReplyTo};
 use crate::disk::Disk;
 use crate::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 
-/// What a stream converts its snapshot to.
+/// The output format of a stream.
 #[derive(Clone, Copy, Debug)]
 pub enum Format {
     /// JSON lines, read with `EXPORT NEXT`.
@@ -150,7 +150,8 @@ impl Streams {
                     self.start(to, format, snapshots.index, now)
                 }
                 Stream::AwaitsSnapshot { to, .. } if !snapshots.in_progress => {
-                    let message = "this node cannot write a snapshot; see its log, or ask another";
+                    let message =
+                        "this node cannot write a snapshot; see its log, or try another node";
                     self.refuse(to, ErrorCode::Busy, message);
                     None
                 }
@@ -216,7 +217,7 @@ impl Streams {
 
 fn failed(error: SnapshotError) -> StreamReply {
     log::error!("cannot read a snapshot for a client: {error}");
-    StreamReply::Failed(ErrorCode::Busy, format!("{error}; ask another node"))
+    StreamReply::Failed(ErrorCode::Busy, format!("{error}; try another node"))
 }
 
 enum Source<'a> {

@@ -34,14 +34,14 @@ impl SnapshotThread {
         let run = move || {
             // On Linux this affects only this thread. A failure is harmless.
             if let Err(error) = rustix::process::nice(NICENESS) {
-                log::debug!("snapshots are written at the usual priority: {error}");
+                log::debug!("cannot lower the priority of the snapshot writer: {error}");
             }
             for job in waiting {
                 work.handle(job, &mut |result| {
                     // The reactor is gone when the process exits.
                     let _ = done.send(result);
                     if let Err(error) = waker.wake() {
-                        log::error!("can not wake the reactor: {error}");
+                        log::error!("cannot wake the reactor: {error}");
                     }
                 });
             }

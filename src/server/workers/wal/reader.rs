@@ -132,7 +132,7 @@ impl<R: FnMut(Option<&Request>) -> Option<Fetched>> ReadLoop<R> {
     fn run(mut self, requests: &Receiver<Request>) {
         // On Linux this affects only this thread. A failure is harmless.
         if let Err(error) = rustix::process::nice(NICENESS) {
-            log::debug!("the log is read back at the usual priority: {error}");
+            log::debug!("cannot lower the priority of the log reader: {error}");
         }
         loop {
             let request = match requests.recv_timeout(REST_AFTER) {
@@ -148,7 +148,7 @@ impl<R: FnMut(Option<&Request>) -> Option<Fetched>> ReadLoop<R> {
                 break;
             }
             if let Err(error) = self.waker.wake() {
-                log::error!("can not wake the reactor: {error}");
+                log::error!("cannot wake the reactor: {error}");
             }
         }
     }
@@ -178,7 +178,7 @@ impl Files {
     fn read_log(&mut self, fetch: &Fetch) -> Fetched {
         let Fetch { member, from, .. } = *fetch;
         let batches = self.fetcher.fetch(fetch).unwrap_or_else(|error| {
-            self.note_trouble(member, &|| format!("the entries from {from} on: {error}"));
+            self.note_trouble(member, &|| format!("entries from index {from}: {error}"));
             Vec::new()
         });
         if !batches.is_empty() {
@@ -204,7 +204,7 @@ impl Files {
 
     fn note_trouble(&mut self, member: NodeId, what: &dyn Fn() -> String) {
         if self.in_trouble.insert(member) {
-            log::error!("node {member} can not get {}", what());
+            log::error!("cannot send node {member} {}", what());
         }
     }
 }

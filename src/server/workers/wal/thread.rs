@@ -58,7 +58,7 @@ impl Shared {
     fn post(&self, waker: &Waker, change: impl FnOnce(&mut Mailbox)) {
         change(&mut self.lock());
         if let Err(error) = waker.wake() {
-            log::error!("can not wake the reactor: {error}");
+            log::error!("cannot wake the reactor: {error}");
         }
     }
 }
