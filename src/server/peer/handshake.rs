@@ -14,10 +14,10 @@ use mio::net::TcpStream;
 use mio::{Interest, Token};
 
 use super::link::{Caller, End, Link, Origin, Stage};
-use super::peers::{Peers, STRANGERS_MAX};
+use super::peers::{PENDING_HANDSHAKES_MAX, Peers};
 use super::resolve::Resolver;
 use super::roster::{Changes, list_members};
-use super::route::{DialState, LANES, Route, lane_at};
+use super::route::{DialState, LANES, Route, lane_index};
 use super::socket::prepare;
 use crate::core::{Instant, Node, Now};
 use crate::server::listener::Accepted;
@@ -57,13 +57,13 @@ impl Peers {
     }
 
     /// Warns about reachable members that do not connect back, and so cannot send to this node.
-    pub(super) fn miss_callers(&mut self, now: &Now) {
+    pub(super) fn warn_one_way_members(&mut self, now: &Now) {
         for route in self.routes.values_mut() {
             if route.expected_at > now.monotonic {
                 continue;
             }
             route.expected_at = Instant::NEVER;
-            if route.is_open() && !route.is_heard() {
+            if route.is_open() && !route.has_incoming() {
                 log::warn!(
                     "member {} accepts connections but does not connect back to this node at {}; \
                      if that address is wrong, restart this node with the correct --member \
@@ -78,18 +78,18 @@ impl Peers {
 
     fn dial(&mut self, member: NodeId, lane: Lane, now: &Now, node: &mut Node) {
         let Some(route) = self.routes.get_mut(&member) else { return };
-        let place = route.next_place(lane);
-        if let Some(number) = Resolver::number(&place) {
+        let address = route.next_address(lane);
+        if let Some(number) = Resolver::number(&address) {
             return self.connect(member, lane, number, now, node);
         }
-        match self.resolver.begin(member, lane, &place) {
+        match self.resolver.begin(member, lane, &address) {
             Ok(()) => route.dial(lane).state = DialState::Resolving,
             Err(error) => self.dial_failed(member, lane, error, now, node),
         }
     }
 
     /// Connects to the members whose names are resolved.
-    pub(super) fn take_resolved(&mut self, now: &Now, node: &mut Node) {
+    pub(super) fn dial_resolved(&mut self, now: &Now, node: &mut Node) {
         for resolved in self.resolver.take() {
             let (member, lane) = (resolved.member, resolved.lane);
             let Some(route) = self.routes.get_mut(&member) else { continue };
@@ -150,13 +150,13 @@ impl Peers {
     }
 
     /// Sends HELLO on a newly connected link.
-    pub(super) fn greet(&mut self, link: &mut Link, now: &Now) {
+    pub(super) fn send_hello(&mut self, link: &mut Link, now: &Now) {
         let Origin::Dialed { member, lane, .. } = link.origin else {
             unreachable!("only dialed links have a connect stage")
         };
         self.epoch += 1;
         let Some(route) = self.routes.get(&member) else { return };
-        let version = route.dials[lane_at(lane)].version;
+        let version = route.dials[lane_index(lane)].version;
         let own = self.introduction(member, lane, version);
         let secret = self.secret.clone();
         link.stage = Stage::Dialing(link.outbox.append(|out| Dialer::new(own, secret, out)));
@@ -168,7 +168,7 @@ impl Peers {
     /// Adds routes for new members, and disconnects removed ones.
     pub(super) fn follow_members(&mut self, now: &Now, node: &mut Node) {
         if let Some(changes) = self.roster.follow(node) {
-            self.take_changes(changes, now);
+            self.apply_changes(changes, now);
         }
         if self.leaving.is_empty() {
             return;
@@ -179,28 +179,28 @@ impl Peers {
         left.into_iter().for_each(|member| self.leave(member, now, node));
     }
 
-    fn take_changes(&mut self, changes: Changes, now: &Now) {
-        if changes.is_other_list {
+    fn apply_changes(&mut self, changes: Changes, now: &Now) {
+        if changes.list_changed {
             log::info!("cluster members: {}", list_members(self.roster.list()));
         }
         for member in changes.here {
             let route = self.routes.entry(member.id).or_insert_with(|| Route::new(&member));
             if route.logged != member.peer {
                 route.logged.clone_from(&member.peer);
-                route.hurry(now.monotonic);
+                route.redial_now(now.monotonic);
             }
         }
         self.moved = None;
-        let mut is_news = false;
+        let mut has_changed = false;
         for id in changes.promoted {
-            let is_met = self.routes.get(&id).is_some_and(Route::is_heard);
-            is_news |= self.known.promote(id, is_met);
+            let is_connected = self.routes.get(&id).is_some_and(Route::has_incoming);
+            has_changed |= self.known.promote(id, is_connected);
         }
         for id in changes.gone {
-            is_news |= self.known.forget(id);
+            has_changed |= self.known.forget(id);
             self.leaving.push(id);
         }
-        if is_news {
+        if has_changed {
             self.known_file.submit(&self.known);
         }
     }
@@ -209,12 +209,12 @@ impl Peers {
     /// reason.
     fn leave(&mut self, member: NodeId, now: &Now, node: &mut Node) {
         self.routes.remove(&member);
-        let is_its_own = |link: &Link| match link.origin {
+        let is_to_member = |link: &Link| match link.origin {
             Origin::Dialed { member: called, .. } => called == member,
             Origin::Accepted(Some(caller)) => caller.member == member,
             Origin::Accepted(None) => false,
         };
-        while let Some(link) = self.links.values().find(|link| is_its_own(link)) {
+        while let Some(link) = self.links.values().find(|link| is_to_member(link)) {
             self.end(link.id, End::Left, now, node);
         }
         log::info!("node {member} is no longer a member");
@@ -262,12 +262,12 @@ impl Peers {
         node: &mut Node,
     ) -> io::Result<()> {
         prepare(&stream)?;
-        let is_stranger = |link: &Link| matches!(link.origin, Origin::Accepted(None));
-        let strangers = self.links.values().filter(|link| is_stranger(link));
-        if strangers.clone().count() >= STRANGERS_MAX
-            && let Some(victim) = strangers.min_by_key(|link| (link.credit(), link.deadline))
+        let is_pending = |link: &Link| matches!(link.origin, Origin::Accepted(None));
+        let pending = self.links.values().filter(|link| is_pending(link));
+        if pending.clone().count() >= PENDING_HANDSHAKES_MAX
+            && let Some(victim) = pending.min_by_key(|link| (link.auth_progress(), link.deadline))
         {
-            self.end(victim.id, End::Crowded, now, node);
+            self.end(victim.id, End::TooManyHandshakes, now, node);
         }
         let id = self.next_id();
         self.register(&mut stream, id)?;
@@ -298,7 +298,7 @@ impl Peers {
             epoch: self.epoch,
             members: members.fingerprint(),
             members_index,
-            address: self.own_place(),
+            address: self.advertised_address(),
             term: self.durable.term,
             durable: self.durable.last,
             has_secret: self.secret.is_some(),
@@ -308,7 +308,7 @@ impl Peers {
     }
 
     /// Processes one handshake frame.
-    pub(super) fn take_introduction(
+    pub(super) fn on_handshake_frame(
         &mut self,
         link: &mut Link,
         frame: &Bytes,
@@ -332,7 +332,7 @@ impl Peers {
         };
         match step {
             Ok(Step::Wait) => Ok(()),
-            Ok(Step::Judge(theirs)) => self.judge(link, theirs, now, node),
+            Ok(Step::Judge(theirs)) => self.authorize(link, theirs, now, node),
             Ok(Step::Ready) => self.joined(link, now, node),
             Err(Failure::Malformed(error)) => Err(End::Malformed(error)),
             Err(Failure::Refuses(refusal)) => Err(End::Refuses(refusal)),
@@ -352,18 +352,18 @@ impl Peers {
 
     /// Decides whether to admit an authenticated peer. Admission waits until the peer's incarnation
     /// and term are durable here, so that a restart cannot lose them after its votes have counted.
-    fn judge(
+    fn authorize(
         &mut self,
         link: &mut Link,
         theirs: Introduction,
         now: &Now,
         node: &mut Node,
     ) -> Result<(), End> {
-        let judged = match self.roster.is_removed(theirs.from) {
+        let authorized = match self.roster.is_removed(theirs.from) {
             true => Err(Rejection::removed(self.id, theirs.from)),
-            false => self.known.judge(self.id, &theirs, self.roster.list()),
+            false => self.known.authorize(self.id, &theirs, self.roster.list()),
         };
-        if let Err(refusal) = judged {
+        if let Err(refusal) = authorized {
             let Link { stage, outbox, .. } = link;
             outbox.append(|out| match stage {
                 Stage::Dialing(dialer) => dialer.refuse(&refusal, out),
@@ -372,38 +372,39 @@ impl Peers {
             });
             return Err(End::Refuses(refusal));
         }
-        let is_news = self.known.learn(self.id, &theirs, self.roster.list());
+        let has_changed = self.known.learn(self.id, &theirs, self.roster.list());
         // Learners are not persisted. Only this peer's own record must be durable first.
         let is_safe = !self.known.holds(&theirs) || self.known_file.holds(&theirs);
-        if is_news || !is_safe {
+        if has_changed || !is_safe {
             self.known_file.submit(&self.known);
         }
         if is_safe {
-            return self.let_in(link, &theirs, now, node);
+            return self.admit(link, &theirs, now, node);
         }
-        link.judged = Some(theirs);
+        link.authorized = Some(theirs);
         Ok(())
     }
 
     /// Admits the peers whose records have become durable.
-    pub(super) fn let_in_judged(&mut self, now: &Now, node: &mut Node) {
-        let is_safe =
-            |link: &&Link| link.judged.as_ref().is_some_and(|theirs| self.known_file.holds(theirs));
+    pub(super) fn admit_persisted(&mut self, now: &Now, node: &mut Node) {
+        let is_safe = |link: &&Link| {
+            link.authorized.as_ref().is_some_and(|theirs| self.known_file.holds(theirs))
+        };
         let links = self.links.values().map(Box::as_ref);
         let ids: Vec<u64> = links.filter(is_safe).map(|link| link.id).collect();
         for id in ids {
             // Admitting one link may have closed another.
             let Some(mut link) = self.links.remove(&id) else { continue };
-            let theirs = link.judged.take().expect("filtered above");
-            let let_in = self.let_in(&mut link, &theirs, now, node).and_then(|()| link.send());
+            let theirs = link.authorized.take().expect("filtered above");
+            let admit = self.admit(&mut link, &theirs, now, node).and_then(|()| link.send());
             self.links.insert(id, link);
-            if let Err(end) = let_in {
+            if let Err(end) = admit {
                 self.end(id, end, now, node);
             }
         }
     }
 
-    fn let_in(
+    fn admit(
         &mut self,
         link: &mut Link,
         theirs: &Introduction,
@@ -435,7 +436,7 @@ impl Peers {
         let caller = Caller { member, lane, boot, epoch, version };
         // An unknown peer may be in a newer member list; use the address that it advertises.
         if !self.routes.contains_key(&member) && self.routes.len() >= MEMBERS_MAX {
-            return Err(End::Crowded);
+            return Err(End::TooManyHandshakes);
         }
         let route = self.routes.entry(member).or_insert_with(|| {
             log::info!(
@@ -444,7 +445,7 @@ impl Peers {
             );
             Route::at(member, theirs.places().1.to_owned())
         });
-        let before = route.incoming[lane_at(caller.lane)];
+        let before = route.incoming[lane_index(caller.lane)];
         if let Some(before) = before {
             if self.is_newer(before, &caller) {
                 let refusal = Rejection::replaced(self.id, theirs.from);
@@ -460,11 +461,11 @@ impl Peers {
         self.end_older(&caller, now, node);
         node.met(member, theirs.cluster_version);
         let route = self.routes.get_mut(&member).expect("the route was inserted above");
-        route.incoming[lane_at(caller.lane)] = Some(link.id);
+        route.incoming[lane_index(caller.lane)] = Some(link.id);
         route.http_port = theirs.http_port;
-        self.hear_place(theirs, now, node);
+        self.on_advertised(theirs, now, node);
         let route = self.routes.get_mut(&member).expect("the route was inserted above");
-        route.hurry(now.monotonic);
+        route.redial_now(now.monotonic);
         Ok(())
     }
 
@@ -481,14 +482,14 @@ impl Peers {
     /// Closes the links to a member's previous process after a new one has called. Also closes
     /// dialed links that use an older protocol version than the caller.
     fn end_older(&mut self, caller: &Caller, now: &Now, node: &mut Node) {
-        let speaks_more = |lane| {
+        let is_outdated = |lane| {
             let route = self.routes.get(&caller.member);
-            route.is_some_and(|route| route.dials[lane_at(lane)].version < caller.version)
+            route.is_some_and(|route| route.dials[lane_index(lane)].version < caller.version)
         };
-        let outdated = LANES.map(speaks_more);
+        let outdated = LANES.map(is_outdated);
         let is_older = |link: &Link| match link.origin {
             Origin::Dialed { member, lane, boot: Some(boot) } => {
-                member == caller.member && (boot != caller.boot || outdated[lane_at(lane)])
+                member == caller.member && (boot != caller.boot || outdated[lane_index(lane)])
             }
             Origin::Accepted(Some(before)) => {
                 before.member == caller.member && before.boot != caller.boot
@@ -501,7 +502,7 @@ impl Peers {
     }
 
     /// Whether the same process already uses a newer version than `theirs` on an accepted link.
-    fn speaks_newer(&self, theirs: &Introduction) -> bool {
+    fn has_newer_version(&self, theirs: &Introduction) -> bool {
         self.links.values().any(|link| {
             matches!(
                 link.origin,
@@ -519,7 +520,7 @@ impl Peers {
             unreachable!("only dialed links wait for WELCOME")
         };
         let theirs = dialer.theirs().expect("WELCOME was received");
-        if self.speaks_newer(&theirs) {
+        if self.has_newer_version(&theirs) {
             return Err(End::Replaced);
         }
         link.stage = Stage::Open;
@@ -531,21 +532,21 @@ impl Peers {
         }
         node.met(member, theirs.cluster_version);
         let Some(route) = self.routes.get_mut(&member) else { return Ok(()) };
-        route.told_durable = LogIndex(0);
+        route.sent_durable = LogIndex(0);
         route.http_port = theirs.http_port;
         let dial = route.dial(lane);
         dial.state = DialState::Open(link.id);
         dial.failures = 0;
-        let place = dial.place.clone();
-        route.reached = Some(place.clone());
+        let address = dial.address.clone();
+        route.reached = Some(address.clone());
         self.moved = None;
         self.is_doubtful = false;
         if route.is_open() {
             route.is_joined = true;
             route.expected_at = now.monotonic.after(CALL_BACK_MAX);
-            route.told = None;
+            route.last_error = None;
             let tls = if link.is_secured() { " over TLS" } else { "" };
-            log::info!("member {member} ({place}) is connected{tls}");
+            log::info!("member {member} ({address}) is connected{tls}");
             node.member_joined(now, route.member);
         }
         Ok(())

@@ -51,7 +51,7 @@ impl Known {
     ///
     /// # Errors
     /// The peer may have lost votes or acknowledged entries.
-    pub fn judge(
+    pub fn authorize(
         &self,
         own: NodeId,
         theirs: &Introduction,
@@ -92,12 +92,12 @@ impl Known {
     }
 
     /// Records a promotion to voter, which fixes the member's incarnation. Its learner record is
-    /// kept only if it is connected (`is_met`), since it may be outdated otherwise. Returns whether
+    /// kept only if it is connected (`is_connected`), since it may be outdated otherwise. Returns whether
     /// the table must be persisted.
-    pub fn promote(&mut self, member: NodeId, is_met: bool) -> bool {
+    pub fn promote(&mut self, member: NodeId, is_connected: bool) -> bool {
         let before = self.text();
         self.voters.remove(&member);
-        if let Some(learner) = self.learners.remove(&member).filter(|_| is_met) {
+        if let Some(learner) = self.learners.remove(&member).filter(|_| is_connected) {
             self.voters.insert(member, learner);
         }
         self.text() != before
@@ -242,7 +242,7 @@ mod tests {
 
     /// Whether a voter or learner is let in; if so, what it says is learnt.
     fn lets_in(known: &mut Known, theirs: &Introduction) -> bool {
-        match known.judge(OWN, theirs, &members()) {
+        match known.authorize(OWN, theirs, &members()) {
             Ok(()) => {
                 known.learn(OWN, theirs, &members());
                 true
@@ -340,11 +340,11 @@ mod tests {
         let mut connected = known.clone();
         assert!(connected.promote(nine, true));
         assert_eq!(connected.incarnations(), [(nine, 901)]);
-        assert!(connected.judge(OWN, &introduction(9, 901, 0, 3), &voters).is_ok());
-        assert!(connected.judge(OWN, &introduction(9, 902, 0, 3), &voters).is_err());
+        assert!(connected.authorize(OWN, &introduction(9, 901, 0, 3), &voters).is_ok());
+        assert!(connected.authorize(OWN, &introduction(9, 902, 0, 3), &voters).is_err());
         // Who is away may have come to others with another directory before it was promoted.
         assert!(!known.promote(nine, false));
-        assert!(known.judge(OWN, &introduction(9, 902, 0, 3), &voters).is_ok());
+        assert!(known.authorize(OWN, &introduction(9, 902, 0, 3), &voters).is_ok());
         assert!(connected.forget(nine));
         assert!(connected.incarnations().is_empty());
         assert_eq!(connected.all_incarnations(), BTreeMap::from([(nine, 901)]), "for clients");

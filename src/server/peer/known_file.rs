@@ -76,9 +76,9 @@ fn newest(disk: &dyn Disk) -> io::Result<Option<(u64, Known)>> {
         return Err(io::ErrorKind::InvalidData.into());
     }
     bytes.read_ahead()?;
-    let versions = bytes.chunks(SLOT_BYTES).zip(0..).filter_map(|(slot, place)| {
+    let versions = bytes.chunks(SLOT_BYTES).zip(0..).filter_map(|(slot, position)| {
         let end = slot.iter().rposition(|byte| *byte != 0)? + 1;
-        Known::decode(&slot[..end]).filter(|(version, _)| version % 2 == place)
+        Known::decode(&slot[..end]).filter(|(version, _)| version % 2 == position)
     });
     let newest = versions.max_by_key(|(version, _)| *version);
     newest.map(Some).ok_or_else(|| io::ErrorKind::InvalidData.into())
@@ -126,12 +126,12 @@ fn lock(durable: &Mutex<Known>) -> MutexGuard<'_, Known> {
 
 /// The thread's loop: writes the newest queued version until the channel closes.
 fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>, waker: &Waker) {
-    let complain = |error: &io::Error| {
+    let log_error = |error: &io::Error| {
         let path = disk.path(NAME);
         log::error!("cannot write {}: {error}; {}", path.display(), advice(error));
     };
     // Create the file now: the disk may be full by the first write.
-    let mut file = File::open(disk).inspect_err(complain).ok();
+    let mut file = File::open(disk).inspect_err(log_error).ok();
     while let Ok(known) = waiting.recv() {
         let known = waiting.try_iter().last().unwrap_or(known);
         let written = match &mut file {
@@ -140,7 +140,7 @@ fn write_all(disk: &dyn Disk, waiting: &Receiver<Known>, durable: &Mutex<Known>,
         };
         if let Err(error) = written {
             // Pending handshakes keep waiting; the next one retries the write.
-            complain(&error);
+            log_error(&error);
             continue;
         }
         *lock(durable) = known;
@@ -165,11 +165,11 @@ impl File {
         }
         let file = disk.create_zeroed(TMP_NAME, FILE_BYTES as u64)?;
         // One version must be valid, or a torn first write would look like corruption.
-        let mut made = File { file, version: 0 };
-        made.write_version(0, &Known::default())?;
+        let mut created = File { file, version: 0 };
+        created.write_version(0, &Known::default())?;
         disk.rename(TMP_NAME, NAME)?;
         disk.sync_dir()?;
-        Ok(made)
+        Ok(created)
     }
 
     /// Writes and syncs the next version.
@@ -181,8 +181,8 @@ impl File {
         let mut slot = AlignedBuffer::new();
         slot.extend_from_slice(known.encode(version).as_bytes());
         slot.pad_to(SLOT_BYTES);
-        let place = version % 2 * SLOT_BYTES as u64;
-        self.file.write_at(place, slot.as_slice())?;
+        let position = version % 2 * SLOT_BYTES as u64;
+        self.file.write_at(position, slot.as_slice())?;
         self.file.sync()?;
         self.version = version;
         Ok(())
@@ -233,9 +233,9 @@ mod tests {
             file.write(&table(version)).unwrap();
             let path = temp.path().join(NAME);
             let whole = fs::read(&path).unwrap();
-            let place = usize::try_from(version % 2).unwrap() * SLOT_BYTES;
+            let position = usize::try_from(version % 2).unwrap() * SLOT_BYTES;
             let mut torn = whole.clone();
-            torn[place + 30..place + SLOT_BYTES].fill(0);
+            torn[position + 30..position + SLOT_BYTES].fill(0);
             fs::write(&path, torn).unwrap();
             assert_eq!(load(&*disk).unwrap(), before);
             fs::write(&path, whole).unwrap();

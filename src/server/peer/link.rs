@@ -78,7 +78,7 @@ pub enum End {
     /// The peer did not complete the TLS handshake.
     NoTls,
     /// The peer uses TLS, and this node does not.
-    InTls,
+    UnexpectedTls,
     /// The input is not the peer protocol.
     Malformed(DecodeError),
     /// A well-formed message that no correct node would send now.
@@ -93,15 +93,15 @@ pub enum End {
         is_authentic: bool,
     },
     /// The connect or the handshake timed out.
-    Late,
+    TimedOut,
     /// The send queue exceeded its limit.
-    Unread,
+    SendQueueFull,
     /// A newer connection replaces it, or the peer has restarted.
     Replaced,
     /// The peer is no longer a member.
     Left,
     /// Too many handshakes are pending, and this one is the oldest of the least advanced.
-    Crowded,
+    TooManyHandshakes,
 }
 
 impl From<io::Error> for End {
@@ -141,31 +141,35 @@ impl fmt::Display for End {
                 "the peer did not answer the TLS handshake; unless it has just stopped, set \
                  --peer-tls on it too",
             ),
-            End::InTls => f.write_str("the peer uses TLS but this node does not; see --peer-tls"),
+            End::UnexpectedTls => {
+                f.write_str("the peer uses TLS but this node does not; see --peer-tls")
+            }
             End::Malformed(error) => write!(f, "invalid peer protocol data: {error}"),
             End::Violation(violation) => write!(f, "protocol violation: {violation}"),
             End::Refuses(refusal) => write!(f, "rejected by this node: {refusal}"),
             End::Refused { refusal, .. } => write!(f, "rejected by the peer: {refusal}"),
-            End::Late => f.write_str("the handshake timed out"),
-            End::Unread => f.write_str("the send queue is full because the peer is not reading"),
+            End::TimedOut => f.write_str("the handshake timed out"),
+            End::SendQueueFull => {
+                f.write_str("the send queue is full because the peer is not reading")
+            }
             End::Replaced => f.write_str("replaced by a newer connection"),
             End::Left => f.write_str("the peer is no longer a member"),
-            End::Crowded => f.write_str("too many pending handshakes"),
+            End::TooManyHandshakes => f.write_str("too many pending handshakes"),
         }
     }
 }
 
 /// How far an accepted connection has authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Credit {
+pub enum AuthProgress {
     /// It has not sent HELLO.
     None,
     /// It has started a TLS handshake.
-    Speaks,
+    TlsStarted,
     /// It has sent HELLO, or completed the TLS handshake.
     Introduced,
     /// It is authenticated.
-    Proved,
+    Authenticated,
 }
 
 /// A connection.
@@ -180,7 +184,7 @@ pub struct Link {
     /// Its state.
     pub stage: Stage,
     /// The authenticated peer, while its record is being persisted.
-    pub judged: Option<Introduction>,
+    pub authorized: Option<Introduction>,
     /// The timeout of the current stage; `NEVER` once the link is open.
     pub deadline: Instant,
     /// The send queue.
@@ -196,7 +200,7 @@ pub struct Link {
     /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
     /// The kernel has reported a hang-up, so reading must continue until end of stream.
-    end_announced: bool,
+    hung_up: bool,
     writable: bool,
 }
 
@@ -218,7 +222,7 @@ impl Link {
             // A connecting socket becomes writable when it is connected.
             writable: !matches!(stage, Stage::Connecting),
             stage,
-            judged: None,
+            authorized: None,
             is_new,
             deadline,
             outbox: Outbox::default(),
@@ -227,7 +231,7 @@ impl Link {
             stream: Stream::new(stream, None),
             inbox: Inbox::new(),
             readable: false,
-            end_announced: false,
+            hung_up: false,
         }
     }
 
@@ -240,7 +244,7 @@ impl Link {
     ///
     /// # Errors
     /// The connection has ended.
-    pub fn calls_in_tls(&mut self) -> Result<Option<bool>, End> {
+    pub fn peek_tls(&mut self) -> Result<Option<bool>, End> {
         let mut begin = [0; TLS_MARK_BYTES];
         let count = match self.stream.socket().peek(&mut begin) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -249,13 +253,13 @@ impl Link {
             }
             count => count?,
         };
-        let told = speaks_tls(&begin[..count]);
-        if told.is_none() && self.end_announced {
+        let is_tls = speaks_tls(&begin[..count]);
+        if is_tls.is_none() && self.hung_up {
             return Err(End::Closed);
         }
         // Further bytes raise a new event.
-        self.readable &= told.is_some();
-        Ok(told)
+        self.readable &= is_tls.is_some();
+        Ok(is_tls)
     }
 
     /// Switches to TLS.
@@ -274,21 +278,23 @@ impl Link {
     }
 
     /// Returns how far the peer has authenticated.
-    pub fn credit(&self) -> Credit {
+    pub fn auth_progress(&self) -> AuthProgress {
         match &self.stage {
-            _ if self.judged.is_some() => Credit::Proved,
-            Stage::Accepting(_) if self.is_secured() && !self.is_securing() => Credit::Introduced,
-            Stage::Accepting(_) if self.is_secured() => Credit::Speaks,
-            Stage::Accepting(acceptor) if acceptor.awaits_hello() => Credit::None,
-            Stage::Accepting(_) => Credit::Introduced,
-            Stage::Connecting | Stage::Dialing(_) | Stage::Open => Credit::Proved,
+            _ if self.authorized.is_some() => AuthProgress::Authenticated,
+            Stage::Accepting(_) if self.is_secured() && !self.is_securing() => {
+                AuthProgress::Introduced
+            }
+            Stage::Accepting(_) if self.is_secured() => AuthProgress::TlsStarted,
+            Stage::Accepting(acceptor) if acceptor.awaits_hello() => AuthProgress::None,
+            Stage::Accepting(_) => AuthProgress::Introduced,
+            Stage::Connecting | Stage::Dialing(_) | Stage::Open => AuthProgress::Authenticated,
         }
     }
 
     /// Records a readiness event.
     pub fn on_event(&mut self, event: &Event) {
         self.readable |= event.is_readable();
-        self.end_announced |= event.is_read_closed() || event.is_error();
+        self.hung_up |= event.is_read_closed() || event.is_error();
         // Treat a broken connection as writable: the write then returns the error.
         self.writable |= event.is_writable() || event.is_error();
     }
@@ -335,7 +341,7 @@ impl Link {
             Ok(Filled::Bytes { count, was_full }) => {
                 // A short read has drained the socket. But keep reading after a hang-up event,
                 // which is not repeated.
-                self.readable = was_full || self.end_announced || self.stream.has_more();
+                self.readable = was_full || self.hung_up || self.stream.has_more();
                 Ok(count)
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -373,7 +379,7 @@ impl Link {
             Origin::Dialed { lane: Lane::Bulk, .. } => BULK_BYTES_MAX,
             _ => CONTROL_BYTES_MAX,
         };
-        if self.outbox.len() > max { Err(End::Unread) } else { Ok(()) }
+        if self.outbox.len() > max { Err(End::SendQueueFull) } else { Ok(()) }
     }
 
     /// Flushes buffered TLS output. Returns false if the socket would block.
@@ -385,7 +391,7 @@ impl Link {
     }
 
     /// Sends the remaining output without blocking, and shuts down the write side.
-    pub fn take_leave(&mut self) {
+    pub fn shut_down(&mut self) {
         // Best effort: the peer sees the close in any case.
         let _ = self.send();
         let _ = self.stream.socket().shutdown(Shutdown::Write);

@@ -20,7 +20,7 @@ impl LogThrottle {
     /// Returns whether `line` should be logged now, and if so records it.
     pub fn is_new(&mut self, line: &str, now: Instant) -> bool {
         self.lines.retain(|(at, _)| now.since(*at) < PAUSE);
-        if self.lines.iter().any(|(_, said)| said == line) {
+        if self.lines.iter().any(|(_, logged)| logged == line) {
             return false;
         }
         if self.lines.len() == LINES_MAX {
@@ -36,16 +36,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_said_once_in_a_while() {
-        let mut said = LogThrottle::default();
+    fn a_repeated_line_is_throttled() {
+        let mut logged = LogThrottle::default();
         let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
-        assert!(said.is_new("a", at(0)));
-        assert!(said.is_new("b", at(1)));
-        assert!(!said.is_new("a", at(29)));
-        assert!(said.is_new("a", at(30)));
+        assert!(logged.is_new("a", at(0)));
+        assert!(logged.is_new("b", at(1)));
+        assert!(!logged.is_new("a", at(29)));
+        assert!(logged.is_new("a", at(30)));
         for line in 0..100 {
-            assert!(said.is_new(&line.to_string(), at(31)));
+            assert!(logged.is_new(&line.to_string(), at(31)));
         }
-        assert_eq!(said.lines.len(), LINES_MAX);
+        assert_eq!(logged.lines.len(), LINES_MAX);
     }
 }

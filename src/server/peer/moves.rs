@@ -22,7 +22,7 @@ use crate::core::{Node, Now};
 impl Peers {
     /// Returns the address to advertise. It includes the client address while the log has other
     /// addresses.
-    pub(super) fn own_place(&self) -> String {
+    pub(super) fn advertised_address(&self) -> String {
         let logged = self.roster.list().get(self.id);
         let is_logged = logged.is_none_or(|logged| {
             (&logged.client, &logged.peer) == (&self.place.client, &self.place.peer)
@@ -34,18 +34,18 @@ impl Peers {
     }
 
     /// Records the address that a calling member advertises, and redials there if it is new.
-    pub(super) fn hear_place(&mut self, theirs: &Introduction, now: &Now, node: &mut Node) {
+    pub(super) fn on_advertised(&mut self, theirs: &Introduction, now: &Now, node: &mut Node) {
         let (client, peer) = theirs.places();
-        let said = Advertised { client: client.map(str::to_owned), peer: peer.to_owned() };
+        let advertised = Advertised { client: client.map(str::to_owned), peer: peer.to_owned() };
         let Some(route) = self.routes.get_mut(&theirs.from) else { return };
-        if !route.hear(said) {
+        if !route.set_advertised(advertised) {
             return;
         }
         self.moved = None;
         let elsewhere = LANES.map(|lane| {
             let dial = route.dial(lane);
             match dial.state {
-                DialState::Busy(link) | DialState::Open(link) if dial.place != peer => Some(link),
+                DialState::Busy(link) | DialState::Open(link) if dial.address != peer => Some(link),
                 _ => None,
             }
         });
@@ -78,8 +78,8 @@ impl Peers {
             let (client, peer) = if member.id == self.id {
                 (self.place.client.as_str(), self.place.peer.as_str())
             } else {
-                let proved = self.routes.get(&member.id).and_then(|route| route.proved());
-                let Some(Advertised { client, peer }) = proved else { continue };
+                let verified = self.routes.get(&member.id).and_then(|route| route.verified());
+                let Some(Advertised { client, peer }) = verified else { continue };
                 (client.as_deref().unwrap_or(&member.client), peer.as_str())
             };
             if (client, peer) != (member.client.as_str(), member.peer.as_str()) {
@@ -99,7 +99,7 @@ impl Peers {
         let (End::Refused { refusal, .. } | End::Refuses(refusal)) = end else { return false };
         let Some(route) = self.routes.get_mut(&member) else { return false };
         let is_configured =
-            route.dials.iter().any(|dial| Some(&dial.place) == route.configured.as_ref());
+            route.dials.iter().any(|dial| Some(&dial.address) == route.configured.as_ref());
         route.is_foreign |= is_configured && refusal.reason == Reason::Cluster;
         self.is_doubtful && self.routes.values().all(|route| route.is_foreign)
     }

@@ -128,19 +128,19 @@ mod tests {
 
     use super::*;
 
-    /// Takes `room` bytes, then blocks.
+    /// Takes `capacity` bytes, then blocks.
     struct Narrow {
-        room: usize,
+        capacity: usize,
         taken: Vec<u8>,
     }
 
     impl Write for Narrow {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            if self.room == 0 {
+            if self.capacity == 0 {
                 return Err(ErrorKind::WouldBlock.into());
             }
-            let count = bytes.len().min(self.room);
-            self.room -= count;
+            let count = bytes.len().min(self.capacity);
+            self.capacity -= count;
             self.taken.extend_from_slice(&bytes[..count]);
             Ok(count)
         }
@@ -181,16 +181,16 @@ mod tests {
                 expected.extend_from_slice(batch.bytes());
             }
         }
-        for room in [1, 7, 1000, 1 << 20] {
+        for capacity in [1, 7, 1000, 1 << 20] {
             let mut outbox = Outbox::default();
-            let mut socket = Narrow { room: 0, taken: Vec::new() };
+            let mut socket = Narrow { capacity: 0, taken: Vec::new() };
             messages().iter().for_each(|message| outbox.push(message));
             assert_eq!(outbox.len(), expected.len());
             while !outbox.send(&mut socket).unwrap() {
-                socket.room = room;
+                socket.capacity = capacity;
             }
             assert_eq!(outbox.len(), 0);
-            assert!(socket.taken == expected, "portions of {room}");
+            assert!(socket.taken == expected, "portions of {capacity}");
         }
     }
 

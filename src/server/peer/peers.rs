@@ -18,8 +18,8 @@ use super::link::{End, Link, Origin, Stage};
 use super::log_throttle::LogThrottle;
 use super::resolve::Resolver;
 use super::roster::Roster;
-use super::route::{Route, lane_at};
-use super::security::{Security, explained};
+use super::route::{Route, lane_index};
+use super::security::{Security, refine_end};
 use crate::core::{Instant, Node, Now};
 use crate::disk::Disk;
 use crate::server::listener::Listener;
@@ -36,11 +36,11 @@ const READ_BUDGET_BYTES: usize = 4 << 20;
 
 /// The most accepted connections in their handshake. Beyond that the least advanced, oldest one is
 /// closed; a real member finishes long before.
-pub(super) const STRANGERS_MAX: usize = 16;
+pub(super) const PENDING_HANDSHAKES_MAX: usize = 16;
 
 /// Returns the descriptors needed for `others` members, plus pending handshakes.
 pub fn descriptors(others: usize) -> u64 {
-    (4 * others + STRANGERS_MAX + 2) as u64
+    (4 * others + PENDING_HANDSHAKES_MAX + 2) as u64
 }
 
 /// Whether a token belongs to a peer connection.
@@ -113,7 +113,7 @@ pub struct Peers {
     pub(super) known: Known,
     pub(super) known_file: KnownFile,
     /// A fatal rejection: this node has lost data, was removed, or belongs to another cluster.
-    verdict: Option<Rejection>,
+    fatal_rejection: Option<Rejection>,
     trace: bool,
     pub(super) registry: Registry,
     pub(super) listener: Listener,
@@ -132,7 +132,7 @@ pub struct Peers {
     queue: VecDeque<u64>,
     /// Links with unsent output, each at most once.
     dirty: Vec<u64>,
-    pub(super) said: LogThrottle,
+    pub(super) log_throttle: LogThrottle,
 }
 
 impl Peers {
@@ -172,7 +172,7 @@ impl Peers {
             http_port: config.http_port,
             known: config.known,
             known_file: KnownFile::start(config.disk, Arc::clone(&waker))?,
-            verdict: None,
+            fatal_rejection: None,
             trace: config.trace,
             registry,
             listener: config.listener,
@@ -184,7 +184,7 @@ impl Peers {
             links_made: 0,
             queue: VecDeque::new(),
             dirty: Vec::new(),
-            said: LogThrottle::default(),
+            log_throttle: LogThrottle::default(),
         })
     }
 
@@ -238,12 +238,12 @@ impl Peers {
             let Some(id) = self.queue.pop_front() else { break };
             self.serve(id, now, node);
         }
-        self.let_in_judged(now, node);
+        self.admit_persisted(now, node);
         self.accept(now, node);
-        self.take_resolved(now, node);
-        self.end_late(now, node);
+        self.dial_resolved(now, node);
+        self.end_timed_out(now, node);
         self.dial_due(now, node);
-        self.miss_callers(now);
+        self.warn_one_way_members(now);
         self.log_moves(now, node);
     }
 
@@ -259,9 +259,9 @@ impl Peers {
         mark_dirty(link, &mut self.dirty);
         // A leader sends no acknowledgements, so it reports its durable index with the heartbeat.
         let LogTail { term, last } = self.durable;
-        let told = &mut route.told_durable;
-        if matches!(message, Message::Heartbeat { term: led, .. } if *led == term) && *told < last {
-            *told = last;
+        let sent = &mut route.sent_durable;
+        if matches!(message, Message::Heartbeat { term: led, .. } if *led == term) && *sent < last {
+            *sent = last;
             link.outbox.append(|out| wire::encode_durable(term, last, out));
         }
     }
@@ -274,7 +274,7 @@ impl Peers {
             return;
         }
         for route in self.routes.values_mut() {
-            route.told_durable = LogIndex(0);
+            route.sent_durable = LogIndex(0);
             let Some(id) = route.open_link(Lane::Control) else { continue };
             let Some(link) = self.links.get_mut(&id) else { continue };
             link.outbox.append(|out| wire::encode_durable(durable.term, LogIndex(0), out));
@@ -303,7 +303,7 @@ impl Peers {
     /// Takes a rejection that must stop this node: it has lost data, was removed, or belongs to
     /// another cluster.
     pub fn take_verdict(&mut self) -> Option<Rejection> {
-        self.verdict.take()
+        self.fatal_rejection.take()
     }
 
     // Links
@@ -335,14 +335,14 @@ impl Peers {
                 return Ok(());
             }
             self.secure_dialed(link)?;
-            self.greet(link, now);
+            self.send_hello(link, now);
         }
-        if link.is_new && !self.tell_apart(link)? {
+        if link.is_new && !self.detect_tls(link)? {
             return Ok(());
         }
         link.send()?;
         // The TLS handshake budget is spent; read in the next turn.
-        if link.is_readable() && !self.may_go_on(link) {
+        if link.is_readable() && !self.has_handshake_budget(link) {
             return Ok(());
         }
         let mut bytes = 0;
@@ -350,18 +350,18 @@ impl Peers {
             bytes += link.fill()?;
             while let Some(frame) = link.next_frame()? {
                 match link.stage {
-                    Stage::Open => self.take_message(link, &frame, now, node)?,
-                    _ => self.take_introduction(link, &frame, now, node)?,
+                    Stage::Open => self.on_message(link, &frame, now, node)?,
+                    _ => self.on_handshake_frame(link, &frame, now, node)?,
                 }
             }
         }
         if bytes > 0 && link.is_unfinished() {
-            self.take_sign_of_life(link, now, node);
+            self.on_partial_frame(link, now, node);
         }
         link.send()
     }
 
-    fn take_message(
+    fn on_message(
         &mut self,
         link: &Link,
         frame: &bytes::Bytes,
@@ -398,26 +398,26 @@ impl Peers {
     }
 
     /// Counts a partly received message as a sign that its sender is alive.
-    fn take_sign_of_life(&self, link: &Link, now: &Now, node: &mut Node) {
+    fn on_partial_frame(&self, link: &Link, now: &Now, node: &mut Node) {
         if let (Stage::Open, Origin::Accepted(Some(caller))) = (&link.stage, &link.origin) {
             node.heard(now, caller.member);
         }
     }
 
-    fn end_late(&mut self, now: &Now, node: &mut Node) {
+    fn end_timed_out(&mut self, now: &Now, node: &mut Node) {
         loop {
             let late = self.links.values().find(|link| link.deadline <= now.monotonic);
             let Some(id) = late.map(|link| link.id) else { return };
-            self.end(id, End::Late, now, node);
+            self.end(id, End::TimedOut, now, node);
         }
     }
 
     /// Closes a link, updates its route, and logs the reason.
     pub(super) fn end(&mut self, id: u64, end: End, now: &Now, node: &mut Node) {
         let Some(mut link) = self.links.remove(&id) else { return };
-        let end = explained(end, &link);
+        let end = refine_end(end, &link);
         if matches!(end, End::Refuses(_)) {
-            link.take_leave();
+            link.shut_down();
         }
         // Errors are harmless: closing the descriptor also deregisters it.
         let _ = self.registry.deregister(link.source());
@@ -427,7 +427,7 @@ impl Peers {
                 if refusal.reason == Reason::Amnesia && self.roster.is_voter()
                     || refusal.reason == Reason::Removed =>
             {
-                self.verdict = Some(refusal.clone());
+                self.fatal_rejection = Some(refusal.clone());
                 return;
             }
             _ => {}
@@ -437,7 +437,7 @@ impl Peers {
                 if self.is_of_another_cluster(member, &end)
                     && let End::Refused { refusal, .. } | End::Refuses(refusal) = &end
                 {
-                    self.verdict = Some(refusal.clone());
+                    self.fatal_rejection = Some(refusal.clone());
                     return;
                 }
                 let was_open = matches!(link.stage, Stage::Open);
@@ -445,11 +445,11 @@ impl Peers {
             }
             Origin::Accepted(Some(caller)) => {
                 let Some(route) = self.routes.get_mut(&caller.member) else { return };
-                let incoming = &mut route.incoming[lane_at(caller.lane)];
+                let incoming = &mut route.incoming[lane_index(caller.lane)];
                 if *incoming == Some(id) {
                     *incoming = None;
                     // Redial now, to detect quickly whether its process is gone.
-                    route.hurry(now.monotonic);
+                    route.redial_now(now.monotonic);
                 }
                 match end {
                     End::Malformed(_) | End::Violation(_) => {
@@ -458,7 +458,7 @@ impl Peers {
                     _ => log::debug!("member {}: {end}", route.member),
                 }
             }
-            Origin::Accepted(None) => self.stranger_ended(&link.address, &end, now),
+            Origin::Accepted(None) => self.unauthenticated_ended(&link.address, &end, now),
         }
     }
 
@@ -476,13 +476,13 @@ impl Peers {
             end,
             End::Refused { refusal, .. } if refusal.reason == Reason::Version
         );
-        if is_other_version && dial.speak_older(now.monotonic) {
+        if is_other_version && dial.fall_back_to_old_version(now.monotonic) {
             log::debug!("member {member}: retrying with an older peer protocol version");
             return;
         }
         let is_optional = self.security.as_ref().is_some_and(|security| !security.is_required);
         if matches!(end, End::NoTls) && is_optional {
-            dial.speak_plainly(now.monotonic);
+            dial.fall_back_to_plaintext(now.monotonic);
             log::debug!("member {member}: no TLS yet, retrying in plaintext");
             return;
         }
@@ -491,39 +491,39 @@ impl Peers {
         } else {
             dial.failed(now.monotonic);
         }
-        let is_only_place = route.is_only_place(lane);
-        let address = &route.dials[lane_at(lane)].place;
+        let is_only_address = route.is_only_address(lane);
+        let address = &route.dials[lane_index(lane)].address;
         let line = match end {
-            End::Broken(_) | End::Closed | End::Late if !was_open => "unreachable".into(),
+            End::Broken(_) | End::Closed | End::TimedOut if !was_open => "unreachable".into(),
             _ => end.to_string(),
         };
         if std::mem::take(&mut route.is_joined) {
             node.member_parted(member);
             log::warn!("member {member} ({address}): connection lost: {end}; reconnecting");
             // Do not also log the failed redials that follow.
-            route.told = Some("unreachable".into());
-        } else if !was_open && route.told.as_ref() != Some(&line) {
+            route.last_error = Some("unreachable".into());
+        } else if !was_open && route.last_error.as_ref() != Some(&line) {
             log::warn!("cannot connect to member {member} ({address}): {end}; retrying");
-            route.told = Some(line);
+            route.last_error = Some(line);
         }
-        let nobody_listens = matches!(
+        let is_refused = matches!(
             end,
             End::Broken(error) if error.kind() == std::io::ErrorKind::ConnectionRefused
         );
-        if nobody_listens && is_only_place && !route.is_heard() {
+        if is_refused && is_only_address && !route.has_incoming() {
             node.member_lost(now, member);
         }
     }
 
-    fn stranger_ended(&mut self, address: &str, end: &End, now: &Now) {
+    fn unauthenticated_ended(&mut self, address: &str, end: &End, now: &Now) {
         match end {
             // A port probe, or an abandoned attempt.
             End::Broken(_) | End::Closed => log::debug!("peer port: {address}: {end}"),
             // Expected during a migration to TLS: the peer redials in plaintext.
-            End::InTls => log::info!("peer port: {address}: {end}"),
+            End::UnexpectedTls => log::info!("peer port: {address}: {end}"),
             _ => {
                 let line = end.to_string();
-                if self.said.is_new(&line, now.monotonic) {
+                if self.log_throttle.is_new(&line, now.monotonic) {
                     log::warn!("peer port: connection from {address} closed: {line}");
                 }
             }

@@ -24,7 +24,7 @@ pub struct Roster {
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Whether the current list has changed.
-    pub is_other_list: bool,
+    pub list_changed: bool,
     /// All current peers, new or not.
     pub here: Vec<Member>,
     /// Peers that were removed.
@@ -63,7 +63,7 @@ impl Roster {
             |list: &MemberList, id| list.get(id).is_some_and(|member| member.role == Role::Voter);
         let promoted = list.voters().map(|member| member.id);
         let promoted = promoted.filter(|id| !is_voter(&self.list, *id)).collect();
-        let is_other_list = self.list != list;
+        let list_changed = self.list != list;
         self.list = list;
         let (committed_index, committed) = node.committed_members();
         if committed_index >= self.told_index {
@@ -72,7 +72,7 @@ impl Roster {
         let here: Vec<Member> = self.others().cloned().collect();
         let is_here = |id: &NodeId| here.iter().any(|member| member.id == *id);
         let gone = before.into_iter().filter(|id| !is_here(id)).collect();
-        Some(Changes { is_other_list, here, gone, promoted })
+        Some(Changes { list_changed, here, gone, promoted })
     }
 
     /// Returns all other members of the current and the committed list, since either list may

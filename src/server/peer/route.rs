@@ -12,7 +12,7 @@ pub const LANES: [Lane; 2] = [Lane::Control, Lane::Bulk];
 
 /// Backoff after each consecutive failure; the last value repeats. A killed process takes a moment
 /// to release its port, and the first redial may still reach it, so the second follows quickly.
-const PAUSES_MS: [u64; 8] = [5, 20, 50, 50, 100, 100, 200, 500];
+const BACKOFF_MS: [u64; 8] = [5, 20, 50, 50, 100, 100, 200, 500];
 
 /// The connection state for one member.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Route {
     /// Whether a node of another cluster has answered at the configured address.
     pub is_foreign: bool,
     /// Its advertised address, once it has called and authenticated.
-    pub said: Option<Advertised>,
+    pub advertised: Option<Advertised>,
     /// The address at which it was last reached.
     pub reached: Option<String>,
     /// Its last reported HTTP port; 0 for none.
@@ -36,13 +36,13 @@ pub struct Route {
     /// The links that the member has dialed, on which this node receives.
     pub incoming: [Option<u64>; 2],
     /// The last durable index that this node, as leader, has sent to the member.
-    pub told_durable: LogIndex,
+    pub sent_durable: LogIndex,
     /// Whether both dialed lanes were open at the last check.
     pub is_joined: bool,
     /// The deadline for the member to connect back.
     pub expected_at: Instant,
     /// The last logged error about the member, to avoid repeating it.
-    pub told: Option<String>,
+    pub last_error: Option<String>,
 }
 
 /// A member's advertised addresses.
@@ -62,7 +62,7 @@ pub struct Dial {
     /// Consecutive failures.
     pub failures: usize,
     /// The address dialed last; empty before the first dial.
-    pub place: String,
+    pub address: String,
     /// The peer protocol version in use, or to be offered.
     pub version: u16,
     /// Dial in plaintext, because the member did not answer in TLS.
@@ -91,81 +91,88 @@ impl Route {
     /// Like `new`, from an id and an address.
     pub fn at(member: NodeId, logged: String) -> Route {
         let state = DialState::Waiting(Instant::default());
-        let dial =
-            || Dial { state, failures: 0, place: String::new(), version: VERSION, is_plain: false };
+        let dial = || Dial {
+            state,
+            failures: 0,
+            address: String::new(),
+            version: VERSION,
+            is_plain: false,
+        };
         Route {
             member,
             logged,
             configured: None,
             is_foreign: false,
-            said: None,
+            advertised: None,
             reached: None,
             http_port: 0,
             dials: [dial(), dial()],
             incoming: [None; 2],
-            told_durable: LogIndex(0),
+            sent_durable: LogIndex(0),
             is_joined: false,
             expected_at: Instant::NEVER,
-            told: None,
+            last_error: None,
         }
     }
 
     /// Returns the candidate addresses, the likeliest first.
-    fn places(&self) -> Vec<&str> {
-        let said = self.said.as_ref().map(|said| said.peer.as_str());
-        let mut places: Vec<&str> = Vec::with_capacity(3);
-        for place in [said, self.configured.as_deref(), Some(self.logged.as_str())] {
-            places.extend(place.filter(|place| !places.contains(place)));
+    fn addresses(&self) -> Vec<&str> {
+        let advertised = self.advertised.as_ref().map(|advertised| advertised.peer.as_str());
+        let mut addresses: Vec<&str> = Vec::with_capacity(3);
+        for address in [advertised, self.configured.as_deref(), Some(self.logged.as_str())] {
+            addresses.extend(address.filter(|address| !addresses.contains(address)));
         }
-        places.sort_by_key(|place| Some(*place) != self.reached.as_deref());
-        places
+        addresses.sort_by_key(|address| Some(*address) != self.reached.as_deref());
+        addresses
     }
 
     /// Chooses the address to dial. Addresses rotate after each failure, so that one that drops
     /// packets does not block the others.
-    pub fn next_place(&mut self, lane: Lane) -> String {
-        let places = self.places();
-        let place = places[self.dials[lane_at(lane)].failures % places.len()].to_owned();
-        self.dial(lane).place.clone_from(&place);
-        place
+    pub fn next_address(&mut self, lane: Lane) -> String {
+        let addresses = self.addresses();
+        let address = addresses[self.dials[lane_index(lane)].failures % addresses.len()].to_owned();
+        self.dial(lane).address.clone_from(&address);
+        address
     }
 
     /// Chooses among the `count` addresses of one name, also in rotation.
     pub fn turn(&self, lane: Lane, count: usize) -> usize {
-        self.dials[lane_at(lane)].failures / self.places().len() % count
+        self.dials[lane_index(lane)].failures / self.addresses().len() % count
     }
 
     /// Records the member's advertised addresses. Returns whether they are new.
-    pub fn hear(&mut self, said: Advertised) -> bool {
-        if said.peer.is_empty() || self.said.as_ref() == Some(&said) {
+    pub fn set_advertised(&mut self, advertised: Advertised) -> bool {
+        if advertised.peer.is_empty() || self.advertised.as_ref() == Some(&advertised) {
             return false;
         }
-        self.reached = self.reached.take().filter(|reached| *reached == said.peer);
-        self.said = Some(said);
+        self.reached = self.reached.take().filter(|reached| *reached == advertised.peer);
+        self.advertised = Some(advertised);
         true
     }
 
     /// Returns the advertised addresses, if both lanes are connected there.
-    pub fn proved(&self) -> Option<&Advertised> {
-        let is_there = |said: &&Advertised| self.dials.iter().all(|dial| dial.place == said.peer);
-        self.said.as_ref().filter(is_there).filter(|_| self.is_open())
+    pub fn verified(&self) -> Option<&Advertised> {
+        let is_there = |advertised: &&Advertised| {
+            self.dials.iter().all(|dial| dial.address == advertised.peer)
+        };
+        self.advertised.as_ref().filter(is_there).filter(|_| self.is_open())
     }
 
     /// Whether a refused dial on `lane` means that the member is down, rather than at another
     /// address.
-    pub fn is_only_place(&self, lane: Lane) -> bool {
-        let place = self.dials[lane_at(lane)].place.as_str();
-        self.reached.as_deref() == Some(place) || self.places().len() == 1
+    pub fn is_only_address(&self, lane: Lane) -> bool {
+        let address = self.dials[lane_index(lane)].address.as_str();
+        self.reached.as_deref() == Some(address) || self.addresses().len() == 1
     }
 
     /// The dialed connection of a lane.
     pub fn dial(&mut self, lane: Lane) -> &mut Dial {
-        &mut self.dials[lane_at(lane)]
+        &mut self.dials[lane_index(lane)]
     }
 
     /// Returns the link of a lane, if it is open.
     pub fn open_link(&self, lane: Lane) -> Option<u64> {
-        match self.dials[lane_at(lane)].state {
+        match self.dials[lane_index(lane)].state {
             DialState::Open(link) => Some(link),
             _ => None,
         }
@@ -177,12 +184,12 @@ impl Route {
     }
 
     /// Whether the member keeps a connection to this node.
-    pub fn is_heard(&self) -> bool {
+    pub fn has_incoming(&self) -> bool {
         self.incoming.iter().any(Option::is_some)
     }
 
     /// Cancels the backoff, so that waiting lanes are dialed at once.
-    pub fn hurry(&mut self, now: Instant) {
+    pub fn redial_now(&mut self, now: Instant) {
         for dial in &mut self.dials {
             if let DialState::Waiting(until) = &mut dial.state {
                 *until = now.min(*until);
@@ -204,7 +211,7 @@ impl Route {
 impl Dial {
     /// Falls back to the oldest protocol version after a rejection, and redials at once. Returns
     /// false if that version was already in use.
-    pub fn speak_older(&mut self, now: Instant) -> bool {
+    pub fn fall_back_to_old_version(&mut self, now: Instant) -> bool {
         let has_older = self.version > VERSION_MIN;
         if has_older {
             self.version = VERSION_MIN;
@@ -214,7 +221,7 @@ impl Dial {
     }
 
     /// Falls back to plaintext, and redials at once.
-    pub fn speak_plainly(&mut self, now: Instant) {
+    pub fn fall_back_to_plaintext(&mut self, now: Instant) {
         self.is_plain = true;
         self.state = DialState::Waiting(now);
     }
@@ -222,7 +229,7 @@ impl Dial {
     /// Backs off after a failed connect or handshake.
     pub fn failed(&mut self, now: Instant) {
         (self.version, self.is_plain) = (VERSION, false);
-        let pause = PAUSES_MS[self.failures.min(PAUSES_MS.len() - 1)];
+        let pause = BACKOFF_MS[self.failures.min(BACKOFF_MS.len() - 1)];
         self.failures += 1;
         // Add 25 % jitter, so that nodes do not dial each other in lockstep.
         let jitter = rand::random_range(750..=1250);
@@ -239,7 +246,7 @@ impl Dial {
 }
 
 /// Returns a lane's array index.
-pub fn lane_at(lane: Lane) -> usize {
+pub fn lane_index(lane: Lane) -> usize {
     match lane {
         Lane::Control => 0,
         Lane::Bulk => 1,
@@ -275,7 +282,7 @@ mod tests {
         dial.broke(ms(2000));
         assert_eq!(dial.state, DialState::Waiting(ms(2000)));
         dial.failed(ms(2000));
-        route.hurry(ms(2001));
+        route.redial_now(ms(2001));
         assert_eq!(route.dial(Lane::Bulk).state, DialState::Waiting(ms(2001)));
     }
 
@@ -285,9 +292,9 @@ mod tests {
         let dial = route.dial(Lane::Bulk);
         for end in [Dial::failed, Dial::broke] {
             assert_eq!(dial.version, VERSION);
-            assert!(dial.speak_older(ms(7)));
+            assert!(dial.fall_back_to_old_version(ms(7)));
             assert_eq!((dial.version, dial.state), (VERSION_MIN, DialState::Waiting(ms(7))));
-            assert!(!dial.speak_older(ms(8)), "there is none before it");
+            assert!(!dial.fall_back_to_old_version(ms(8)), "there is none before it");
             end(dial, ms(9));
         }
         assert_eq!(dial.version, VERSION);
@@ -296,14 +303,14 @@ mod tests {
     #[test]
     fn all_places_have_their_turn_and_the_one_that_works_comes_first() {
         let mut route = route();
-        assert!(route.is_only_place(Lane::Bulk));
+        assert!(route.is_only_address(Lane::Bulk));
         route.configured = Some("c:1".into());
-        let said = |peer: &str| Advertised { client: None, peer: peer.into() };
-        assert!(route.hear(said("s:1")));
-        assert!(!route.hear(said("s:1")));
+        let advertised = |peer: &str| Advertised { client: None, peer: peer.into() };
+        assert!(route.set_advertised(advertised("s:1")));
+        assert!(!route.set_advertised(advertised("s:1")));
         let mut dialed = Vec::new();
         for _ in 0..4 {
-            dialed.push(route.next_place(Lane::Bulk));
+            dialed.push(route.next_address(Lane::Bulk));
             route.dial(Lane::Bulk).failed(ms(0));
         }
         assert_eq!(dialed, ["s:1", "c:1", "b:1", "s:1"]);
@@ -311,11 +318,11 @@ mod tests {
         let second = route.turn(Lane::Bulk, 2);
         assert_eq!((second, route.turn(Lane::Control, 2)), (1, 0));
         route.reached = Some("c:1".into());
-        assert_eq!(route.next_place(Lane::Control), "c:1");
-        assert!(route.is_only_place(Lane::Control));
-        assert!(!route.is_only_place(Lane::Bulk));
-        assert!(route.hear(said("t:1")));
-        assert_eq!(route.next_place(Lane::Control), "t:1");
+        assert_eq!(route.next_address(Lane::Control), "c:1");
+        assert!(route.is_only_address(Lane::Control));
+        assert!(!route.is_only_address(Lane::Bulk));
+        assert!(route.set_advertised(advertised("t:1")));
+        assert_eq!(route.next_address(Lane::Control), "t:1");
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use super::link::{End, Link, Origin};
 use super::peers::Peers;
-use super::route::lane_at;
+use super::route::lane_index;
 use crate::config::TlsMode;
 use crate::tls::{FileError, MemberConfigs, ServerFiles};
 
@@ -42,19 +42,19 @@ impl Peers {
             return Ok(());
         };
         let route = self.routes.get(member);
-        if !route.is_some_and(|route| route.dials[lane_at(*lane)].is_plain) {
+        if !route.is_some_and(|route| route.dials[lane_index(*lane)].is_plain) {
             link.secure(security.configs.dial()?);
         }
         Ok(())
     }
 
     /// Detects TLS on an accepted connection. Returns false until enough bytes have arrived.
-    pub(super) fn tell_apart(&self, link: &mut Link) -> Result<bool, End> {
-        let Some(is_secured) = link.calls_in_tls()? else { return Ok(false) };
+    pub(super) fn detect_tls(&self, link: &mut Link) -> Result<bool, End> {
+        let Some(is_secured) = link.peek_tls()? else { return Ok(false) };
         link.is_new = false;
         match &self.security {
             Some(security) if is_secured => link.secure(security.configs.accept()?),
-            None if is_secured => return Err(End::InTls),
+            None if is_secured => return Err(End::UnexpectedTls),
             // If TLS is required, a plaintext peer is rejected in reply to its HELLO.
             _ => {}
         }
@@ -62,7 +62,7 @@ impl Peers {
     }
 
     /// Whether a connection may proceed within this turn's budget of TLS handshakes.
-    pub(super) fn may_go_on(&mut self, link: &Link) -> bool {
+    pub(super) fn has_handshake_budget(&mut self, link: &Link) -> bool {
         !link.is_securing() || self.handshakes.take()
     }
 
@@ -79,7 +79,7 @@ impl Peers {
 
 /// Refines why a connection ended: a dialed one that closes during the TLS handshake indicates a
 /// member without TLS.
-pub fn explained(end: End, link: &Link) -> End {
+pub fn refine_end(end: End, link: &Link) -> End {
     let is_dialed = matches!(link.origin, Origin::Dialed { .. });
     match end {
         End::Closed | End::Broken(_) if is_dialed && link.is_securing() => End::NoTls,

@@ -15,7 +15,7 @@ use crate::tls::{
 };
 
 /// The interval between checks for changed files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The TLS configurations for new connections.
 #[derive(Default)]
@@ -36,7 +36,7 @@ pub struct Certificates {
     /// When the loaded certificate expires, in seconds since 1970, for the monitoring endpoint.
     pub expiry_s: Arc<AtomicU64>,
     /// The last logged warning about the validity period.
-    told: Option<Concern>,
+    warned: Option<Concern>,
 }
 
 impl Certificates {
@@ -58,7 +58,7 @@ impl Certificates {
             seen,
             validity: None,
             expiry_s,
-            told: None,
+            warned: None,
         })
     }
 
@@ -77,18 +77,18 @@ impl Certificates {
         Ok(Loaded { clients, peers })
     }
 
-    /// Watches the files on a separate thread, which may block on the disk. A message on `asked`
+    /// Watches the files on a separate thread, which may block on the disk. A message on `reload_requests`
     /// forces a reload. The thread ends when that channel closes.
-    pub fn watch(mut self, asked: Receiver<()>, node: ToNode) {
+    pub fn watch(mut self, reload_requests: Receiver<()>, node: ToNode) {
         let watch = move || loop {
-            self.tell_concern(SystemTime::now());
-            let is_asked = match asked.recv_timeout(LOOK_INTERVAL) {
+            self.warn_about_validity(SystemTime::now());
+            let is_forced = match reload_requests.recv_timeout(CHECK_INTERVAL) {
                 Ok(()) => true,
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            if let Some(loaded) = self.look(is_asked) {
-                node.tell(Order::UseCertificates(loaded));
+            if let Some(loaded) = self.reload_if_changed(is_forced) {
+                node.send(Order::UseCertificates(loaded));
             }
         };
         if let Err(error) = thread::Builder::new().name("kvorum-certs".into()).spawn(watch) {
@@ -96,21 +96,21 @@ impl Certificates {
         }
     }
 
-    /// Reloads the files if they have changed or `is_asked`. Invalid files change nothing.
-    fn look(&mut self, is_asked: bool) -> Option<Loaded> {
-        if !is_asked && stamps(self.files.paths()) == self.seen {
+    /// Reloads the files if they have changed or `is_forced`. Invalid files change nothing.
+    fn reload_if_changed(&mut self, is_forced: bool) -> Option<Loaded> {
+        if !is_forced && stamps(self.files.paths()) == self.seen {
             return None;
         }
         self.load().map_err(|error| log::error!("{error}; keeping the current certificate")).ok()
     }
 
     /// Warns of the certificate's expiry, once per remaining day.
-    fn tell_concern(&mut self, now: SystemTime) {
+    fn warn_about_validity(&mut self, now: SystemTime) {
         let concern = self.validity.and_then(|validity| validity.concern(now));
-        if let Some(concern) = concern.filter(|_| concern != self.told) {
+        if let Some(concern) = concern.filter(|_| concern != self.warned) {
             log::warn!("{}: the certificate {concern}", self.files.identity.certificate.display());
         }
-        self.told = concern;
+        self.warned = concern;
     }
 }
 
@@ -140,14 +140,14 @@ mod tests {
         };
         let mut certificates = Certificates::new(&config).unwrap();
         assert!(certificates.load().unwrap().clients.is_some());
-        assert!(certificates.look(false).is_none(), "nothing has changed");
-        assert!(certificates.look(true).is_some(), "somebody has asked");
+        assert!(certificates.reload_if_changed(false).is_none(), "nothing has changed");
+        assert!(certificates.reload_if_changed(true).is_some(), "somebody has asked");
         fs::write(&certificate, "half").unwrap();
-        assert!(certificates.look(false).is_none(), "it cannot be used");
+        assert!(certificates.reload_if_changed(false).is_none(), "it cannot be used");
         renew();
-        assert!(certificates.look(false).is_some());
-        assert!(certificates.look(false).is_none());
-        certificates.tell_concern(SystemTime::now());
-        assert!(matches!(certificates.told, Some(Concern::EndsSoon(_, 8 | 9))));
+        assert!(certificates.reload_if_changed(false).is_some());
+        assert!(certificates.reload_if_changed(false).is_none());
+        certificates.warn_about_validity(SystemTime::now());
+        assert!(matches!(certificates.warned, Some(Concern::EndsSoon(_, 8 | 9))));
     }
 }

@@ -17,8 +17,8 @@ const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED);
 /// client connections the limit allows.
 pub fn raise_limit(config: &Config, others: usize) -> usize {
     let connections_max = config.connections_max;
-    let windows = config.http_listen.as_ref().map_or(0, |_| admin::CONNECTIONS_MAX as u64);
-    let reserved = RESERVED + peer::descriptors(others) + windows;
+    let http = config.http_listen.as_ref().map_or(0, |_| admin::CONNECTIONS_MAX as u64);
+    let reserved = RESERVED + peer::descriptors(others) + http;
     let wanted = connections_max as u64 + reserved;
     let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

@@ -37,7 +37,7 @@ pub enum ServeError {
         directory: PathBuf,
     },
     /// The log is damaged, and no other voter can have the lost entries.
-    NobodyElse {
+    NoOtherVoter {
         /// The data directory.
         directory: PathBuf,
     },
@@ -138,7 +138,7 @@ impl fmt::Display for ServeError {
             ServeError::NoData { directory } => {
                 write!(f, "{}: not a kvorum data directory; check --data", directory.display())
             }
-            ServeError::NobodyElse { directory } => write!(
+            ServeError::NoOtherVoter { directory } => write!(
                 f,
                 "{}: the log has lost entries, and the remaining log lists no other voter to \
                  fetch them from; pass the initial member list (kvorum serve --repair-from-peers \

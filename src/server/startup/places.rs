@@ -126,12 +126,12 @@ pub fn told(config: &Config, entry: &Member) -> Member {
              (clients); set --advertise and --peer-advertise"
         );
     }
-    let (client, peer) = (beside(client, peer), beside(peer, client));
+    let (client, peer) = (without_wildcard(client, peer), without_wildcard(peer, client));
     Member { client, peer, ..entry.clone() }
 }
 
 /// Replaces a wildcard host with the host of `other`, or with loopback if that is a wildcard too.
-fn beside(address: &str, other: &str) -> String {
+fn without_wildcard(address: &str, other: &str) -> String {
     if !is_wildcard(address) {
         return address.to_owned();
     }
@@ -149,7 +149,7 @@ mod tests {
     use crate::config::RawConfig;
 
     #[test]
-    fn nobody_is_told_a_wildcard() {
+    fn a_wildcard_is_never_advertised() {
         let mut config = Config::new(&RawConfig::default()).unwrap();
         for (entry, expected) in [
             ("1=a:1/a:2", "1=a:1/a:2"),

@@ -139,12 +139,12 @@ impl HttpPort {
 /// Binds `address`, which `flag` sets. Retries while its host name does not resolve.
 fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
     let start = Instant::now();
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         match Listener::bind(address) {
             // Resolver errors have no errno.
             Err(source) if source.raw_os_error().is_none() && start.elapsed() < LOOK_UP_MAX => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut has_warned, true) {
                     log::warn!("cannot listen on {address} yet: {source}; retrying");
                 }
                 thread::sleep(LOOK_UP_PAUSE);

@@ -50,9 +50,9 @@ pub enum Order {
 /// The signal thread's side of the channel.
 pub struct Signals {
     stop: UnixStream,
-    read_again: UnixStream,
+    reload: UnixStream,
     node: ToNode,
-    serves: Arc<AtomicBool>,
+    is_serving: Arc<AtomicBool>,
     activity: Arc<Activity>,
 }
 
@@ -61,15 +61,15 @@ pub struct Signals {
 pub struct ToNode {
     orders: Sender<Order>,
     /// Closed by the node when it has ended.
-    bell: Arc<UnixStream>,
+    wake_pipe: Arc<UnixStream>,
 }
 
 impl ToNode {
     /// Queues a command and wakes the reactor.
-    pub fn tell(&self, order: Order) {
+    pub fn send(&self, order: Order) {
         // Errors mean that the node is already stopping.
         let _ = self.orders.send(order);
-        let _ = (&*self.bell).write_all(&[0]);
+        let _ = (&*self.wake_pipe).write_all(&[0]);
     }
 }
 
@@ -77,8 +77,8 @@ impl ToNode {
 pub struct Orders {
     orders: Receiver<Order>,
     /// Readable when commands are pending.
-    bell: UnixStream,
-    serves: Arc<AtomicBool>,
+    wake_pipe: UnixStream,
+    is_serving: Arc<AtomicBool>,
     activity: Arc<Activity>,
 }
 
@@ -95,15 +95,16 @@ pub fn register() -> io::Result<(Signals, Orders)> {
         }
         io::Result::Ok(ours)
     };
-    let (stop, read_again) = (pipe(&[SIGTERM, SIGINT])?, pipe(&[SIGHUP])?);
-    let (ours, bell) = UnixStream::pair()?;
-    bell.set_nonblocking(true)?;
+    let (stop, reload) = (pipe(&[SIGTERM, SIGINT])?, pipe(&[SIGHUP])?);
+    let (ours, wake_pipe) = UnixStream::pair()?;
+    wake_pipe.set_nonblocking(true)?;
     let (sender, orders) = channel();
-    let serves = Arc::new(AtomicBool::new(false));
-    let node = ToNode { orders: sender, bell: Arc::new(ours) };
+    let is_serving = Arc::new(AtomicBool::new(false));
+    let node = ToNode { orders: sender, wake_pipe: Arc::new(ours) };
     let activity = Arc::<Activity>::default();
-    let orders = Orders { orders, bell, serves: serves.clone(), activity: activity.clone() };
-    Ok((Signals { stop, read_again, node, serves, activity }, orders))
+    let orders =
+        Orders { orders, wake_pipe, is_serving: is_serving.clone(), activity: activity.clone() };
+    Ok((Signals { stop, reload, node, is_serving, activity }, orders))
 }
 
 impl Signals {
@@ -120,22 +121,22 @@ impl Signals {
         certificates: &Sender<()>,
         audit: Option<&AuditFile>,
     ) {
-        let mut asked_at: Option<Instant> = None;
+        let mut stop_requested_at: Option<Instant> = None;
         loop {
-            let left = asked_at.map(|at| self.time_left(at));
+            let left = stop_requested_at.map(|at| self.time_left(at));
             if self.wait(left) {
                 return;
             }
             let mut signals = [0; 16];
-            if self.read_again.read(&mut signals).is_ok() {
+            if self.reload.read(&mut signals).is_ok() {
                 log::info!(
                     "received SIGHUP: reloading credentials and reopening the audit log, if \
                      configured"
                 );
                 let use_secret = |file: &Path| read_secret(file).map(Order::UseSecret);
                 let use_password = |file: &Path| read_password(file).map(Order::UsePassword);
-                secret_file.inspect(|file| read_again(file, use_secret, &self.node));
-                password_file.inspect(|file| read_again(file, use_password, &self.node));
+                secret_file.inspect(|file| reload(file, use_secret, &self.node));
+                password_file.inspect(|file| reload(file, use_password, &self.node));
                 audit.inspect(|audit| audit.reopen());
                 // There is no receiver on a node without TLS.
                 let _ = certificates.send(());
@@ -143,11 +144,11 @@ impl Signals {
             if self.stop.read(&mut signals).is_err() {
                 continue;
             }
-            match asked_at {
-                _ if !self.serves.load(Ordering::Acquire) => end(0, "stopped while starting"),
+            match stop_requested_at {
+                _ if !self.is_serving.load(Ordering::Acquire) => end(0, "stopped while starting"),
                 None => {
-                    asked_at = Some(Instant::now());
-                    self.node.tell(Order::Stop);
+                    stop_requested_at = Some(Instant::now());
+                    self.node.send(Order::Stop);
                 }
                 Some(at) if at.elapsed() >= SECOND_AFTER => {
                     end(1, "stopped by a second signal, without waiting for the log");
@@ -157,11 +158,11 @@ impl Signals {
         }
     }
 
-    /// Returns how long to wait for a node that was asked to stop at `asked_at`, or ends the
+    /// Returns how long to wait for a node that was asked to stop at `stop_requested_at`, or ends the
     /// process if its time is over.
-    fn time_left(&self, asked_at: Instant) -> Duration {
+    fn time_left(&self, stop_requested_at: Instant) -> Duration {
         let left = |since: Instant| STOP_MAX.checked_sub(since.elapsed());
-        if let Some(left) = left(asked_at) {
+        if let Some(left) = left(stop_requested_at) {
             return left;
         }
         if self.activity.is_busy() {
@@ -179,24 +180,24 @@ impl Signals {
     fn wait(&self, left: Option<Duration>) -> bool {
         let left =
             left.map(|left| Timespec::try_from(left).expect("the timeout is at most STOP_MAX"));
-        let [stop, read_again, node] = [&self.stop, &self.read_again, &*self.node.bell];
-        let mut wishes = [stop, read_again, node].map(|pipe| PollFd::new(pipe, PollFlags::IN));
+        let [stop, reload, node] = [&self.stop, &self.reload, &*self.node.wake_pipe];
+        let mut descriptors = [stop, reload, node].map(|pipe| PollFd::new(pipe, PollFlags::IN));
         // EINTR does not matter: the caller checks the pipes.
-        let _ = poll(&mut wishes, left.as_ref());
-        !wishes[2].revents().is_empty()
+        let _ = poll(&mut descriptors, left.as_ref());
+        !descriptors[2].revents().is_empty()
     }
 }
 
 /// Reloads a secret or password on a separate thread, which may block on the disk. An invalid file
 /// changes nothing.
-fn read_again(
+fn reload(
     file: &Path,
     read: impl FnOnce(&Path) -> Result<Order, SecretError> + Send + 'static,
     node: &ToNode,
 ) {
     let (file, node) = (file.to_owned(), node.clone());
     let read = move || match read(&file) {
-        Ok(order) => node.tell(order),
+        Ok(order) => node.send(order),
         Err(error) => log::error!("{error}; keeping the current value"),
     };
     if let Err(error) = thread::Builder::new().name("kvorum-secret".into()).spawn(read) {
@@ -217,7 +218,7 @@ fn end(code: i32, why: &str) -> ! {
 impl Orders {
     /// Marks the end of startup. From now on a stop signal waits for pending work.
     pub fn begin(&self) {
-        self.serves.store(true, Ordering::Release);
+        self.is_serving.store(true, Ordering::Release);
     }
 
     /// The reactor's activity, which the signal thread reads.
@@ -227,13 +228,13 @@ impl Orders {
 
     /// Returns a descriptor that is readable when commands are pending.
     pub fn descriptor(&self) -> RawFd {
-        self.bell.as_raw_fd()
+        self.wake_pipe.as_raw_fd()
     }
 
     /// Takes the pending commands.
     pub fn take(&mut self) -> Vec<Order> {
         // Drain the pipe first: the sender writes to it after queueing, so no wake-up is lost.
-        while self.bell.read(&mut [0; 16]).is_ok_and(|count| count > 0) {}
+        while self.wake_pipe.read(&mut [0; 16]).is_ok_and(|count| count > 0) {}
         self.orders.try_iter().collect()
     }
 }

@@ -60,14 +60,14 @@ pub fn open(
 /// is not mistaken for data loss.
 pub fn whereabouts(directory: &Path, last: LogIndex) -> String {
     let absolute = path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
-    let place = format!("data directory {}", absolute.display());
+    let prefix = format!("data directory {}", absolute.display());
     match last {
         LogIndex(0) if directory.is_relative() => format!(
-            "{place}: new and empty; to use data from a start in another working directory, pass \
+            "{prefix}: new and empty; to use data from a start in another working directory, pass \
              its path with --data"
         ),
-        LogIndex(0) => format!("{place}: new and empty"),
-        last => format!("{place}: last log index {last}"),
+        LogIndex(0) => format!("{prefix}: new and empty"),
+        last => format!("{prefix}: last log index {last}"),
     }
 }
 
@@ -179,19 +179,19 @@ struct Replay {
     snapshot_index: LogIndex,
     log_bytes: u64,
     start: Instant,
-    told: Instant,
-    was_told: bool,
+    logged_at: Instant,
+    has_logged: bool,
 }
 
 impl Replay {
     fn new(recovery: Recovery, snapshot_index: LogIndex) -> Replay {
         let now = Instant::now();
-        let (log_bytes, was_told) = (0, false);
-        Replay { recovery, snapshot_index, log_bytes, start: now, told: now, was_told }
+        let (log_bytes, has_logged) = (0, false);
+        Replay { recovery, snapshot_index, log_bytes, start: now, logged_at: now, has_logged }
     }
 
     fn finish(&self) {
-        if self.was_told {
+        if self.has_logged {
             log::info!(
                 "log replayed: {} keys at index {} in {:.1} s",
                 self.recovery.keys(),
@@ -222,10 +222,10 @@ impl RecoverySink for Replay {
     }
 
     fn progress(&mut self, done_bytes: u64, total_bytes: u64) {
-        if self.told.elapsed() < PROGRESS_INTERVAL {
+        if self.logged_at.elapsed() < PROGRESS_INTERVAL {
             return;
         }
-        (self.told, self.was_told) = (Instant::now(), true);
+        (self.logged_at, self.has_logged) = (Instant::now(), true);
         log::info!(
             "replaying the log: {} of {} MiB, {} keys",
             done_bytes >> 20,

@@ -24,8 +24,8 @@ pub struct Start {
 /// Whether the log does not mention node `id` yet, as when a joining node has not received the
 /// entry that adds it.
 pub fn may_be_joining(id: NodeId, recovery: &Recovery) -> bool {
-    let is_told = |list: &MemberList| list.get(id).is_some() || list.is_retired(id);
-    !recovery.members().is_some_and(is_told) && recovery.earlier_member(id).is_none()
+    let mentions = |list: &MemberList| list.get(id).is_some() || list.is_retired(id);
+    !recovery.members().is_some_and(mentions) && recovery.earlier_member(id).is_none()
 }
 
 /// Returns the members from the log, the invitation or, on first boot, the flags. `cluster` is the
@@ -91,12 +91,12 @@ pub fn at_start(
 pub fn is_doubtful(config: &Config, members: &MemberList, cluster: ClusterId) -> bool {
     let configured = config.members.as_ref();
     configured.is_some_and(|configured| {
-        configured.cluster_id() != cluster && !have_a_place_in_common(configured, members)
+        configured.cluster_id() != cluster && !share_an_address(configured, members)
     })
 }
 
 /// Whether two lists share a client or peer address.
-fn have_a_place_in_common(one: &MemberList, other: &MemberList) -> bool {
+fn share_an_address(one: &MemberList, other: &MemberList) -> bool {
     let is_there = |member: &Member| {
         let at = |there: &Member| {
             there.client == member.client || !there.peer.is_empty() && there.peer == member.peer

@@ -34,25 +34,25 @@ pub struct Invitation {
 
 /// Polls the cluster until its member list includes node `id`.
 pub fn wait_for_invitation(id: NodeId, servers: &[String], ask: AskMembers<'_>) -> Invitation {
-    let mut said: Option<(String, Instant)> = None;
+    let mut last_logged: Option<(String, Instant)> = None;
     loop {
-        let line = match ask(servers).map(|line| judge(id, line)) {
+        let line = match ask(servers).map(|line| check_membership(id, line)) {
             Ok(Ok(invitation)) => return invitation,
             Ok(Err(line)) => line,
             Err(error) => format!("cannot get the member list from the --join servers: {error}"),
         };
-        let is_news =
+        let should_log =
             |(before, at): &(String, Instant)| *before != line || at.elapsed() >= REMINDER;
-        if said.as_ref().is_none_or(is_news) {
+        if last_logged.as_ref().is_none_or(should_log) {
             log::warn!("{line}; retrying");
-            said = Some((line, Instant::now()));
+            last_logged = Some((line, Instant::now()));
         }
         thread::sleep(PAUSE);
     }
 }
 
 /// Returns the invitation if the node is a member, or else the message to log.
-fn judge(id: NodeId, line: MembersLine) -> Result<Invitation, String> {
+fn check_membership(id: NodeId, line: MembersLine) -> Result<Invitation, String> {
     let (Some(cluster), Some(index)) = (line.cluster, line.index) else {
         return Err(
             "the cluster to join runs an older release that cannot add members; upgrade it".into(),
@@ -80,7 +80,7 @@ pub fn note(disk: &dyn Disk, servers: &[String]) -> io::Result<()> {
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn noted(disk: &dyn Disk) -> io::Result<Option<Vec<String>>> {
+pub fn recorded(disk: &dyn Disk) -> io::Result<Option<Vec<String>>> {
     let bytes = match disk.read(NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
@@ -99,12 +99,12 @@ mod tests {
     fn a_node_joins_when_it_is_a_member() {
         let line = |line: &str| MembersLine::parse(line).unwrap();
         let whole = "id=1 member=1=a:1/a:2 learner=4=d:1/d:2 index=9 cluster=00000000000000ff";
-        let invitation = judge(NodeId(4), line(whole)).unwrap();
+        let invitation = check_membership(NodeId(4), line(whole)).unwrap();
         assert_eq!((invitation.cluster, invitation.index), (ClusterId(255), LogIndex(9)));
-        let missing = judge(NodeId(5), line(whole)).unwrap_err();
+        let missing = check_membership(NodeId(5), line(whole)).unwrap_err();
         assert!(missing.contains("member add 5="), "{missing}");
         assert!(missing.contains("needs a new id"), "{missing}");
         let old = "id=1 member=1=a:1/a:2 learner=4=d:1/d:2";
-        assert!(judge(NodeId(4), line(old)).is_err());
+        assert!(check_membership(NodeId(4), line(old)).is_err());
     }
 }

@@ -77,7 +77,7 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
     let start = first_members::at_start(config, recovery, cluster, invitation)?;
     let is_alone = start.members.voters().all(|voter| voter.id == config.id);
     if is_alone && recovery.former_end().is_some() {
-        return Err(ServeError::NobodyElse { directory: config.data.clone() });
+        return Err(ServeError::NoOtherVoter { directory: config.data.clone() });
     }
     config.check_quorums(start.members.voters().count()).map_err(ServeError::Config)?;
     Ok(Opened { disk, data, start })
@@ -86,7 +86,7 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
 /// Locks the directory, and refuses it if its node was outvoted.
 fn open_disk(config: &Config) -> Result<Arc<dyn Disk>, ServeError> {
     let disk = FileDisk::open(&config.data, DIRECT_IO).map_err(ServeError::Disk)?;
-    match outvoted::noted(&disk)
+    match outvoted::recorded(&disk)
         .map_err(ServeError::system("read the file `outvoted` in the data directory"))?
     {
         Some(words) => {
@@ -101,5 +101,5 @@ fn servers_to_join(config: &Config, disk: &dyn Disk) -> Result<Option<Vec<String
     if !config.join.is_empty() {
         return Ok(Some(config.join.clone()));
     }
-    join::noted(disk).map_err(|source| ServeError::note(disk, source))
+    join::recorded(disk).map_err(|source| ServeError::note(disk, source))
 }

@@ -21,7 +21,7 @@ pub fn note(disk: &dyn Disk, words: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn noted(disk: &dyn Disk) -> io::Result<Option<String>> {
+pub fn recorded(disk: &dyn Disk) -> io::Result<Option<String>> {
     match disk.read(NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

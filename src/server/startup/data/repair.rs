@@ -56,20 +56,20 @@ pub fn repair(
     let files = &**disk;
     let missing = || ServeError::Log(WalError::Missing { path: files.path(wal::IDENTITY_NAME) });
     let identity = wal::read_identity(files).map_err(ServeError::Log)?.ok_or_else(missing)?;
-    let Snapshots { sound, damaged } = look_at_snapshots(files, &identity)?;
-    let snapshot_index = sound.as_ref().map_or(LogIndex(0), |sound| sound.index);
+    let Snapshots { valid, damaged } = verify_snapshots(files, &identity)?;
+    let snapshot_index = valid.as_ref().map_or(LogIndex(0), |valid| valid.index);
     let claimed = damaged.first().map_or(LogIndex(0), |newest| newest.index);
     let found = wal::diagnose(files, snapshot_index, claimed).map_err(ServeError::Log)?;
     let Some(found) = found else { return Ok(None) };
     // The list that the node will start with must name other voters.
-    let members = match &sound {
-        Some(sound) if sound.index >= found.kept => Some(members_of(files, sound, &identity)?),
+    let members = match &valid {
+        Some(valid) if valid.index >= found.kept => Some(members_of(files, valid, &identity)?),
         _ => found.members.clone(),
     };
     let configured = configured.filter(|list| list.cluster_id() == identity.cluster);
     let members = members.as_ref().or(configured);
     if members.is_none_or(|members| !names_others(members, identity.node)) {
-        return Err(ServeError::NobodyElse { directory: directory.to_owned() });
+        return Err(ServeError::NoOtherVoter { directory: directory.to_owned() });
     }
     found.order(files).map_err(ServeError::Log)?;
     // Only now: until the repair is recorded, the log depends on these snapshots.
@@ -95,17 +95,17 @@ fn finish_repair(disk: &Arc<dyn Disk>, snapshot_index: LogIndex) -> Result<(), S
 /// The snapshots of a directory.
 struct Snapshots {
     /// The newest valid snapshot.
-    sound: Option<SnapshotInfo>,
+    valid: Option<SnapshotInfo>,
     /// Newer, damaged snapshots, newest first.
     damaged: Vec<SnapshotInfo>,
 }
 
-fn look_at_snapshots(disk: &dyn Disk, identity: &Identity) -> Result<Snapshots, ServeError> {
+fn verify_snapshots(disk: &dyn Disk, identity: &Identity) -> Result<Snapshots, ServeError> {
     let listed = snapshot::list(disk).map_err(ServeError::Snapshot)?;
     let mut damaged = Vec::new();
     for info in listed {
         match snapshot::verify(disk, &snapshot_name(info.index), Some(identity.cluster)) {
-            Ok(_) => return Ok(Snapshots { sound: Some(info), damaged }),
+            Ok(_) => return Ok(Snapshots { valid: Some(info), damaged }),
             Err(error) if error.is_damage() => {
                 log::error!("{error}; skipping this snapshot");
                 damaged.push(info);
@@ -113,7 +113,7 @@ fn look_at_snapshots(disk: &dyn Disk, identity: &Identity) -> Result<Snapshots, 
             Err(error) => return Err(ServeError::Snapshot(error)),
         }
     }
-    Ok(Snapshots { sound: None, damaged })
+    Ok(Snapshots { valid: None, damaged })
 }
 
 fn members_of(

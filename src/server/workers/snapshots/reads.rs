@@ -26,7 +26,7 @@ const READS_MAX: usize = 4;
 const NICENESS: i32 = 5;
 
 /// Cached open snapshots are closed after this long without a request.
-const REST_AFTER: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client's snapshot request.
 #[derive(Clone, Copy, Debug)]
@@ -139,7 +139,7 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
         lower_priority();
         let mut reader = PartReader::new(disk, SNAPSHOT_CHUNK_BYTES_MAX);
         loop {
-            let (to, read) = match waiting.recv_timeout(REST_AFTER) {
+            let (to, read) = match waiting.recv_timeout(IDLE_TIMEOUT) {
                 Ok(job) => job,
                 Err(RecvTimeoutError::Timeout) => {
                     reader.rest();

@@ -25,7 +25,7 @@ use crate::wal::Fetcher;
 const NICENESS: i32 = 5;
 
 /// Cached open files are closed after this long without a request.
-const REST_AFTER: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A read request.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl LogReader {
         let mut files = Files {
             fetcher: Fetcher::new(Arc::clone(&disk)),
             snapshots: PartReader::new(disk, SNAPSHOT_CHUNK_BYTES_MAX),
-            in_trouble: HashSet::new(),
+            failing: HashSet::new(),
         };
         LogReader::spawn(waker, move |request| files.read(request))
     }
@@ -135,7 +135,7 @@ impl<R: FnMut(Option<&Request>) -> Option<Fetched>> ReadLoop<R> {
             log::debug!("cannot lower the priority of the log reader: {error}");
         }
         loop {
-            let request = match requests.recv_timeout(REST_AFTER) {
+            let request = match requests.recv_timeout(IDLE_TIMEOUT) {
                 Ok(request) => Some(request),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -159,7 +159,7 @@ struct Files {
     fetcher: Fetcher,
     snapshots: PartReader,
     /// Members whose last fetch failed, so that retries do not log the error again.
-    in_trouble: HashSet<NodeId>,
+    failing: HashSet<NodeId>,
 }
 
 impl Files {
@@ -178,11 +178,11 @@ impl Files {
     fn read_log(&mut self, fetch: &Fetch) -> Fetched {
         let Fetch { member, from, .. } = *fetch;
         let batches = self.fetcher.fetch(fetch).unwrap_or_else(|error| {
-            self.note_trouble(member, &|| format!("entries from index {from}: {error}"));
+            self.log_failure(member, &|| format!("entries from index {from}: {error}"));
             Vec::new()
         });
         if !batches.is_empty() {
-            self.in_trouble.remove(&member);
+            self.failing.remove(&member);
         }
         Fetched::Log { member, from, batches }
     }
@@ -191,19 +191,19 @@ impl Files {
         let SnapshotFetch { member, index, offset } = *fetch;
         let part = match self.snapshots.read(index, offset) {
             Ok(part) => {
-                self.in_trouble.remove(&member);
+                self.failing.remove(&member);
                 Some(part)
             }
             Err(error) => {
-                self.note_trouble(member, &|| format!("a snapshot: {error}"));
+                self.log_failure(member, &|| format!("a snapshot: {error}"));
                 None
             }
         };
         Fetched::Snapshot { member, part }
     }
 
-    fn note_trouble(&mut self, member: NodeId, what: &dyn Fn() -> String) {
-        if self.in_trouble.insert(member) {
+    fn log_failure(&mut self, member: NodeId, what: &dyn Fn() -> String) {
+        if self.failing.insert(member) {
             log::error!("cannot send node {member} {}", what());
         }
     }

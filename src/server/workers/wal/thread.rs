@@ -191,7 +191,7 @@ enum Task {
     /// Drop entries up to this index.
     Release(LogIndex),
     /// Make space for a batch of this length.
-    MakeRoom(usize),
+    MakeSpace(usize),
     /// The deadline that `tend` returned has passed.
     Tend,
     Stop,
@@ -209,7 +209,7 @@ impl LogLoop {
     fn serve(&mut self) -> Result<(), WalError> {
         // Tend first: the first group may not fit until the next segment exists.
         let mut wake_at = self.log.tend(Instant::now())?;
-        self.tell();
+        self.publish_status();
         loop {
             let is_due = match self.next_task(wake_at) {
                 Task::Stop => return Ok(()),
@@ -217,7 +217,7 @@ impl LogLoop {
                     self.log.release(index);
                     false
                 }
-                Task::MakeRoom(batch_bytes) => {
+                Task::MakeSpace(batch_bytes) => {
                     self.log.make_room(Instant::now(), batch_bytes);
                     false
                 }
@@ -229,7 +229,7 @@ impl LogLoop {
             };
             let tempo = if is_due { self.write()? } else { Tempo::default() };
             (wake_at, _) = self.measure(|log| log.tend(Instant::now()))?;
-            self.tell();
+            self.publish_status();
             self.busy_poll.wait(tempo.window, || self.shared.lock().group.is_some().then_some(()));
         }
     }
@@ -242,7 +242,7 @@ impl LogLoop {
         let tempo =
             Tempo { sync_time, window: busy_poll::window(self.window_max, sync_time, bytes) };
         self.shared.lock().tempo = tempo;
-        self.tell();
+        self.publish_status();
         Ok(tempo)
     }
 
@@ -257,7 +257,7 @@ impl LogLoop {
     }
 
     /// Sends the log's status to the reactor, if it has changed.
-    fn tell(&mut self) {
+    fn publish_status(&mut self) {
         let news = self.log.news();
         if self.told != Some(news) {
             self.told = Some(news);
@@ -270,7 +270,7 @@ impl LogLoop {
         loop {
             // Checked first, because back-to-back groups would starve it.
             if let Some(batch_bytes) = mailbox.wanted_bytes.take() {
-                return Task::MakeRoom(batch_bytes);
+                return Task::MakeSpace(batch_bytes);
             }
             if let Some(group) = mailbox.group.take() {
                 return Task::Group(group);
