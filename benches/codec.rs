@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, BenchmarkId, Criterion, Throughput};
+use kvorum_commands::{Action, ConnectionState};
 use kvorum_protocol::binary::{RequestHead, decode_request, encode_request, encode_response};
-use kvorum_protocol::resp::{
-    self, Action, Args, ConnectionState, Decoded, Decoder, Shape, Version,
-};
-use kvorum_protocol::text;
-use kvorum_protocol::{Command, Limits, LogIndex, Op, Read, Request, Response};
+use kvorum_protocol::resp::{self, Args, Decoded, Decoder, Shape, Version};
+use kvorum_protocol::{Command, Limits, LogIndex, Op, Read, Request, Response, text};
 
 const KEY: &[u8] = b"key:000000000001";
 const VALUE: &[u8] = &[b'v'; 100];

@@ -269,13 +269,13 @@ impl<'a> Command<'a> {
                 check_key(key, limits).and(check_value(value, limits))
             }),
             Op::DeleteMany(keys) => keys.iter().try_for_each(|key| check_key(key, limits)),
-            Op::Call(call) => crate::resp::check_call(call, limits),
+            Op::Call(call) => crate::catalog::check_call(call, limits),
             Op::Transaction(transaction) => transaction
                 .calls(true)
                 .chain(transaction.calls(false))
-                .try_for_each(|call| match crate::resp::is_alone(call) {
+                .try_for_each(|call| match crate::catalog::is_alone(call) {
                     true => Err(DecodeError::Invalid("ACL in a transaction")),
-                    false => crate::resp::check_call(call, limits),
+                    false => crate::catalog::check_call(call, limits),
                 }),
             Op::OpenSession { .. } | Op::Noop | Op::Membership(_) => Ok(()),
             Op::Remove(_) | Op::Raise { .. } => Ok(()),

@@ -2,17 +2,18 @@
 //!
 //! Reading order: [`types`] and [`limits`]; [`command`], [`membership`] and [`batch`] for the log;
 //! [`request`] and [`response`]; then the three client protocols, which decode and encode those
-//! same requests and responses: [`binary`], [`text`] and `resp`.
+//! same requests and responses: [`binary`], [`text`] and [`resp`]. The [`catalog`] has what these
+//! formats and the client must know about the Redis commands.
 
 pub mod batch;
 pub mod binary;
+pub mod catalog;
 pub mod cluster_mark;
 pub mod cluster_version;
 pub mod command;
 pub mod error;
 pub mod event;
 pub mod facts;
-pub mod keyspace;
 pub mod limits;
 pub mod members_line;
 pub mod membership;

@@ -33,6 +33,24 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// The number of databases, as in a default Redis. Only database 0 exists before cluster version 2.
 pub const DATABASES: u8 = 16;
 
+/// The internal database of loaded scripts. Clients cannot select internal databases.
+pub const LIBRARY: u8 = DATABASES;
+
+/// The internal database of function libraries.
+pub const FUNCTIONS: u8 = DATABASES + 1;
+
+/// The internal database of leases.
+pub const LEASES: u8 = DATABASES + 2;
+
+/// The internal database of users.
+pub const USERS: u8 = DATABASES + 3;
+
+/// Holds the replicated settings, from cluster version 4 on.
+pub const SETTINGS: u8 = DATABASES + 4;
+
+/// The number of databases in a store, including the internal ones.
+pub const PLACES: usize = SETTINGS as usize + 1;
+
 /// The most commands of one transaction: it is one entry of the log, applied at once.
 pub const TRANSACTION_CALLS_MAX: usize = 1 << 17;
 

@@ -1,8 +1,8 @@
 //! Request validation before sending.
 
+use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::{COMMAND_BYTES_MAX, VOTERS_MAX};
-use kvorum_protocol::resp::check_call;
 use kvorum_protocol::{DecodeError, Limits, Quorum, Read, Request};
 
 /// Rejects requests that no server accepts or that cannot be encoded.

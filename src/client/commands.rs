@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
-use kvorum_protocol::resp::is_read;
 use kvorum_protocol::{LogIndex, Op, Read};
 
 use super::calls::{Calls, with_scratch, wrong_answer};

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::core::raft::log::LogEnd;
 use crate::core::values::{Values, value_response};
+use kvorum_commands::CommandNumber;
 use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::resp::CommandNumber;
 use kvorum_protocol::{
     Batch, Copies, ErrorCode, LogIndex, Lsn, MemberList, NodeId, Response, Term, ValueList,
 };

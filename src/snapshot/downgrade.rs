@@ -5,8 +5,7 @@
 //! out, as if they had expired, and so is the data that version 3 does not have.
 
 use kvorum_protocol::cluster_version::COUNTED_LOOPS;
-use kvorum_protocol::keyspace::{FUNCTIONS, LIBRARY, USERS};
-use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LIBRARY, USERS};
 
 use super::export::items;
 use super::layout::{HeadBody, Kind, Totals};

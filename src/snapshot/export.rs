@@ -14,8 +14,8 @@ use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvorum_protocol::keyspace::LEASES;
-use kvorum_protocol::resp::ExportOptions;
+use kvorum_commands::ExportOptions;
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::{Chunk, Reader, SnapshotError};

@@ -8,10 +8,9 @@ use kvorum::core::{
     Asker, Instant, Node, NodeConfig, Now, Options, Output, ReadOutcome, Recovery, ReplyTo,
     WriteOutcome,
 };
+use kvorum_commands::{Action, ConnectionState, dispatch};
 use kvorum_protocol::binary::{RequestHead, decode_request, encode_request, encode_response};
-use kvorum_protocol::resp::{
-    Action, Args, ConnectionState, Decoded, Decoder, Shape, Version, dispatch, encode,
-};
+use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, Version, encode};
 use kvorum_protocol::{
     Command, Limits, LogIndex, Lsn, MemberList, NodeId, Op, Read, Request, SessionSequence,
 };

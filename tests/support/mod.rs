@@ -19,7 +19,7 @@ pub mod memory_disk;
 pub mod mirror;
 pub mod mock;
 pub mod package;
-#[path = "../../protocol/tests/beside_redis/server.rs"]
+#[path = "../../src/commands/tests/beside_redis/server.rs"]
 pub mod redis;
 pub mod register;
 pub mod replica;

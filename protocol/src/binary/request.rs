@@ -1,12 +1,12 @@
 //! Request frames.
 
 use crate::binary::{CONNECTION_ID, CRC_BYTES, FrameError, LENGTH_BYTES, put_crc, take_frame};
+use crate::catalog::check_call;
 use crate::command::{Call, Command, KeyList, Transaction, check_key};
 use crate::error::DecodeError;
 use crate::limits::{DATABASES, Limits, VOTERS_MAX};
 use crate::membership::Change;
 use crate::request::{Password, Read, Request, SnapshotRead, Watch};
-use crate::resp::check_call;
 use crate::types::{LogIndex, NodeId, Quorum};
 
 /// Request opcodes. Writes use those of [`crate::command::opcode`].

@@ -14,7 +14,7 @@ use crate::limits::{DATABASES, RESP_ARGS_MAX};
 const HEAD_BYTES: usize = 5;
 const LENGTH_BYTES: usize = 4;
 
-/// A validated, encoded command. The command table (`crate::resp`) interprets its name and
+/// A validated, encoded command. The command table (`kvorum-commands`) interprets its name and
 /// arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call<'a> {
@@ -78,9 +78,10 @@ impl<'a> Call<'a> {
         Call::decode(bytes).expect("just written")
     }
 
-    /// A call that this crate has encoded or checked before.
+    /// Wraps a call that was encoded or checked before. Accessors panic if it is invalid.
     #[inline]
-    pub(crate) fn trusted(bytes: &'a [u8]) -> Call<'a> {
+    #[must_use]
+    pub fn trusted(bytes: &'a [u8]) -> Call<'a> {
         debug_assert!(Call::decode(bytes).is_ok());
         Call { bytes }
     }

@@ -2,7 +2,7 @@
 //! every [`Op`], so a new variant must define them all.
 
 use super::Op;
-use crate::resp::cluster_version_of;
+use crate::catalog::{cluster_version_of, grows_data};
 
 impl<'a> Op<'a> {
     /// Returns whether the operation may grow the data and so needs free memory. Sessions have
@@ -13,8 +13,8 @@ impl<'a> Op<'a> {
         match self {
             Op::Set { .. } | Op::SetMany(_) => true,
             Op::Delete { .. } | Op::DeleteMany(_) => false,
-            Op::Call(call) => crate::resp::grows_data(*call),
-            Op::Transaction(transaction) => transaction.calls(true).any(crate::resp::grows_data),
+            Op::Call(call) => grows_data(*call),
+            Op::Transaction(transaction) => transaction.calls(true).any(grows_data),
             Op::OpenSession { .. } | Op::Membership(_) | Op::Noop => false,
             Op::Remove(_) | Op::Raise { .. } => false,
         }
@@ -61,7 +61,8 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// The lowest cluster version whose members can execute it.
+    /// The lowest cluster version whose members can execute it. Some options of a command need a
+    /// later version, which only the command table knows.
     #[inline]
     #[must_use]
     pub fn cluster_version(&self) -> u16 {

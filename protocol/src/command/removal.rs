@@ -11,8 +11,8 @@
 //! Its `version` field holds the log time at which the pause began.
 
 use crate::error::DecodeError;
-use crate::keyspace::LEASES;
 use crate::limits::DATABASES;
+use crate::limits::LEASES;
 use crate::types::{LogIndex, LogTimeMs};
 
 const KEY_HEAD_BYTES: usize = 11;

@@ -43,6 +43,9 @@ pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(BULK_END);
 }
 
+/// The error of Redis for a command that needs memory while the memory is full.
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
 /// The terminator of a bulk string.
 pub const BULK_END: &[u8] = b"\r\n";
 
@@ -106,19 +109,21 @@ pub fn encode(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Resp
 
 /// Writes replies of one version at the end of a buffer.
 #[derive(Debug)]
-pub(super) struct Reply<'o> {
-    pub(super) out: &'o mut Vec<u8>,
-    pub(super) version: Version,
+pub struct Reply<'o> {
+    /// The buffer that replies are appended to.
+    pub out: &'o mut Vec<u8>,
+    /// The RESP version of the replies.
+    pub version: Version,
     /// The maximum length of `out`. A value that does not fit is replaced by an error.
     end: usize,
     /// The remaining work budget, in units of the time to copy one byte. Only scripts have a limit,
     /// and one that reaches it gets no reply.
-    pub(super) work_left: usize,
+    pub work_left: usize,
     /// The slice of its keys that the command processes now.
-    pub(super) slice: Slice,
+    pub slice: Slice,
     /// The cluster version whose command table the reply describes. It is the version in force
     /// while an entry or a script runs, because the reply can then become part of the state.
-    pub(super) cluster_version: u16,
+    pub cluster_version: u16,
 }
 
 /// The most digits of a `u64`.
@@ -127,32 +132,32 @@ const DIGITS_MAX: usize = 20;
 impl<'o> Reply<'o> {
     /// Creates a writer without a size limit, for replies that are bounded by other means.
     #[inline]
-    pub(super) fn new(out: &'o mut Vec<u8>, version: Version) -> Reply<'o> {
+    pub fn new(out: &'o mut Vec<u8>, version: Version) -> Reply<'o> {
         Reply { version, ..Reply::neutral(out, usize::MAX) }
     }
 
     /// Creates a writer of a neutral reply, whose values may extend `out` up to `end`.
     #[inline]
-    pub(super) fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
+    pub fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
         let (version, cluster_version) = (Version::Resp3, crate::cluster_version::NEWEST);
         Reply { out, version, end, work_left: usize::MAX, slice: Slice::WHOLE, cluster_version }
     }
 
     /// Charges upcoming work to the budget. Returns false if the budget is exhausted.
-    pub(super) fn affords(&mut self, work: usize) -> bool {
+    pub fn affords(&mut self, work: usize) -> bool {
         self.work_left = self.work_left.saturating_sub(work);
         self.work_left > 0
     }
 
     /// `+text`: text without line ends.
     #[inline]
-    pub(super) fn simple(&mut self, text: &str) {
+    pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
     /// `-CODE words`; line ends among the words become spaces.
     #[cold]
-    pub(super) fn error(&mut self, text: &[u8]) {
+    pub fn error(&mut self, text: &[u8]) {
         let start = self.out.len();
         self.line(b'-', text);
         let end = self.out.len() - 2;
@@ -165,18 +170,18 @@ impl<'o> Reply<'o> {
 
     /// `:number`.
     #[inline]
-    pub(super) fn unsigned(&mut self, number: u64) {
+    pub fn unsigned(&mut self, number: u64) {
         self.head(b':', number);
     }
 
     /// `:number`.
-    pub(super) fn signed(&mut self, number: i64) {
+    pub fn signed(&mut self, number: i64) {
         encode_number(self.out, b':', number);
     }
 
     /// `$length` and the bytes.
     #[inline]
-    pub(super) fn bulk(&mut self, bytes: &[u8]) {
+    pub fn bulk(&mut self, bytes: &[u8]) {
         if !self.has_room(bytes.len()) {
             return;
         }
@@ -187,7 +192,7 @@ impl<'o> Reply<'o> {
     }
 
     /// An array of `count` elements that are printed already, in parts.
-    pub(super) fn printed_array(&mut self, count: usize, parts: &[&[u8]]) {
+    pub fn printed_array(&mut self, count: usize, parts: &[&[u8]]) {
         if self.has_room(parts.iter().map(|part| part.len()).sum()) {
             self.array(count);
             parts.iter().for_each(|part| self.out.extend_from_slice(part));
@@ -207,7 +212,7 @@ impl<'o> Reply<'o> {
 
     /// The one null of RESP3; the null bulk string of RESP2.
     #[inline]
-    pub(super) fn null(&mut self) {
+    pub fn null(&mut self) {
         self.out.extend_from_slice(match self.version {
             Version::Resp2 => b"$-1\r\n",
             Version::Resp3 => b"_\r\n",
@@ -215,12 +220,12 @@ impl<'o> Reply<'o> {
     }
 
     /// The head of an array, before its `count` elements.
-    pub(super) fn array(&mut self, count: usize) {
+    pub fn array(&mut self, count: usize) {
         self.head(b'*', count as u64);
     }
 
     /// The header of a push message with `count` elements; an array in RESP2.
-    pub(super) fn push(&mut self, count: usize) {
+    pub fn push(&mut self, count: usize) {
         match self.version {
             Version::Resp2 => self.array(count),
             Version::Resp3 => self.head(b'>', count as u64),
@@ -228,7 +233,7 @@ impl<'o> Reply<'o> {
     }
 
     /// The head of a map, before its `count` keys and values in turn; a flat array in RESP2.
-    pub(super) fn map(&mut self, count: usize) {
+    pub fn map(&mut self, count: usize) {
         match self.version {
             Version::Resp2 => self.array(2 * count),
             Version::Resp3 => self.head(b'%', count as u64),
@@ -236,7 +241,7 @@ impl<'o> Reply<'o> {
     }
 
     /// The head of a set, before its `count` elements; an array in RESP2.
-    pub(super) fn set(&mut self, count: usize) {
+    pub fn set(&mut self, count: usize) {
         match self.version {
             Version::Resp2 => self.array(count),
             Version::Resp3 => self.head(b'~', count as u64),
@@ -244,7 +249,7 @@ impl<'o> Reply<'o> {
     }
 
     /// Text for a person, with line ends: a verbatim string, a bulk string in RESP2.
-    pub(super) fn verbatim(&mut self, text: &str) {
+    pub fn verbatim(&mut self, text: &str) {
         if self.version == Version::Resp2 {
             return self.bulk(text.as_bytes());
         }
@@ -276,7 +281,7 @@ impl<'o> Reply<'o> {
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged if shape.is_write() => "INDOUBT",
             // A read is always safe to retry.
             ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged => "TRYAGAIN",
-            ErrorCode::MemoryLimit => return self.error(super::OUT_OF_MEMORY.as_bytes()),
+            ErrorCode::MemoryLimit => return self.error(OUT_OF_MEMORY.as_bytes()),
             ErrorCode::DiskFull => "MISCONF",
         };
         self.error(format!("{word} {message}").as_bytes());

@@ -38,20 +38,20 @@ impl Slice {
 
     /// Returns the range of a command's `steps`, one per key, to execute now.
     #[inline]
-    pub(super) fn take(&mut self, steps: usize) -> Range<usize> {
+    pub fn take(&mut self, steps: usize) -> Range<usize> {
         let (start, end) = (self.done, steps.min(self.done.saturating_add(self.steps_max)));
         self.done = if end < steps { end } else { 0 };
         start..end
     }
 
     /// The command needs no further steps.
-    pub(super) fn finish(&mut self) {
+    pub fn finish(&mut self) {
         self.done = 0;
     }
 
     /// Adds this slice's count to that of the earlier slices, and returns the sum.
     #[inline]
-    pub(super) fn sum(&mut self, count: usize) -> u64 {
+    pub fn sum(&mut self, count: usize) -> u64 {
         let sum = self.count + count as u64;
         self.count = if self.is_midway() { sum } else { 0 };
         sum

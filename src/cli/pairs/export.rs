@@ -4,8 +4,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 
+use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::resp::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::{ErrorCode, LogTimeMs};
 
 use super::STANDARD;

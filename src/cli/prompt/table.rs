@@ -3,8 +3,9 @@
 
 use std::fmt::{self, Write as _};
 
+use kvorum_commands::data_commands;
+use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Command, Op};
-use kvorum_protocol::resp::{data_commands, is_read};
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 

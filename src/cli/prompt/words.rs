@@ -1,7 +1,7 @@
 //! Help, completion and hints for the prompt's commands.
 
+use kvorum_commands::data_commands;
 use kvorum_protocol::NodeId;
-use kvorum_protocol::resp::data_commands;
 
 /// One verb of the text protocol.
 struct Verb {

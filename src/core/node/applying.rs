@@ -7,8 +7,8 @@
 
 use std::ops::ControlFlow;
 
+use kvorum_commands::command_of;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::resp::command_of;
 use kvorum_protocol::{Batch, LogIndex, Request};
 
 use super::Node;

@@ -5,10 +5,11 @@
 //! Requests are never resent, because a message could be published twice. A request lost in transit
 //! or in a leader change fails like a write with an unknown outcome.
 
+use kvorum_commands::{is_forwardable, is_message};
+use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{FORWARDED_BYTES_MAX, Limits};
 use kvorum_protocol::peer::Message;
-use kvorum_protocol::resp::{check_call, is_forwardable, is_message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 
 use crate::core::node::{Node, Options, Violation, WriteOutcome};
@@ -62,7 +63,8 @@ impl Node {
     ) -> Option<WriteOutcome> {
         let leader = self.raft.leader().filter(|leader| *leader != self.config.id)?;
         let Command { session: None, op: Op::Call(call) } = *command else { return None };
-        let is_known = self.versions.of(leader) >= Some(command.op.cluster_version());
+        let is_known =
+            self.versions.of(leader) >= Some(kvorum_commands::cluster_version_of(&command.op));
         if !is_known || call.as_bytes().len() > FORWARDED_BYTES_MAX || !is_forwardable(call) {
             return None;
         }

@@ -1,8 +1,9 @@
 //! Executes reads against the state.
 
-use kvorum_protocol::keyspace::Keyspace;
+use kvorum_commands::keyspace::Keyspace;
+use kvorum_commands::{look, look_at_all};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{Args, look, look_at_all};
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
 
 use crate::core::output::{Answer, Refusal};

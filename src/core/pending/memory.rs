@@ -7,10 +7,10 @@
 //! A command may store much more than its encoded size. That is caught where it is applied
 //! (`state/apply/memory.rs`), with the limit that the leader records in each batch.
 
+use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::HARDENED;
-use kvorum_protocol::resp::MemoryNeed;
 
 use crate::core::node::{Node, WriteOutcome};
 use crate::core::output::{Refusal, ReplyTo};

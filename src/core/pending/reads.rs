@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kvorum_commands::lists_keys;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::peer::Message;
-use kvorum_protocol::resp::lists_keys;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
 
 use crate::core::injected_bugs::inject_bug;

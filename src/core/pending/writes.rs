@@ -75,7 +75,8 @@ impl Node {
         {
             return WriteOutcome::Later;
         }
-        if let Err(refusal) = self.need_version(|| command.op.cluster_version()) {
+        if let Err(refusal) = self.need_version(|| kvorum_commands::cluster_version_of(&command.op))
+        {
             return WriteOutcome::Refused(refusal);
         }
         // After the version is raised, which changes the rule for scripts.

@@ -6,10 +6,12 @@ mod memory;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
 
+use kvorum_commands::keyspace::KeyspaceMut;
+use kvorum_commands::{delete_one, run, run_slice, run_transaction};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Reason, Removed};
-use kvorum_protocol::keyspace::{KeyspaceMut, LEASES};
-use kvorum_protocol::resp::{Args, Slice, delete_one, run, run_slice, run_transaction};
+use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, SessionSequence, What};
 
 use crate::core::injected_bugs::inject_bug;

@@ -4,18 +4,17 @@
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
-use kvorum_protocol::keyspace::{
+use kvorum_commands::keyspace::{
     Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
 };
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 
 use crate::core::state::history::History;
-use crate::core::state::leases;
 use crate::core::state::metadata::StateMetadata;
 use crate::core::state::scripts::Scripts;
-use crate::core::state::settings;
 use crate::core::state::store::{Item, KeyHash, Store};
+use crate::core::state::{leases, settings};
 
 /// Read-only access to one database.
 #[derive(Clone, Copy)]

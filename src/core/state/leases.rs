@@ -17,11 +17,11 @@
 
 mod locks;
 
+use kvorum_commands::acl::DEFAULT;
+use kvorum_commands::keyspace::{Keyspace as _, Lease, LeaseOwner, Leases};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::Removed;
-use kvorum_protocol::keyspace::{Keyspace as _, LEASES, Lease, LeaseOwner, Leases};
-use kvorum_protocol::limits::LEASE_GRACE_MS;
-use kvorum_protocol::resp::acl::DEFAULT;
+use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use crate::core::state::keyspace::KeyspaceWriter;

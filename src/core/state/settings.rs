@@ -1,9 +1,9 @@
 //! Reads the replicated settings, which `CONFIG SET` stores in the [`SETTINGS`] database.
 
+use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX};
 use kvorum_protocol::Notices;
-use kvorum_protocol::keyspace::SETTINGS;
-use kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT;
-use kvorum_protocol::resp::{NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, parse_integer};
+use kvorum_protocol::limits::{SCRIPT_STEPS_DEFAULT, SETTINGS};
+use kvorum_protocol::resp::parse_integer;
 
 use crate::core::state::store::Store;
 

@@ -11,10 +11,9 @@ use std::fmt;
 use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use kvorum_commands::acl::{DEFAULT, Denials, User};
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::keyspace::USERS;
-use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
-use kvorum_protocol::resp::acl::{DEFAULT, Denials, User};
+use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use sha2::Sha256;
 
 use crate::core::Node;

@@ -1,10 +1,10 @@
 //! Authentication and authorization of a connection, for all protocols. Each command of a
 //! restricted user is checked; unrestricted users skip the check.
 
+use kvorum_commands::acl::{self, Context, Denial, Refusal};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
-use kvorum_protocol::resp::acl::{self, Context, Denial, Refusal};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
 use super::Access;

@@ -1,7 +1,7 @@
 //! Pushes: output that is not the direct reply to a request.
 
+use kvorum_commands::Push;
 use kvorum_protocol::binary::encode_response;
-use kvorum_protocol::resp::Push;
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, Quorum, Response};
 

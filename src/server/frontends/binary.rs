@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kvorum_commands::CommandNumber;
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_response,
     encode_response_at, encode_value_head,
 };
-use kvorum_protocol::resp::CommandNumber;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
 use crate::core::state::store::{Item, KeyHash};

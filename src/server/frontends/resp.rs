@@ -6,9 +6,11 @@ mod barrier;
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use kvorum_commands::{
+    Action, ConnectionState, Observed, Push, Wait, Work, code_of_refusal, dispatch, each_read_key,
+};
 use kvorum_protocol::resp::{
-    Action, Args, Arguments, BULK_END, ConnectionState, Decoded, Decoder, Observed, ProtocolError,
-    Push, Shape, Version, Wait, Work, code_of_refusal, dispatch, each_read_key, encode,
+    Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
     encode_bulk_head,
 };
 use kvorum_protocol::{ErrorCode, Limits, Quorum, Read, Request, Response};

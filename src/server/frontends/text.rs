@@ -1,6 +1,6 @@
 //! Serving the text protocol: one reply line for each request line, in order.
 
-use kvorum_protocol::resp::acl::Refusal;
+use kvorum_commands::acl::Refusal;
 use kvorum_protocol::text::{self, Line, Shape, StreamError};
 use kvorum_protocol::{ErrorCode, Request, Response};
 

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kvorum_protocol::resp::{Deed, Observed};
+use kvorum_commands::{Deed, Observed};
 use kvorum_protocol::text::Escaped;
 use serde_json::json;
 

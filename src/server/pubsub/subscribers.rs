@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use kvorum_commands::{Push, SubscriptionKind, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
-use kvorum_protocol::resp::{Push, SubscriptionKind, matches};
 use kvorum_protocol::{Class, Event, Notices, What};
 
 use crate::core::state::history::Told;

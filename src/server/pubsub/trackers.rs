@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use kvorum_protocol::resp::{Push, Tracking, TrackingMode};
+use kvorum_commands::{Push, Tracking, TrackingMode};
 use kvorum_protocol::{Event, LogIndex, Term, What};
 
 use super::copies::{Copies, Reader};

@@ -1,8 +1,8 @@
 //! Delivers pushes to connections: watch events, pub/sub messages, invalidations and `MONITOR`
 //! output.
 
+use kvorum_commands::Push;
 use kvorum_protocol::Response;
-use kvorum_protocol::resp::Push;
 
 use super::connections::{connection_mut, mark_dirty};
 use super::{Connections, Reactor};

@@ -1,8 +1,8 @@
 //! Passes requests for snapshots and exports on to the reactor, which replies later.
 
+use kvorum_commands::ExportCommand;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use kvorum_protocol::resp::ExportCommand;
 use kvorum_protocol::{ErrorCode, Read, Request, Response, SnapshotRead};
 
 use super::requests::ClientState;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use kvorum_commands::CommandNumber;
 use kvorum_protocol::facts::SnapshotFacts;
-use kvorum_protocol::resp::{Args, CommandNumber};
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
 
 use super::control::Control;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::resp::{LogLevel, ServerEffect, Setting, SlowLog};
+use kvorum_commands::{LogLevel, ServerEffect, Setting, SlowLog};
 use log::LevelFilter;
 
 use super::requests::ClientState;

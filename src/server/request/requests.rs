@@ -5,9 +5,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kvorum_commands::ExportCommand;
+use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_protocol::cluster_version::HARDENED;
-use kvorum_protocol::resp::ExportCommand;
-use kvorum_protocol::resp::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_protocol::{
     Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch, resp,
 };
@@ -393,7 +393,9 @@ impl ClientState {
             }
         };
         Err(match refusal {
-            Refusal::OldMembers => old_members(turn, command.op.cluster_version()),
+            Refusal::OldMembers => {
+                old_members(turn, kvorum_commands::cluster_version_of(&command.op))
+            }
             refusal => refusal.response(turn.node.members()),
         })
     }

@@ -1,14 +1,12 @@
 //! Collects the node's status on demand, for STATUS, INFO, HELLO, ROLE and CLIENT LIST.
 
+use kvorum_commands::keyspace::{KeyCount, Keyspace};
+use kvorum_commands::{ClientFacts, ConnectionState, Facts, LogLevel, SubscriptionKind, UserFacts};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::facts::{
     ClusterFacts, Fsync, LeaderFacts, ReplicaFacts, ServerFacts, StatsFacts,
 };
-use kvorum_protocol::keyspace::{KeyCount, Keyspace};
 use kvorum_protocol::limits::DATABASES;
-use kvorum_protocol::resp::{
-    ClientFacts, ConnectionState, Facts, LogLevel, SubscriptionKind, UserFacts,
-};
 use log::LevelFilter;
 
 use crate::config::{self, Relaxed};

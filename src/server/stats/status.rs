@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Display, Write as _};
 
+use kvorum_commands::{CommandNumber, tell_of_node};
 use kvorum_protocol::command::Call;
-use kvorum_protocol::resp::{CommandNumber, tell_of_node};
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
 
 use super::facts::{client_address, with_cluster, with_facts};

@@ -9,8 +9,8 @@ use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::{SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export};
-use kvorum_protocol::keyspace::LEASES;
-use kvorum_protocol::resp::ExportOptions;
+use kvorum_commands::ExportOptions;
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
 
 use super::DATABASES;

@@ -12,11 +12,11 @@ mod model;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kvorum::core::state::State;
+use kvorum_commands::acl::{DEFAULT, User, in_name_of};
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };
-use kvorum_protocol::keyspace::USERS;
-use kvorum_protocol::resp::acl::{DEFAULT, User, in_name_of};
+use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op, Request, cluster_version};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};

@@ -3,14 +3,13 @@
 use kvorum::core::state::State;
 use kvorum::core::state::store::HashSecret;
 use kvorum::core::state::store::leases::id_of;
-use kvorum_protocol::cluster_version;
 use kvorum_protocol::command::{
     Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
 };
-use kvorum_protocol::keyspace::LEASES;
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{
     Batch, BatchBuilder, Command, KeyList, Limits, LogIndex, LogTimeMs, Op, PairList,
-    SessionSequence, Term,
+    SessionSequence, Term, cluster_version,
 };
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedMutRandom, IndexedRandom};

@@ -18,7 +18,7 @@ use kvorum::core::state::store::{Fields, HashSecret};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::keyspace::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
+use kvorum_protocol::limits::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::{
     Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, MemberList, NodeId, Op, Term,
 };

@@ -43,7 +43,7 @@ fn the_oldest_of_many_evaluated_scripts_goes() {
     let (loaded, first) = (load(&mut node, "return 'loaded'"), "return 'first'");
     node.say(&["EVAL", first, "0"]);
     (0..499).for_each(|number| drop(node.say(&["EVAL", &format!("return {number}"), "0"])));
-    let count = |node: &Node| node.state.store.count(kvorum_protocol::keyspace::LIBRARY).0;
+    let count = |node: &Node| node.state.store.count(kvorum_protocol::limits::LIBRARY).0;
     let full = count(&node);
     node.say(&["EVAL", "return 'one more'", "0"]);
     assert_eq!(count(&node), full, "one has gone");

@@ -5,9 +5,11 @@ use std::ops::ControlFlow;
 use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
+use kvorum_commands::look;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::resp::{Args, Shape, Version, encode, is_read, look};
+use kvorum_protocol::resp::{Args, Shape, Version, encode};
 use kvorum_protocol::{
     BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term, cluster_version,
 };

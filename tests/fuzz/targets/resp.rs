@@ -3,12 +3,9 @@
 #![no_main]
 
 use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes, reply};
-use kvorum_protocol::resp::acl::Denials;
-use kvorum_protocol::resp::{
-    Action, After, Args, Arguments, ClientFacts, ClusterFacts, CommandStats, ConnectionState,
-    Decoded, Decoder, Facts, Fsync, HotKeys, LeaderFacts, LogLevel, NodeRole, ProtocolError,
-    ServerFacts, SlowLog, StatsFacts, UserFacts, dispatch, encode, execute,
-};
+use kvorum_commands::acl::Denials;
+use kvorum_commands::{Action, After, ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys, LeaderFacts, LogLevel, NodeRole, ServerFacts, SlowLog, StatsFacts, UserFacts, dispatch, execute};
+use kvorum_protocol::resp::{Args, Arguments, Decoded, Decoder, ProtocolError, encode};
 use kvorum_protocol::{
     ClusterId, Copies, ErrorCode, LogIndex, NodeId, Notices, Op, Quorum, Read, Request, Response,
     Term, ValueList, ValueListBuilder,

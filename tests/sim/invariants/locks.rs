@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use kvorum::core::state::store::Store;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::Removal;
-use kvorum_protocol::keyspace::LEASES;
-use kvorum_protocol::limits::LEASE_GRACE_MS;
+use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::locks::{DATABASE, GUARDED, LOCK};

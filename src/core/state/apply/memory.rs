@@ -9,11 +9,11 @@
 
 use std::collections::BTreeSet;
 
+use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Reason, Removed};
-use kvorum_protocol::resp::MemoryNeed;
 
 use super::{Entry, Parts, remove};
 use crate::core::state::store::Item;

@@ -1,8 +1,9 @@
 //! Injected bugs in applying entries.
 
+use kvorum_commands::keyspace::{KeyspaceMut as _, Leases as _};
+use kvorum_commands::run;
 use kvorum_protocol::command::Removed;
-use kvorum_protocol::keyspace::{KeyspaceMut as _, LEASES, Leases as _};
-use kvorum_protocol::resp::run;
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, SessionSequence};
 
 use super::{Entry, Memory, Parts, change, remove};

@@ -11,8 +11,8 @@
 
 use std::collections::BTreeSet;
 
+use kvorum_commands::keyspace::Keyspace as _;
 use kvorum_protocol::cluster_version::HARDENED;
-use kvorum_protocol::keyspace::Keyspace as _;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use super::terms;

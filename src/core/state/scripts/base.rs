@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut};
+use kvorum_commands::keyspace::{Keyspace, KeyspaceMut};
 
 /// The state that a script in a log entry runs on.
 pub enum Base<'a> {

@@ -16,11 +16,12 @@ mod shebang;
 
 use std::cell::Cell;
 
+use kvorum_commands::keyspace::{Keyspace, KeyspaceMut, Library, Script};
+use kvorum_commands::{ScriptKeys, Writes};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::HARDENED;
-use kvorum_protocol::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{Args, OUT_OF_MEMORY, ScriptKeys, Writes};
+use kvorum_protocol::resp::{Args, OUT_OF_MEMORY};
 use rustix::io::Errno;
 
 use base::Base;

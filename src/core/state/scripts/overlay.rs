@@ -8,10 +8,10 @@ use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Index, IndexMut};
 
+use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
+use kvorum_commands::table_work;
 use kvorum_protocol::cluster_version::HARDENED;
-use kvorum_protocol::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
 use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
-use kvorum_protocol::resp::table_work;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
 use super::base::Base;

@@ -1,7 +1,7 @@
 //! Parses the shebang line. It is optional in a script (`#!lua flags=no-writes`) and required in a
 //! function library (`#!lua name=mylib`).
 
-use kvorum_protocol::resp::Writes;
+use kvorum_commands::Writes;
 
 /// A script's source and the flags from its shebang.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,7 @@
 //! 0 for the deadline, bit 1 for a creating entry other than `version`, bit 2 for a database other
 //! than 0, and bit 3 for a lease. No flag is set before cluster version 2.
 
-use kvorum_protocol::keyspace::{LEASES, SETTINGS};
-use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use kvorum_protocol::limits::{LEASES, SETTINGS, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::core::state::digest;

@@ -5,8 +5,7 @@ mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_protocol::keyspace::LEASES;
-use kvorum_protocol::limits::KEYS_PER_LEASE_MAX;
+use kvorum_protocol::limits::{KEYS_PER_LEASE_MAX, LEASES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::deadlines::Deadlines;

@@ -1,7 +1,7 @@
 //! Loads an empty store in parallel. Each loader owns a contiguous range of shards.
 
 use kvorum_protocol::LogTimeMs;
-use kvorum_protocol::keyspace::PLACES;
+use kvorum_protocol::limits::PLACES;
 
 use super::databases::Database;
 use super::hasher::{KeyHash, KeyHasher};

@@ -11,8 +11,7 @@
 //! *flushed* with its database is invisible too, and is removed in the background
 //! ([`maintenance`]).
 
-use kvorum_protocol::keyspace::PLACES;
-use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::limits::{DATABASES, PLACES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::core::state::digest::{self, Sum};

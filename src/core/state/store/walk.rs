@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::keyspace::PLACES;
+use kvorum_protocol::limits::PLACES;
 
 use crate::core::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
 

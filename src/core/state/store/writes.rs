@@ -1,7 +1,7 @@
 //! Writes a key's value, deadline or lease. An item is updated in place if its layout stays the
 //! same.
 
-use kvorum_protocol::keyspace::LEASES;
+use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;

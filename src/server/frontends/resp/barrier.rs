@@ -1,10 +1,11 @@
 //! Executes the commands that concern the node or the connection, such as `INFO`, `CONFIG` and
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
 
-use kvorum_protocol::resp::{
-    After, Arguments, Facts, ServerEffect, Setting, Shape, code_of_refusal, credentials, encode,
-    execute, is_subscription, replicate_call,
+use kvorum_commands::{
+    After, Facts, ServerEffect, Setting, code_of_refusal, credentials, execute, is_subscription,
+    replicate_call,
 };
+use kvorum_protocol::resp::{Arguments, Shape, encode};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
 use super::RespSide;

@@ -7,9 +7,10 @@ mod timing;
 
 use std::time::Duration;
 
-use kvorum_protocol::resp::{
-    Args, CommandNumber, CommandStats, Deed, HotKeys, Observed, REQUESTS_PER_SAMPLE, Work,
+use kvorum_commands::{
+    CommandNumber, CommandStats, Deed, HotKeys, Observed, REQUESTS_PER_SAMPLE, Work,
 };
+use kvorum_protocol::resp::Args;
 
 pub use monitors::Monitors;
 pub use spelled::{command_of, show_request};

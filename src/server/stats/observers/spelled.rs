@@ -1,13 +1,14 @@
 //! Translates binary and text requests to their RESP commands, for the observers.
 
-use kvorum_protocol::resp::{Args, Deed, Observed, Spelled};
+use kvorum_commands::{Deed, Observed, Spelled};
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
 use super::{ACCEPTED, Carried, DONE};
 use crate::server::request::requests::ClientState;
 use crate::server::request::turn::Turn;
 
-pub use kvorum_protocol::resp::command_of;
+pub use kvorum_commands::command_of;
 
 /// Reports an executed request to the observers.
 #[cold]

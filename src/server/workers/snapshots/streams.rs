@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
+use kvorum_commands::ExportOptions;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{EXPORT_IDLE_MAX, EXPORTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
-use kvorum_protocol::resp::{ExportOptions, encode_bulk};
+use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
 use mio::Waker;
 

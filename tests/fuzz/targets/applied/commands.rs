@@ -1,7 +1,7 @@
 //! Draws commands from the syntax that `COMMAND DOCS` returns, so that every command in the table
 //! takes part.
 
-use kvorum_protocol::resp::data_commands;
+use kvorum_commands::data_commands;
 
 use crate::choices::Choices;
 

@@ -12,7 +12,7 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
-use kvorum_protocol::keyspace::Script;
+use kvorum_commands::keyspace::Script;
 use kvorum_protocol::limits::SCRIPT_MEMORY_BYTES_MAX;
 use mlua_sys as sys;
 

@@ -3,7 +3,7 @@
 
 use std::ffi::c_int;
 
-use kvorum_protocol::keyspace::Function;
+use kvorum_commands::keyspace::Function;
 
 use super::api::{GLOBALS, Kind, Lua, REGISTRY};
 use super::base::refuse_others;

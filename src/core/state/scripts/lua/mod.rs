@@ -28,9 +28,10 @@ mod values;
 use std::cell::Cell;
 use std::ffi::c_int;
 
+use kvorum_commands::ScriptKeys;
+use kvorum_commands::keyspace::{Function, Script};
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST};
-use kvorum_protocol::keyspace::{Function, Script};
-use kvorum_protocol::resp::{Args, ScriptKeys};
+use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
 
 use api::{GLOBALS, Lua, REGISTRY};

@@ -2,8 +2,8 @@
 
 use std::ffi::c_int;
 
-use kvorum_protocol::resp::acl::check_command;
-use kvorum_protocol::resp::{REDIS_VERSION, run_for_script};
+use kvorum_commands::acl::check_command;
+use kvorum_commands::{REDIS_VERSION, run_for_script};
 use sha1::{Digest, Sha1};
 
 use super::BYTES_PER_STEP;

@@ -1,0 +1,480 @@
+//! The `ACL` commands. [`crate::acl`] defines the rules.
+//!
+//! Users are stored in an internal database ([`USERS`]): the key is the name, and the value is the
+//! rules as `ACL LIST` shows them. Changes are thus replicated and durable. Unauthenticated
+//! connections act as `default`, which exists implicitly until it is changed.
+
+use kvorum_protocol::cluster_version::COMMANDS;
+use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::{CATEGORIES, DEFAULT, User, modifier_version};
+use crate::admin::command::help;
+use crate::command_error::CommandError;
+use crate::data::leases::owners::Owned;
+use crate::data::scripts::{look_as, run_as};
+use crate::data::string::options::word;
+use crate::dispatch::After;
+use crate::effects::ServerEffect;
+use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
+    argument, many, optional,
+};
+use crate::table::{all_in, resolve_in};
+use crate::words::{hexadecimal, integer, is};
+
+const ADMIN: About = About {
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+    categories: &["@admin", "@slow", "@dangerous"],
+    since: "6.0.0",
+    group: "server",
+    complexity: "O(N) where N is the number of users",
+    ..ABOUT
+};
+
+/// The metadata of the subcommands that need no admin permission.
+const TELL: About =
+    About { flags: &[Flag::NoScript, Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
+
+const NAME: Argument = argument("username", Kind::String);
+
+const CALL: &[Argument] =
+    &[NAME, argument("command", Kind::String), optional(many(argument("arg", Kind::String)))];
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "acl",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands about users and their rights.",
+    about: About { categories: &["@slow"], flags: &[], subcommands: ACL, ..ADMIN },
+}];
+
+const ACL: &[CommandSpec] = &[
+    CommandSpec {
+        name: "acl|setuser",
+        arity: -3,
+        run: Handler::Alone(set_user),
+        summary: "Creates a user, or changes its passwords and rights.",
+        about: About {
+            arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
+            secrets: Some(Secrets::From(3)),
+            options_version: Some(|args| {
+                args.from(3).map(modifier_version).fold(COMMANDS, u16::max)
+            }),
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "acl|deluser",
+        arity: -3,
+        run: Handler::Alone(delete_users),
+        summary: "Removes users, and closes their connections.",
+        about: About { arguments: &[many(NAME)], ..ADMIN },
+    },
+    CommandSpec {
+        name: "acl|list",
+        arity: 2,
+        run: Handler::Read(list),
+        summary: "Returns all users with their rules.",
+        about: ADMIN,
+    },
+    CommandSpec {
+        name: "acl|users",
+        arity: 2,
+        run: Handler::Read(users),
+        summary: "Returns the names of all users.",
+        about: ADMIN,
+    },
+    CommandSpec {
+        name: "acl|getuser",
+        arity: 3,
+        run: Handler::Read(get_user),
+        summary: "Returns the rights of a user.",
+        about: About { arguments: &[NAME], ..ADMIN },
+    },
+    CommandSpec {
+        name: "acl|dryrun",
+        arity: -4,
+        run: Handler::Read(dry_run),
+        summary: "Says whether a user may run a command, without running it.",
+        about: About { since: "7.0.0", arguments: CALL, ..ADMIN },
+    },
+    CommandSpec {
+        name: "acl|run",
+        arity: -5,
+        run: Handler::Write(run_script),
+        summary: "Runs a script with the rights of a user; nodes do so for users with limits.",
+        about: About {
+            flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
+            since: "8.4.0",
+            arguments: CALL,
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "acl|run_ro",
+        arity: -5,
+        run: Handler::Read(run_reading_script),
+        summary: "The same for a script that only reads.",
+        about: About {
+            flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
+            since: "8.4.0",
+            arguments: CALL,
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "acl|whoami",
+        arity: 2,
+        run: Handler::Barrier(who_am_i),
+        summary: "Returns the user of the connection.",
+        about: TELL,
+    },
+    CommandSpec {
+        name: "acl|cat",
+        arity: -2,
+        run: Handler::Answer(categories),
+        summary: "Returns the categories, or the commands of one.",
+        about: About { arguments: &[optional(argument("category", Kind::String))], ..TELL },
+    },
+    CommandSpec {
+        name: "acl|genpass",
+        arity: -2,
+        run: Handler::Barrier(generate),
+        summary: "Returns a random password in hexadecimal.",
+        about: About { arguments: &[optional(argument("bits", Kind::Integer))], ..TELL },
+    },
+    CommandSpec {
+        name: "acl|log",
+        arity: -2,
+        run: Handler::Barrier(log),
+        summary: "Returns what this node has denied lately.",
+        about: About {
+            arguments: &[optional(argument(
+                "operation",
+                Kind::OneOf(&[argument("count", Kind::Integer), word("reset", "RESET")]),
+            ))],
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "acl|load",
+        arity: 2,
+        run: Handler::Answer(no_file),
+        summary: "Always an error: users are in the state, not in a file.",
+        about: ADMIN,
+    },
+    CommandSpec {
+        name: "acl|save",
+        arity: 2,
+        run: Handler::Answer(no_file),
+        summary: "Always an error: users are saved as everything is.",
+        about: ADMIN,
+    },
+    CommandSpec {
+        name: "acl|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..TELL },
+    },
+];
+
+const NO_FILE: CommandError<'static> = CommandError::Words(
+    "ERR This server is not configured to use an ACL file: users are part of the replicated state, \
+     and saved as all of it is",
+);
+
+/// Returns a stored user, or the implicit `default` user.
+pub(crate) fn user_of(keys: &dyn Keyspace, name: &[u8]) -> Option<User> {
+    let found = keys.of(USERS).find(name).map(|found| User::parse(found.value));
+    found.or_else(|| (name == DEFAULT.as_bytes()).then(User::anybody))
+}
+
+/// All names, in order.
+fn names(keys: &dyn Keyspace) -> Vec<Vec<u8>> {
+    let mut names = vec![DEFAULT.as_bytes().to_vec()];
+    keys.of(USERS).each(&mut |name| names.push(name.to_vec()));
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+/// Rejects whitespace, because names appear in line-based output such as `CLIENT LIST`.
+fn check_name(name: &[u8]) -> Result<&str, CommandError<'static>> {
+    let name = str::from_utf8(name).ok().filter(|name| !name.is_empty());
+    let name = name.filter(|name| !name.chars().any(|c| c.is_whitespace() || c.is_control()));
+    let name =
+        name.ok_or(CommandError::Words("ERR Usernames can't contain spaces or null characters"))?;
+    if name.len() > USER_BYTES_MAX {
+        return Err(CommandError::Words("ERR Usernames can't be longer than 255 bytes"));
+    }
+    Ok(name)
+}
+
+/// Returns the modifiers, joining a parenthesized selector that spans several arguments.
+fn modifiers(args: Arguments<'_>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
+    let mut modifiers: Vec<Vec<u8>> = Vec::new();
+    let mut is_open = false;
+    for word in args.from(3) {
+        match modifiers.last_mut().filter(|_| is_open) {
+            Some(last) => {
+                last.push(b' ');
+                last.extend_from_slice(word);
+            }
+            None => {
+                is_open = word.starts_with(b"(");
+                modifiers.push(word.to_vec());
+            }
+        }
+        is_open &= !word.ends_with(b")");
+    }
+    match is_open {
+        true => Err(modifiers.pop().expect("it is the last one")),
+        false => Ok(modifiers),
+    }
+}
+
+/// Returns whether a user can authenticate and change users.
+fn administers(user: &User) -> bool {
+    let can_log_in = user.needs_no_password() || user.passwords().len() > 0;
+    user.is_on() && can_log_in && user.permits_administration().is_ok()
+}
+
+/// Returns whether any user that `counted` accepts is an administrator.
+fn has_administrator(keys: &dyn Keyspace, counted: impl Fn(&[u8]) -> bool) -> bool {
+    let counted = names(keys).into_iter().filter(|name| counted(name));
+    counted.filter_map(|name| user_of(keys, &name)).any(|user| administers(&user))
+}
+
+const NOBODY_LEFT: CommandError<'static> = CommandError::Words(
+    "ERR nobody could change users any more: first make a user that can, as with ACL SETUSER admin \
+     on >password ~* &* +@all",
+);
+
+fn set_user<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let name = check_name(args.get(2))?;
+    let modifiers = match modifiers(args) {
+        Ok(modifiers) => modifiers,
+        Err(open) => {
+            let words = b"ERR Unmatched parenthesis in acl selector starting at '";
+            reply.error(&[&words[..], &open, b"'."].concat());
+            return Ok(());
+        }
+    };
+    let before = user_of(keys, name.as_bytes());
+    if before.is_none() && keys.count(USERS).keys >= USERS_MAX {
+        return Err(CommandError::Words("ERR there are 10000 users, and may not be more"));
+    }
+    let mut user = before.clone().unwrap_or_default();
+    for modifier in &modifiers {
+        if let Err(why) = user.change_in(modifier, keys.cluster_version()) {
+            let why = format!("': {why}");
+            let words = [b"ERR Error in ACL SETUSER modifier '", &modifier[..], why.as_bytes()];
+            reply.error(&words.concat());
+            return Ok(());
+        }
+    }
+    if before.as_ref().is_some_and(administers)
+        && !administers(&user)
+        && !has_administrator(keys, |other| other != name.as_bytes())
+    {
+        return Err(NOBODY_LEFT);
+    }
+    within(keys, USERS, |users| users.set(name.as_bytes(), &user.rules(), None));
+    reply.simple("OK");
+    Ok(())
+}
+
+fn delete_users<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    if args.from(2).any(|name| name == DEFAULT.as_bytes()) {
+        return Err(CommandError::Words("ERR The 'default' user cannot be removed"));
+    }
+    if !has_administrator(keys, |name| !args.from(2).any(|gone| gone == name)) {
+        return Err(NOBODY_LEFT);
+    }
+    let mut removed = 0;
+    within(keys, USERS, |users| {
+        removed = args.from(2).filter(|name| users.remove(name)).count();
+    });
+    reply.unsigned(removed as u64);
+    Ok(())
+}
+
+fn list<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let names = names(keys);
+    reply.array(names.len());
+    for name in names {
+        let user = user_of(keys, &name).expect("it is listed");
+        reply.bulk(&[b"user ", &name[..], b" ", &user.rules()].concat());
+    }
+    Ok(())
+}
+
+fn users<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let names = names(keys);
+    reply.array(names.len());
+    names.iter().for_each(|name| reply.bulk(name));
+    Ok(())
+}
+
+fn get_user<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let Some(user) = user_of(keys, args.get(2)) else {
+        reply.null();
+        return Ok(());
+    };
+    reply.map(6);
+    reply.bulk(b"flags");
+    let flags = user.flags();
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.simple(flag));
+    reply.bulk(b"passwords");
+    reply.array(user.passwords().len());
+    user.passwords().for_each(|hash| reply.bulk(hash.as_bytes()));
+    let mut selectors = user.selectors();
+    put_selector(&selectors.next().expect("there is a first one"), reply);
+    reply.bulk(b"selectors");
+    reply.array(selectors.len());
+    for selector in selectors {
+        reply.map(3);
+        put_selector(&selector, reply);
+    }
+    Ok(())
+}
+
+fn put_selector(parts: &[Vec<u8>; 3], reply: &mut Reply<'_>) {
+    for (name, part) in ["commands", "keys", "channels"].iter().zip(parts) {
+        reply.bulk(name.as_bytes());
+        reply.bulk(part);
+    }
+}
+
+fn dry_run<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let user = user_of(keys, args.get(2)).ok_or(CommandError::Missing("User", args.get(2)))?;
+    let call = args.rest(3);
+    let row = resolve_in(call, reply.cluster_version).map_err(|refusal| match refusal {
+        CommandError::WrongArity(name) => CommandError::WrongArity(name),
+        _ => CommandError::Missing("Command", call.get(0)),
+    })?;
+    match user.permits_row(row, call, reply.cluster_version) {
+        Ok(()) => reply.simple("OK"),
+        Err(_) if row.is_for_all() => reply.simple("OK"),
+        Err(denial) => denial.explain(reply),
+    }
+    Ok(())
+}
+
+/// Returns the user that `ACL RUN` names, after checking that the cluster version has the command
+/// to run. A disabled user counts as missing.
+fn acting<'a>(args: Arguments<'a>, keys: &dyn Keyspace) -> Result<User, CommandError<'a>> {
+    let user = user_of(keys, args.get(2)).filter(User::is_on);
+    let user = user.ok_or(CommandError::Missing("User", args.get(2)))?;
+    resolve_in(args.rest(3), keys.cluster_version()).map(|_| user)
+}
+
+fn run_script<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let user = acting(args, keys)?;
+    match Owned::of(args, reply.cluster_version) {
+        Some(command) => command.change(&user, keys, reply),
+        None => run_as(&user, args.rest(3), keys, reply),
+    }
+}
+
+fn run_reading_script<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let user = acting(args, keys)?;
+    match Owned::of(args, reply.cluster_version) {
+        Some(command) => command.look(&user, keys, reply),
+        None => look_as(&user, args.rest(3), keys, reply),
+    }
+}
+
+fn who_am_i<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.reply.bulk(scene.facts.client.user.as_bytes());
+    Ok(())
+}
+
+fn wrong_arity(args: Arguments<'_>) -> CommandError<'_> {
+    CommandError::SubcommandArity { subcommand: args.get(1), command: "ACL" }
+}
+
+fn categories<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    match args.len() {
+        2 => {
+            reply.array(CATEGORIES.len());
+            CATEGORIES.iter().for_each(|category| reply.bulk(category.as_bytes()));
+        }
+        3 => {
+            let known = CATEGORIES.iter().find(|category| is(args.get(2), category));
+            let category = known.ok_or(CommandError::Category(args.get(2)))?;
+            let category = format!("@{category}");
+            let all = all_in(reply.cluster_version);
+            let found: Vec<&CommandSpec> = all.filter(|row| row.is_in(&category)).collect();
+            reply.array(found.len());
+            found.iter().for_each(|row| reply.bulk(row.name.as_bytes()));
+        }
+        _ => return Err(wrong_arity(args)),
+    }
+    Ok(())
+}
+
+/// The longest password that `ACL GENPASS` makes, in bits, as in Redis.
+const PASSWORD_BITS_MAX: usize = 4096;
+
+fn generate<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let bits = match args.len() {
+        2 => 256,
+        3 => {
+            let bits = usize::try_from(integer(args.get(2))?).ok();
+            bits.filter(|bits| (1..=PASSWORD_BITS_MAX).contains(bits)).ok_or(CommandError::Words(
+                "ERR ACL GENPASS argument must be the number of bits for the output password, a \
+                 positive number up to 4096",
+            ))?
+        }
+        _ => return Err(wrong_arity(args)),
+    };
+    let mut bytes = [0; PASSWORD_BITS_MAX / 8];
+    (scene.facts.users.draw)(&mut bytes);
+    let digits = bytes.iter().copied().flat_map(hexadecimal).map(char::from);
+    let password: String = digits.take(bits.div_ceil(4)).collect();
+    scene.reply.bulk(password.as_bytes());
+    Ok(())
+}
+
+/// `ACL LOG [count | RESET]`.
+fn log<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let count = match args.len() {
+        2 => 10,
+        3 if is(args.get(2), "RESET") => {
+            scene.after = After::Obey(ServerEffect::ForgetDenials);
+            scene.reply.simple("OK");
+            return Ok(());
+        }
+        3 => usize::try_from(integer(args.get(2))?).unwrap_or(0),
+        _ => return Err(wrong_arity(args)),
+    };
+    let wall_ms = scene.facts.server.unix_time_us / 1000;
+    scene.facts.users.denials.print(count, wall_ms, &mut scene.reply);
+    Ok(())
+}
+
+fn no_file<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
+    Err(NO_FILE)
+}

@@ -1,0 +1,125 @@
+//! `ACL LOG`: this node's recent permission denials and failed authentications.
+
+use std::collections::VecDeque;
+
+use kvorum_protocol::resp::Reply;
+
+use super::{Denial, Reason};
+
+/// The number of denials to keep, as in Redis.
+const KEPT: usize = 128;
+
+/// Identical denials within this time are merged into one entry.
+const SAME_WITHIN_MS: u64 = 60_000;
+
+/// The longest key or channel that is kept whole.
+const OBJECT_BYTES_MAX: usize = 256;
+
+/// The context in which a command was denied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Context {
+    /// Outside a transaction.
+    TopLevel,
+    /// Inside `MULTI`.
+    Multi,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// `None`: a login has failed.
+    reason: Option<Reason>,
+    context: Context,
+    object: Box<[u8]>,
+    user: Box<str>,
+    count: u64,
+    wall_ms: u64,
+    /// The most recently denied connection.
+    client: Box<str>,
+}
+
+/// The last denials, the newest one first.
+#[derive(Debug, Default)]
+pub struct Denials {
+    entries: VecDeque<Entry>,
+}
+
+impl Denials {
+    /// Notes that a user was denied something. `client` describes its connection.
+    pub fn note(
+        &mut self,
+        denial: &Denial,
+        context: Context,
+        user: &str,
+        client: &str,
+        wall_ms: u64,
+    ) {
+        self.add(Some(denial.reason), context, &denial.object, user, client, wall_ms);
+    }
+
+    /// Notes that a login has failed.
+    pub fn note_login(&mut self, user: &str, client: &str, wall_ms: u64) {
+        self.add(None, Context::TopLevel, b"AUTH", user, client, wall_ms);
+    }
+
+    fn add(
+        &mut self,
+        reason: Option<Reason>,
+        context: Context,
+        object: &[u8],
+        user: &str,
+        client: &str,
+        wall_ms: u64,
+    ) {
+        let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
+        let is_same = |entry: &Entry| {
+            (entry.reason, entry.context, &*entry.object, &*entry.user)
+                == (reason, context, object, user)
+                && wall_ms.saturating_sub(entry.wall_ms) < SAME_WITHIN_MS
+        };
+        let same = self.entries.iter().position(is_same);
+        let count = 1 + same.and_then(|at| self.entries.remove(at)).map_or(0, |entry| entry.count);
+        self.entries.truncate(KEPT - 1);
+        let (object, user, client) = (object.into(), user.into(), client.into());
+        self.entries.push_front(Entry { reason, context, object, user, count, wall_ms, client });
+    }
+
+    /// Removes all entries.
+    pub fn clear(&mut self) {
+        self.entries.clear();
+    }
+
+    /// The reply to `ACL LOG`: the newest `count`.
+    pub(crate) fn print(&self, count: usize, wall_ms: u64, reply: &mut Reply<'_>) {
+        let count = count.min(self.entries.len());
+        reply.array(count);
+        for entry in self.entries.iter().take(count) {
+            reply.map(7);
+            reply.bulk(b"count");
+            reply.unsigned(entry.count);
+            let context = match entry.context {
+                Context::TopLevel => "toplevel",
+                Context::Multi => "multi",
+            };
+            let reason = match entry.reason {
+                None => "auth",
+                Some(Reason::Command) => "command",
+                Some(Reason::Key) => "key",
+                Some(Reason::Channel) => "channel",
+            };
+            // Tenths of a second, rounded down.
+            let tenths = wall_ms.saturating_sub(entry.wall_ms) / 100;
+            let age = format!("{}.{}", tenths / 10, tenths % 10);
+            for (name, value) in [
+                ("reason", reason.as_bytes()),
+                ("context", context.as_bytes()),
+                ("object", &entry.object),
+                ("username", entry.user.as_bytes()),
+                ("age-seconds", age.as_bytes()),
+                ("client-info", entry.client.as_bytes()),
+            ] {
+                reply.bulk(name.as_bytes());
+                reply.bulk(value);
+            }
+        }
+    }
+}

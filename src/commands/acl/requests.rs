@@ -1,0 +1,163 @@
+//! Permission checks for binary and text requests, which need the same permissions as their RESP
+//! equivalents.
+
+use kvorum_protocol::command::{Call, Command, Op, Transaction, TransactionBuilder};
+use kvorum_protocol::request::{Read, Request};
+use kvorum_protocol::resp::Args;
+
+use super::{Denial, User};
+use crate::data::leases::owners::needs_owner;
+use crate::stats::spelled::Spelled;
+use crate::table::flag::Flag;
+use crate::table::resolve;
+use crate::table::spec::Handler;
+
+impl User {
+    /// Checks the permission to change users. It lets a user grant itself any other, so
+    /// cluster-wide operations require it.
+    pub(crate) fn permits_administration(&self) -> Result<(), Denial> {
+        let mut args = Args::new();
+        [&b"ACL"[..], b"SETUSER", b"*"].iter().for_each(|word| args.add(word));
+        self.permits(args.of(&[]))
+    }
+
+    /// Checks that the user may execute the whole request.
+    ///
+    /// # Errors
+    /// The missing permission.
+    pub fn permits_request(&self, request: &Request<'_>) -> Result<(), Denial> {
+        let permits = |name: &[u8], word: Option<&[u8]>| {
+            let mut args = Args::new();
+            args.add(name);
+            word.into_iter().for_each(|word| args.add(word));
+            self.permits(args.of(&[]))
+        };
+        match request {
+            // Opening a session stores no data.
+            Request::Write(Command { op: Op::OpenSession { .. }, .. }) => Ok(()),
+            Request::Read(_) | Request::Write(_) | Request::Ping => {
+                match Spelled::of(request, &mut Args::new()) {
+                    Spelled::Command(args, _) => self.permits(args),
+                    Spelled::Transaction(transaction) => self.permits_transaction(transaction),
+                    // No client can ask for the other operations of the log.
+                    Spelled::Nothing => self.permits_administration(),
+                }
+            }
+            Request::Watch(watch) if watch.is_whole_key => permits(b"GET", Some(watch.prefix)),
+            Request::Watch(watch) => permits(b"LIST", Some(watch.prefix)),
+            Request::Status => permits(b"INFO", None),
+            Request::Transfer { .. } | Request::ChangeMembers { .. } => {
+                self.permits_administration()
+            }
+            Request::Snapshot | Request::SnapshotRead(_) => {
+                // Backups needed `acl|setuser` before `backup` existed, and those users keep them.
+                let is_refused = || self.rules().split(|b| *b == b' ').any(|it| it == b"-backup");
+                permits(b"BACKUP", None).or_else(|denial| match is_refused() {
+                    true => Err(denial),
+                    false => self.permits_administration().or(Err(denial)),
+                })
+            }
+            // Every authenticated client must be able to find the leader and set its quorums.
+            Request::WhoIsLeader
+            | Request::Members
+            | Request::Quorum { .. }
+            | Request::Unwatch(_)
+            | Request::Auth { .. } => Ok(()),
+        }
+    }
+
+    /// Covers both branches, and the preconditions, which reveal information about their keys.
+    fn permits_transaction(&self, transaction: Transaction<'_>) -> Result<(), Denial> {
+        let mut args = Args::new();
+        for check in transaction.checks() {
+            args.clear();
+            [b"WATCH", check.key].into_iter().for_each(|word| args.add(word));
+            self.permits(args.of(&[]))?;
+        }
+        let mut args = Args::new();
+        let mut calls = transaction.calls(true).chain(transaction.calls(false));
+        calls.try_for_each(|call| self.permits(args.load(call)))
+    }
+}
+
+/// Returns the request with its user named in each script, and `with_leases` in each lease command,
+/// so that every node applies the same permissions. `None` when the request has no such command.
+pub fn in_name_of<'s>(
+    user: &str,
+    request: &Request<'_>,
+    with_leases: bool,
+    scratch: &'s mut Vec<u8>,
+) -> Option<Request<'s>> {
+    scratch.clear();
+    match *request {
+        Request::Read(Read::Call(call)) => {
+            let call = named(user, call, with_leases, scratch)?;
+            Some(Request::Read(Read::Call(call)))
+        }
+        Request::Read(Read::Transaction(transaction)) => {
+            let transaction = all_named(user, transaction, with_leases, scratch)?;
+            Some(Request::Read(Read::Transaction(transaction)))
+        }
+        Request::Write(Command { session, op: Op::Call(call) }) => {
+            let op = Op::Call(named(user, call, with_leases, scratch)?);
+            Some(Request::Write(Command { session, op }))
+        }
+        Request::Write(Command { session, op: Op::Transaction(transaction) }) => {
+            let op = Op::Transaction(all_named(user, transaction, with_leases, scratch)?);
+            Some(Request::Write(Command { session, op }))
+        }
+        _ => None,
+    }
+}
+
+fn needs_name(call: Call<'_>, with_leases: bool) -> bool {
+    resolve(Args::new().load(call))
+        .is_ok_and(|row| row.has(Flag::RunsScript) || with_leases && needs_owner(row))
+}
+
+/// Returns the arguments of a call, wrapped to run as `user`.
+fn words<'a>(user: &'a str, call: Call<'a>) -> Vec<&'a [u8]> {
+    let only_reads =
+        resolve(Args::new().load(call)).is_ok_and(|row| matches!(row.run, Handler::Read(_)));
+    let run: &[u8] = if only_reads { b"RUN_RO" } else { b"RUN" };
+    [b"ACL", run, user.as_bytes()].into_iter().chain(call.iter()).collect()
+}
+
+fn named<'s>(
+    user: &str,
+    call: Call<'_>,
+    with_leases: bool,
+    scratch: &'s mut Vec<u8>,
+) -> Option<Call<'s>> {
+    if !needs_name(call, with_leases) {
+        return None;
+    }
+    Call::encode(call.database(), words(user, call).into_iter(), scratch);
+    Some(Call::written(scratch))
+}
+
+fn all_named<'s>(
+    user: &str,
+    transaction: Transaction<'_>,
+    with_leases: bool,
+    scratch: &'s mut Vec<u8>,
+) -> Option<Transaction<'s>> {
+    if !transaction
+        .calls(true)
+        .chain(transaction.calls(false))
+        .any(|call| needs_name(call, with_leases))
+    {
+        return None;
+    }
+    let mut builder = TransactionBuilder::default();
+    transaction.checks().for_each(|check| builder.check(&check));
+    let words = |call| match needs_name(call, with_leases) {
+        true => words(user, call),
+        false => call.iter().collect(),
+    };
+    transaction.calls(true).for_each(|call| builder.call(call.database(), words(call).into_iter()));
+    let otherwise = transaction.calls(false);
+    otherwise.for_each(|call| builder.otherwise(call.database(), words(call).into_iter()));
+    builder.encode(scratch);
+    Some(Transaction::decode(scratch).expect("its parts were checked"))
+}

@@ -1,0 +1,309 @@
+//! An ACL selector: a set of rules on commands, keys and channels.
+
+use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::resp::Arguments;
+
+use super::access::{each_channel, prefix};
+use super::user::ModifierError;
+use super::{CATEGORIES, Reason};
+use crate::glob;
+use crate::table::absent::absent_rows;
+use crate::table::find;
+use crate::table::flag::Flag;
+use crate::table::key_spec::KeyUse;
+use crate::table::spec::CommandSpec;
+
+/// Stands for the cluster version of stored rules. Their names were checked when they were set.
+pub(super) const STORED: u16 = u16::MAX;
+
+/// Keys that may be used.
+#[derive(Clone, PartialEq, Eq)]
+struct KeyPattern {
+    reads: bool,
+    writes: bool,
+    pattern: Box<[u8]>,
+}
+
+/// A set of permissions. The default allows nothing.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Selector {
+    all_keys: bool,
+    keys: Vec<KeyPattern>,
+    all_channels: bool,
+    channels: Vec<Box<[u8]>>,
+    /// Allows all commands, including those of later releases, unless `rules` override it.
+    all_commands: bool,
+    /// `+get`, `-@write`, `+config|get`, `+select|0`. The last matching rule wins.
+    rules: Vec<Box<str>>,
+}
+
+/// The reason for a denial, the position of the denied argument, and the denied object.
+pub(super) type Obstacle<'a> = (Reason, usize, &'a [u8]);
+
+impl Selector {
+    /// One that allows everything.
+    pub(super) fn all() -> Selector {
+        Selector { all_keys: true, all_channels: true, all_commands: true, ..Selector::default() }
+    }
+
+    /// Returns whether the selector allows everything, so that checks can be skipped.
+    pub(super) fn allows_all(&self) -> bool {
+        self.all_keys && self.all_channels && self.all_commands && self.rules.is_empty()
+    }
+
+    /// Applies one modifier, as Redis does. A rule may only name what `cluster_version` has.
+    pub(super) fn change(
+        &mut self,
+        word: &[u8],
+        cluster_version: u16,
+    ) -> Result<(), ModifierError> {
+        let is =
+            |names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+        if is(&["allkeys", "~*"]) {
+            (self.all_keys, self.keys) = (true, Vec::new());
+        } else if is(&["resetkeys"]) {
+            (self.all_keys, self.keys) = (false, Vec::new());
+        } else if is(&["allchannels", "&*"]) {
+            (self.all_channels, self.channels) = (true, Vec::new());
+        } else if is(&["resetchannels"]) {
+            (self.all_channels, self.channels) = (false, Vec::new());
+        } else if is(&["allcommands", "+@all"]) {
+            (self.all_commands, self.rules) = (true, Vec::new());
+        } else if is(&["nocommands", "-@all"]) {
+            (self.all_commands, self.rules) = (false, Vec::new());
+        } else if is(&["alldbs"]) && cluster_version >= HARDENED {
+            // Valkey prints this for every user. Users here always have all databases.
+        } else {
+            match word {
+                [b'~' | b'%', ..] => self.add_keys(word)?,
+                [b'&', channel @ ..] => self.add_channel(channel)?,
+                [sign @ (b'+' | b'-'), name @ ..] => {
+                    self.add_rule(*sign == b'+', name, cluster_version)?
+                }
+                _ => return Err(ModifierError::Syntax),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, word: &[u8]) -> Result<(), ModifierError> {
+        if self.all_keys {
+            return Err(ModifierError::AllKeys);
+        }
+        let (mut reads, mut writes, mut pattern) = (true, true, &word[1..]);
+        if word[0] == b'%' {
+            (reads, writes) = (false, false);
+            while let Some((letter, rest)) = pattern.split_first() {
+                pattern = rest;
+                match letter {
+                    b'R' | b'r' if !reads => reads = true,
+                    b'W' | b'w' if !writes => writes = true,
+                    b'~' if reads || writes => break,
+                    _ => return Err(ModifierError::Syntax),
+                }
+            }
+        }
+        check_pattern(pattern)?;
+        match self.keys.iter_mut().find(|known| *known.pattern == *pattern) {
+            Some(known) => {
+                (known.reads, known.writes) = (known.reads | reads, known.writes | writes)
+            }
+            None => self.keys.push(KeyPattern { reads, writes, pattern: pattern.into() }),
+        }
+        Ok(())
+    }
+
+    fn add_channel(&mut self, pattern: &[u8]) -> Result<(), ModifierError> {
+        if self.all_channels {
+            return Err(ModifierError::AllChannels);
+        }
+        check_pattern(pattern)?;
+        if !self.channels.iter().any(|known| **known == *pattern) {
+            self.channels.push(pattern.into());
+        }
+        Ok(())
+    }
+
+    fn add_rule(
+        &mut self,
+        allows: bool,
+        name: &[u8],
+        cluster_version: u16,
+    ) -> Result<(), ModifierError> {
+        let name = str::from_utf8(name).map_err(|_| ModifierError::Unknown)?.to_ascii_lowercase();
+        if cluster_version != STORED {
+            check_rule(allows, &name, cluster_version)?;
+        }
+        // The new rule supersedes earlier rules for the same command.
+        self.rules.retain(|rule| {
+            let before = rule[1..].strip_prefix(&name[..]);
+            before.is_none_or(|rest| !rest.is_empty() && !rest.starts_with('|'))
+        });
+        let sign = if allows { '+' } else { '-' };
+        self.rules.push(format!("{sign}{name}").into());
+        Ok(())
+    }
+
+    /// Whether a command passes with its arguments.
+    pub(super) fn permits<'a>(
+        &self,
+        row: &CommandSpec,
+        args: Arguments<'a>,
+        cluster_version: u16,
+    ) -> Result<(), Obstacle<'a>> {
+        if !self.permits_command(row, args) {
+            return Err((Reason::Command, 0, row.name.as_bytes()));
+        }
+        // `+backup` suffices alone. A category such as `+@admin` must not reveal further keys.
+        let names_it = |rule: &str| rule.strip_prefix('+') == Some(row.name);
+        if row.has(Flag::GrantedByName) && self.rules.iter().any(|rule| names_it(rule)) {
+            return Ok(());
+        }
+        if !self.all_keys {
+            let needs_read = row.needed_read_permission_in(cluster_version);
+            for (at, usage) in row.keys(args).filter(|(_, usage)| *usage != KeyUse::NotKey) {
+                let usage = if needs_read { KeyUse::ReadUpdate } else { usage };
+                if !self.permits_key(args.get(at), usage) {
+                    return Err((Reason::Key, at, args.get(at)));
+                }
+            }
+            if let Some(prefix) = prefix(row, args).filter(|prefix| !self.permits_prefix(prefix)) {
+                return Err((Reason::Key, 1, prefix));
+            }
+        }
+        if !self.all_channels {
+            each_channel(row, args, |at, channel, is_pattern| {
+                match self.permits_channel(channel, is_pattern) {
+                    true => Ok(()),
+                    false => Err((Reason::Channel, at, channel)),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
+        let last = self.rules.iter().rev().find_map(|rule| {
+            let (sign, name) = rule.split_at(1);
+            speaks_of(name, row, args).then_some(sign == "+")
+        });
+        last.unwrap_or(self.all_commands)
+    }
+
+    fn permits_key(&self, key: &[u8], usage: KeyUse) -> bool {
+        self.keys.iter().any(|KeyPattern { reads, writes, pattern }| {
+            (*reads || !usage.reads())
+                && (*writes || !usage.writes())
+                && glob::matches(pattern, key)
+        })
+    }
+
+    /// Returns whether all keys with this prefix are readable. Only a literal pattern with a
+    /// trailing `*` can grant that.
+    fn permits_prefix(&self, prefix: &[u8]) -> bool {
+        self.keys.iter().filter(|known| known.reads).any(|known| {
+            let start = known.pattern.strip_suffix(b"*");
+            start.is_some_and(|start| {
+                !start.iter().any(|byte| b"*?[\\".contains(byte)) && prefix.starts_with(start)
+            })
+        })
+    }
+
+    /// A pattern must equal one of the user's patterns, because what else it matches is unknown.
+    pub(super) fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        let mut channels = self.channels.iter();
+        self.all_channels
+            || channels.any(|known| match is_pattern {
+                true => **known == *channel,
+                false => glob::matches(known, channel),
+            })
+    }
+
+    /// `+@all -get`.
+    pub(super) fn commands(&self) -> String {
+        let all = if self.all_commands { "+@all" } else { "-@all" };
+        self.rules.iter().fold(all.to_owned(), |text, rule| text + " " + rule)
+    }
+
+    /// `~a* %R~b*`.
+    pub(super) fn keys(&self) -> Vec<u8> {
+        if self.all_keys {
+            return b"~*".into();
+        }
+        let patterns = self.keys.iter().map(|KeyPattern { reads, writes, pattern }| {
+            let sign: &[u8] = match (reads, writes) {
+                (true, true) => b"~",
+                (true, false) => b"%R~",
+                (false, _) => b"%W~",
+            };
+            [sign, pattern].concat()
+        });
+        patterns.collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// `&a*`.
+    pub(super) fn channels(&self) -> Vec<u8> {
+        if self.all_channels {
+            return b"&*".into();
+        }
+        let patterns = self.channels.iter().map(|pattern| [b"&", &pattern[..]].concat());
+        patterns.collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Returns the modifiers that recreate this selector.
+    pub(super) fn text(&self) -> Vec<u8> {
+        let resets: &[u8] = if self.all_channels { b"" } else { b"resetchannels" };
+        let parts = [self.keys(), resets.into(), self.channels(), self.commands().into_bytes()];
+        let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        parts.join(&b' ')
+    }
+}
+
+fn check_pattern(pattern: &[u8]) -> Result<(), ModifierError> {
+    let is_plain = |byte: &u8| !byte.is_ascii_whitespace() && *byte != 0 && *byte != 0x0b;
+    if pattern.iter().all(is_plain) { Ok(()) } else { Err(ModifierError::Syntax) }
+}
+
+/// Checks that a rule names something that exists under a cluster version: `get`, `@read`,
+/// `config|get`, or a command with its first argument, `select|0`.
+fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), ModifierError> {
+    let absent = || absent_rows(cluster_version);
+    let exists = |name: &str| {
+        find(name.as_bytes(), cluster_version).is_some() || absent().any(|row| row.name == name)
+    };
+    if let Some(category) = name.strip_prefix('@') {
+        let is_known = CATEGORIES.contains(&category) || absent().any(|row| row.is_in(name));
+        return if is_known { Ok(()) } else { Err(ModifierError::Unknown) };
+    }
+    if exists(name) {
+        return Ok(());
+    }
+    let split = name.rsplit_once('|').filter(|(command, _)| allows && exists(command));
+    let (command, word) = split.ok_or(ModifierError::Unknown)?;
+    let has_subcommands = match find(command.as_bytes(), cluster_version) {
+        Some(row) => !row.subcommands(cluster_version).is_empty(),
+        None => absent().any(|row| row.parent_name() == Some(command)),
+    };
+    match has_subcommands {
+        _ if command.contains('|') => Err(ModifierError::FirstArgument),
+        _ if word.is_empty() => Err(ModifierError::Syntax),
+        true => Err(ModifierError::Unknown),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether a rule matches a command with these arguments.
+fn speaks_of(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
+    let parent = row.parent_name();
+    if name.starts_with('@') {
+        let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));
+        return row.is_in(name) || parent().is_some_and(|parent| parent.is_in(name));
+    }
+    // `CONFIG REPLICATE` does a part of what `CONFIG SET` does, so it must not bypass its rule.
+    let is_config_set = row.name == "config|replicate" && name == "config|set";
+    if name == row.name || Some(name) == parent || is_config_set {
+        return true;
+    }
+    let first = name.strip_prefix(row.name).and_then(|rest| rest.strip_prefix('|'));
+    first.is_some_and(|first| args.len() > 1 && args.get(1).eq_ignore_ascii_case(first.as_bytes()))
+}

@@ -1,0 +1,370 @@
+//! An ACL user: its status, passwords and permissions.
+
+use std::fmt;
+
+use kvorum_protocol::cluster_version::{COMMANDS, HARDENED, NEWEST};
+use kvorum_protocol::resp::Arguments;
+
+use super::selector::{STORED, Selector};
+use super::{Denial, Reason};
+use crate::table::resolve;
+use crate::table::spec::CommandSpec;
+
+/// The prefix of an argon2id hash. Its parameters follow.
+const ARGON2: &str = "$argon2id$";
+
+/// No hash that kvorum makes is longer.
+const HASH_BYTES_MAX: usize = 256;
+
+/// The most passwords per user, because authentication may have to check all of them.
+const PASSWORDS_MAX: usize = 8;
+
+/// Why an `ACL SETUSER` modifier is rejected. Displays as Redis's error text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ModifierError {
+    /// The modifier is malformed.
+    Syntax,
+    /// A command or category does not exist.
+    Unknown,
+    /// A key pattern after all keys are allowed.
+    AllKeys,
+    /// A channel pattern after all channels are allowed.
+    AllChannels,
+    /// The user does not have the password that is to be removed.
+    NoPassword,
+    /// An invalid password hash.
+    Hash,
+    /// `+config|get|x`.
+    FirstArgument,
+    /// More passwords than a user may have.
+    TooManyPasswords,
+}
+
+impl fmt::Display for ModifierError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ModifierError::Syntax => "Syntax error",
+            ModifierError::Unknown => "Unknown command or category name in ACL",
+            ModifierError::AllKeys => {
+                "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and \
+                 does not have any effect. Try 'resetkeys' to start with an empty list of patterns"
+            }
+            ModifierError::AllChannels => {
+                "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
+                 does not have any effect. Try 'resetchannels' to start with an empty list of \
+                 channels"
+            }
+            ModifierError::NoPassword => {
+                "The password you are trying to remove from the user does not exist"
+            }
+            ModifierError::Hash => {
+                "The password hash must be exactly 64 characters and contain only lowercase \
+                 hexadecimal characters"
+            }
+            ModifierError::FirstArgument => "Allowing first-arg of a subcommand is not supported",
+            ModifierError::TooManyPasswords => {
+                "A user has at most 8 passwords; remove one that is not used any more"
+            }
+        })
+    }
+}
+
+/// A user. A new one is off, has no password, and may do nothing.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct User {
+    is_on: bool,
+    /// `nopass`: any password is accepted.
+    needs_no_password: bool,
+    passwords: Vec<Box<str>>,
+    root: Selector,
+    others: Vec<Selector>,
+}
+
+/// Shows the permissions and omits the password hashes.
+impl fmt::Debug for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rules = self.root.text();
+        write!(f, "User({}, {})", if self.is_on { "on" } else { "off" }, rules.escape_ascii())
+    }
+}
+
+impl User {
+    /// Returns the unrestricted user that applies when no users are configured.
+    #[must_use]
+    pub fn anybody() -> User {
+        let (is_on, needs_no_password, root) = (true, true, Selector::all());
+        User { is_on, needs_no_password, root, ..User::default() }
+    }
+
+    /// Parses the output of [`rules`](User::rules). Ignores unknown rules, which a later release
+    /// may have written.
+    #[must_use]
+    pub fn parse(rules: &[u8]) -> User {
+        let mut user = User::default();
+        let mut rest = rules;
+        while !rest.is_empty() {
+            let end = if rest[0] == b'(' { b')' } else { b' ' };
+            let at = rest.iter().position(|byte| *byte == end).unwrap_or(rest.len());
+            let at = if end == b')' { (at + 1).min(rest.len()) } else { at };
+            let _ = user.change_in(&rest[..at], STORED);
+            rest = rest[at..].strip_prefix(b" ").unwrap_or(&rest[at..]);
+        }
+        user
+    }
+
+    /// Applies one `ACL SETUSER` modifier. Passwords must already be hashed.
+    ///
+    /// # Errors
+    /// The modifier is invalid. The user is unchanged.
+    pub fn change(&mut self, word: &[u8]) -> Result<(), ModifierError> {
+        self.change_in(word, NEWEST)
+    }
+
+    /// Like [`change`](User::change), but accepts only the modifiers of a cluster version.
+    pub(crate) fn change_in(
+        &mut self,
+        word: &[u8],
+        cluster_version: u16,
+    ) -> Result<(), ModifierError> {
+        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        match word {
+            b"" => {}
+            // kvorum always validates a dump that it restores.
+            _ if is("sanitize-payload") => {}
+            _ if is("skip-sanitize-payload") && cluster_version >= HARDENED => {}
+            _ if is("on") => self.is_on = true,
+            _ if is("off") => self.is_on = false,
+            _ if is("nopass") => (self.needs_no_password, self.passwords) = (true, Vec::new()),
+            _ if is("resetpass") => (self.needs_no_password, self.passwords) = (false, Vec::new()),
+            _ if is("clearselectors") => self.others.clear(),
+            _ if is("reset") => *self = User::default(),
+            [b'#', hash @ ..] => {
+                let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
+                let hash = hash.ok_or(ModifierError::Hash)?;
+                if !self.passwords.iter().any(|known| **known == *hash) {
+                    if self.passwords.len() == PASSWORDS_MAX {
+                        return Err(ModifierError::TooManyPasswords);
+                    }
+                    self.passwords.push(hash.into());
+                }
+                self.needs_no_password = false;
+            }
+            // Password hashing substitutes a bare `!` for a password that the user does not have.
+            b"!" => return Err(ModifierError::NoPassword),
+            [b'!', hash @ ..] => {
+                if !str::from_utf8(hash).is_ok_and(is_hash) {
+                    return Err(ModifierError::Hash);
+                }
+                let at = self.passwords.iter().position(|known| known.as_bytes() == hash);
+                self.passwords.remove(at.ok_or(ModifierError::NoPassword)?);
+            }
+            // An inner `)` would make the end of the stored selector ambiguous.
+            [b'(', rules @ .., b')'] if rules.contains(&b')') => {
+                return Err(ModifierError::Syntax);
+            }
+            [b'(', rules @ .., b')'] => {
+                let mut selector = Selector::default();
+                let mut rules = rules.split(|byte| *byte == b' ').filter(|rule| !rule.is_empty());
+                rules.try_for_each(|rule| selector.change(rule, cluster_version))?;
+                self.others.push(selector);
+            }
+            _ => self.root.change(word, cluster_version)?,
+        }
+        Ok(())
+    }
+
+    /// Returns the modifiers that recreate this user, as `ACL LIST` shows them.
+    #[must_use]
+    pub fn rules(&self) -> Vec<u8> {
+        let mut text = self.flags().join(" ").into_bytes();
+        for password in &self.passwords {
+            text.extend_from_slice(b" #");
+            text.extend_from_slice(password.as_bytes());
+        }
+        text.push(b' ');
+        text.extend_from_slice(&self.root.text());
+        for selector in &self.others {
+            text.extend_from_slice(b" (");
+            text.extend_from_slice(&selector.text());
+            text.push(b')');
+        }
+        text
+    }
+
+    pub(crate) fn flags(&self) -> Vec<&'static str> {
+        let flags = [(self.is_on, "on"), (!self.is_on, "off"), (self.needs_no_password, "nopass")];
+        flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect()
+    }
+
+    /// Returns the commands, keys and channels of each selector for `ACL GETUSER`, root first.
+    pub(crate) fn selectors(&self) -> impl ExactSizeIterator<Item = [Vec<u8>; 3]> {
+        let selectors: Vec<_> = std::iter::once(&self.root).chain(&self.others).collect();
+        let shown = |of: &Selector| [of.commands().into_bytes(), of.keys(), of.channels()];
+        selectors.into_iter().map(shown)
+    }
+
+    /// Returns whether the user is enabled.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// Returns whether any password is accepted (`nopass`).
+    #[must_use]
+    pub fn needs_no_password(&self) -> bool {
+        self.needs_no_password
+    }
+
+    /// The hashes of its passwords: SHA-256 in hexadecimal, or the text form of argon2id.
+    pub fn passwords(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.passwords.iter().map(|hash| &**hash)
+    }
+
+    /// Returns whether the user is unrestricted, so that checks can be skipped.
+    #[must_use]
+    pub fn may_do_all(&self) -> bool {
+        self.root.allows_all()
+    }
+
+    /// Checks that the user may run a command, which has at least a name. Unknown commands pass,
+    /// since they fail later.
+    ///
+    /// # Errors
+    /// The missing permission.
+    pub fn permits(&self, args: Arguments<'_>) -> Result<(), Denial> {
+        resolve(args).map_or(Ok(()), |row| self.permits_row(row, args, NEWEST))
+    }
+
+    /// Returns whether the user may subscribe to a channel or pattern.
+    #[must_use]
+    pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        let mut selectors = std::iter::once(&self.root).chain(&self.others);
+        selectors.any(|selector| selector.permits_channel(channel, is_pattern))
+    }
+
+    pub(crate) fn permits_row(
+        &self,
+        row: &CommandSpec,
+        args: Arguments<'_>,
+        cluster_version: u16,
+    ) -> Result<(), Denial> {
+        // Report the denial of the selector that got furthest.
+        let mut furthest = (Reason::Command, 0, row.name.as_bytes());
+        for selector in std::iter::once(&self.root).chain(&self.others) {
+            let Err(obstacle) = selector.permits(row, args, cluster_version) else { return Ok(()) };
+            if (obstacle.0, obstacle.1) > (furthest.0, furthest.1) {
+                furthest = obstacle;
+            }
+        }
+        let (reason, _, object) = furthest;
+        Err(Denial { reason, object: object.into() })
+    }
+}
+
+/// Returns the lowest cluster version that accepts one word of `ACL SETUSER`, or [`COMMANDS`] if
+/// none does. The word may be a selector or a part of one.
+pub(crate) fn modifier_version(word: &[u8]) -> u16 {
+    let word = word.strip_prefix(b"(").unwrap_or(word);
+    let rules = word.strip_suffix(b")").unwrap_or(word).split(|byte| *byte == b' ');
+    let first_version = |rule| {
+        (COMMANDS..=NEWEST).find(|version| User::default().change_in(rule, *version).is_ok())
+    };
+    rules.filter_map(first_version).fold(COMMANDS, u16::max)
+}
+
+fn is_hash(word: &str) -> bool {
+    let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
+    let is_sha256 = word.len() == 64 && word.bytes().all(is_digit);
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"$+/=,.-".contains(&byte);
+    is_sha256
+        || word.starts_with(ARGON2) && word.len() <= HASH_BYTES_MAX && word.bytes().all(is_plain)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::resp::Args;
+
+    use super::*;
+
+    const SHA256: &str = "2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
+
+    fn user(modifiers: &str) -> User {
+        let mut user = User::default();
+        modifiers.split(' ').for_each(|word| user.change(word.as_bytes()).unwrap());
+        user
+    }
+
+    fn permits(user: &User, command: &str) -> bool {
+        let mut args = Args::new();
+        command.split(' ').for_each(|word| args.add(word.as_bytes()));
+        user.permits(args.of(&[])).is_ok()
+    }
+
+    #[test]
+    fn rules_survive_being_written_and_read() {
+        for (modifiers, expected) in [
+            ("reset", "off resetchannels -@all".to_owned()),
+            ("on nopass allkeys allchannels allcommands", "on nopass ~* &* +@all".into()),
+            (
+                "on ~a* %R~b* %W~c %R~c &x +@read -get +SET +config|get +select|0",
+                "on ~a* %R~b* ~c resetchannels &x -@all +@read -get +set +config|get +select|0"
+                    .into(),
+            ),
+            ("+get +@all -get -set +get", "off resetchannels +@all -set +get".into()),
+        ] {
+            let user = user(modifiers);
+            assert_eq!(String::from_utf8(user.rules()).unwrap(), expected);
+            assert_eq!(User::parse(&user.rules()), user);
+        }
+        let mut user = user("on +get ~a");
+        user.change(format!("#{SHA256}").as_bytes()).unwrap();
+        user.change(b"(+set %W~b c)").unwrap_err();
+        user.change(b"(+set %W~b)").unwrap();
+        user.change(b"#$argon2id$v=19$m=19456,t=2,p=1$c2FsdA$aGFzaA").unwrap();
+        assert_eq!(User::parse(&user.rules()), user);
+        assert!(!format!("{user:?}").contains("2d71"), "hashes show themselves nowhere");
+    }
+
+    #[test]
+    fn each_command_is_judged_with_its_keys_and_channels() {
+        let ada = user("on ~a* %R~r* &c* +@all -del -config +config|get");
+        for (command, expected) in [
+            ("get a1", true),
+            ("get r", true),
+            ("get b", false),
+            ("set r 1", false),
+            ("set a 1 get", true),
+            ("mget a r b", false),
+            ("del a", false),
+            ("copy r a", true),
+            ("copy a r", false),
+            ("config get x", true),
+            ("config set x 1", false),
+            ("publish c1 x", true),
+            ("publish d x", false),
+            ("psubscribe c1*", false),
+            ("psubscribe c*", true),
+            ("eval x 2 a r", false),
+            ("eval_ro x 2 a r", true),
+            ("eval x 0", true),
+            ("list a", true),
+            ("list ab", true),
+            ("list r1 withvalues", true),
+            ("list b", false),
+            ("ping", true),
+        ] {
+            assert_eq!(permits(&ada, command), expected, "{command}");
+        }
+        assert!(!permits(&user("on ~ab* +list"), "list a"), "there are others beside ab*");
+        assert!(!permits(&user("on ~a*b +list"), "list a"));
+    }
+
+    #[test]
+    fn one_selector_has_to_allow_all_of_a_command() {
+        let mut ada = user("on ~a +get");
+        ada.change(b"(~b +set)").unwrap();
+        for (command, expected) in [("get a", true), ("set b 1", true), ("set a 1", false)] {
+            assert_eq!(permits(&ada, command), expected, "{command}");
+        }
+    }
+}

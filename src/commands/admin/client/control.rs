@@ -1,0 +1,258 @@
+//! `CLIENT` subcommands that kill or pause connections, or control replies.
+
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::{CLIENT, TYPES};
+use crate::command_error::CommandError;
+use crate::connection::{ConnectionState, Hearing};
+use crate::data::string::options::word;
+use crate::dispatch::After;
+use crate::effects::ServerEffect;
+use crate::stats::facts::ClientFacts;
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    optional, token,
+};
+use crate::words::{integer, is};
+
+const ADMIN: About = About {
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+    categories: &["@admin", "@slow", "@dangerous", "@connection"],
+    ..CLIENT
+};
+
+pub(crate) const SWITCH: &[Argument] =
+    &[argument("enabled", Kind::OneOf(&[word("on", "ON"), word("off", "OFF")]))];
+
+pub(crate) const KILL: CommandSpec = CommandSpec {
+    name: "client|kill",
+    arity: -3,
+    run: Handler::Barrier(kill),
+    summary: "Closes RESP connections.",
+    about: About {
+        since: "2.4.0",
+        complexity: "O(N) where N is the number of connections",
+        arguments: &[argument(
+            "filter",
+            Kind::OneOf(&[
+                argument("old-format", Kind::String),
+                many(argument(
+                    "new-format",
+                    Kind::OneOf(&[
+                        token("ID", "client-id", Kind::Integer),
+                        token("TYPE", "client-type", Kind::OneOf(TYPES)),
+                        token("USER", "username", Kind::String),
+                        token("ADDR", "addr", Kind::String),
+                        token("LADDR", "laddr", Kind::String),
+                        token("SKIPME", "skipme", Kind::String),
+                    ]),
+                )),
+            ]),
+        )],
+        ..ADMIN
+    },
+};
+
+pub(crate) const PAUSE: CommandSpec = CommandSpec {
+    name: "client|pause",
+    arity: -3,
+    run: Handler::Barrier(pause),
+    summary: "Lets the commands of RESP connections wait, all or those that write.",
+    about: About {
+        since: "3.0.0",
+        arguments: &[
+            argument("timeout", Kind::Integer),
+            optional(argument("mode", Kind::OneOf(&[word("write", "WRITE"), word("all", "ALL")]))),
+        ],
+        ..ADMIN
+    },
+};
+
+pub(crate) const UNPAUSE: CommandSpec = CommandSpec {
+    name: "client|unpause",
+    arity: 2,
+    run: Handler::Barrier(unpause),
+    summary: "Undoes CLIENT PAUSE.",
+    about: About { since: "6.2.0", ..ADMIN },
+};
+
+pub(crate) const NO_EVICT: CommandSpec = CommandSpec {
+    name: "client|no-evict",
+    arity: 3,
+    run: Handler::Answer(switch),
+    summary: "Does nothing: only a client that does not read is closed for want of memory.",
+    about: About { since: "7.0.0", arguments: SWITCH, ..ADMIN },
+};
+
+pub(crate) const NO_TOUCH: CommandSpec = CommandSpec {
+    name: "client|no-touch",
+    arity: 3,
+    run: Handler::Answer(switch),
+    summary: "Does nothing: every read counts for LRU and LFU eviction.",
+    about: About { since: "7.2.0", arguments: SWITCH, ..CLIENT },
+};
+
+pub(crate) const REPLY: CommandSpec = CommandSpec {
+    name: "client|reply",
+    arity: 3,
+    run: Handler::Session(reply, None),
+    summary: "Chooses whether the connection gets replies.",
+    about: About {
+        since: "3.2.0",
+        arguments: &[argument(
+            "action",
+            Kind::OneOf(&[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")]),
+        )],
+        ..CLIENT
+    },
+};
+
+/// Returns whether a client type denotes replication links. Peers are not clients in kvorum.
+pub(crate) fn is_of_other_nodes(word: &[u8]) -> bool {
+    ["master", "replica", "slave"].iter().any(|other| is(word, other))
+}
+
+/// The filters of `CLIENT KILL`. A connection must match all of them.
+#[derive(Debug, Default)]
+struct Victims<'a> {
+    id: Option<u64>,
+    address: Option<&'a [u8]>,
+    local_address: Option<&'a [u8]>,
+    /// Connections with subscriptions, or those without.
+    is_subscribed: Option<bool>,
+    /// Connections of this user.
+    user: Option<&'a [u8]>,
+    /// Whether the type matches no connection in kvorum.
+    nobody: bool,
+    /// Whether the requesting connection may match too (`SKIPME no`).
+    takes_own: bool,
+}
+
+impl<'a> Victims<'a> {
+    fn read(args: Arguments<'a>) -> Result<Victims<'a>, CommandError<'a>> {
+        if args.len() == 3 {
+            return Ok(Victims {
+                address: Some(args.get(2)),
+                takes_own: true,
+                ..Victims::default()
+            });
+        }
+        if !args.len().is_multiple_of(2) {
+            return Err(CommandError::Syntax);
+        }
+        let mut victims = Victims::default();
+        for (name, value) in args.pairs_from(2) {
+            if is(name, "ID") {
+                let id = integer(value).ok().and_then(|id| u64::try_from(id).ok());
+                let no_id = CommandError::Words("ERR client-id should be greater than 0");
+                victims.id = Some(id.filter(|id| *id > 0).ok_or(no_id)?);
+            } else if is(name, "TYPE") {
+                match value {
+                    value if is(value, "normal") => victims.is_subscribed = Some(false),
+                    value if is(value, "pubsub") => victims.is_subscribed = Some(true),
+                    value if is_of_other_nodes(value) => victims.nobody = true,
+                    _ => return Err(CommandError::ClientType(value)),
+                }
+            } else if is(name, "USER") {
+                victims.user = Some(value);
+            } else if is(name, "ADDR") {
+                victims.address = Some(value);
+            } else if is(name, "LADDR") {
+                victims.local_address = Some(value);
+            } else if is(name, "SKIPME") && (is(value, "yes") || is(value, "no")) {
+                victims.takes_own = is(value, "no");
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        Ok(victims)
+    }
+
+    fn take(&self, client: &ClientFacts<'_>, session: &ConnectionState) -> bool {
+        let is = |wanted: Option<&[u8]>, address: &str| {
+            wanted.is_none_or(|wanted| wanted == address.as_bytes())
+        };
+        !self.nobody
+            && self.is_subscribed.is_none_or(|is| is == session.is_subscribed())
+            && self.id.is_none_or(|id| id == client.id)
+            && is(self.user, client.user)
+            && is(self.address, client.address)
+            && is(self.local_address, client.local_address)
+    }
+}
+
+/// `CLIENT KILL address`, or `CLIENT KILL [ID id] [TYPE type] [ADDR address] ... [SKIPME yes|no]`.
+fn kill<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let victims = Victims::read(args)?;
+    if let Some(user) = victims.user.filter(|user| !(scene.facts.users.has)(user)) {
+        return Err(CommandError::NoUser(user));
+    }
+    let mut ids = Vec::new();
+    (scene.facts.other_clients)(&mut |client: ClientFacts<'_>, session: &ConnectionState| {
+        if victims.take(&client, session) {
+            ids.push(client.id);
+        }
+    });
+    if victims.takes_own && victims.take(&scene.facts.client, scene.session) {
+        ids.push(scene.facts.client.id);
+    }
+    match args.len() {
+        3 if ids.is_empty() => return Err(CommandError::Words("ERR No such client")),
+        3 => scene.reply.simple("OK"),
+        _ => scene.reply.unsigned(ids.len() as u64),
+    }
+    scene.after = After::Obey(ServerEffect::Kill(ids));
+    Ok(())
+}
+
+/// `CLIENT PAUSE milliseconds [WRITE|ALL]`.
+fn pause<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let writes_only = match args.len() {
+        3 => false,
+        4 if is(args.get(3), "ALL") => false,
+        4 if is(args.get(3), "WRITE") => true,
+        4 => return Err(CommandError::Words("ERR CLIENT PAUSE mode must be WRITE or ALL")),
+        _ => return Err(CommandError::Syntax),
+    };
+    let timeout = integer(args.get(2)).map_err(|_| CommandError::Timeout)?;
+    let for_ms =
+        u64::try_from(timeout).map_err(|_| CommandError::Words("ERR timeout is negative"))?;
+    scene.after = After::Obey(ServerEffect::Pause { for_ms, writes_only });
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+fn unpause<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.after = After::Obey(ServerEffect::Unpause);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+fn switch<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    if !is(args.get(2), "ON") && !is(args.get(2), "OFF") {
+        return Err(CommandError::Syntax);
+    }
+    reply.simple("OK");
+    Ok(())
+}
+
+/// Only `ON` is answered.
+fn reply<'a>(
+    args: Arguments<'a>,
+    session: &mut ConnectionState,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match args.get(2) {
+        word if is(word, "ON") => {
+            session.hear(Hearing::All);
+            reply.simple("OK");
+        }
+        word if is(word, "OFF") => session.hear(Hearing::Nothing),
+        word if is(word, "SKIP") => {
+            session.skip_next();
+        }
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(())
+}

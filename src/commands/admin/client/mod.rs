@@ -1,0 +1,286 @@
+//! `CLIENT`: the subcommand table, and the subcommands that name and list connections.
+
+pub(crate) mod control;
+pub(crate) mod tracking;
+
+use std::fmt::Write;
+
+use kvorum_protocol::resp::Arguments;
+
+use super::client::control::{KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNPAUSE, is_of_other_nodes};
+use super::client::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
+use super::command::help;
+use super::connection::{CONNECTION, connection_name};
+use crate::command_error::CommandError;
+use crate::connection::subscriptions::SubscriptionKind;
+use crate::connection::tracking::TrackingMode;
+use crate::connection::{ConnectionState, Name, check_name};
+use crate::stats::facts::ClientFacts;
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    optional, token,
+};
+
+pub(crate) const CLIENT: About = About {
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale],
+    categories: &["@slow", "@connection"],
+    ..CONNECTION
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "client",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands about connections.",
+    about: About {
+        flags: &[],
+        categories: &["@slow"],
+        since: "2.4.0",
+        complexity: "Depends on the subcommand.",
+        subcommands: SUBCOMMANDS,
+        ..CONNECTION
+    },
+}];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "client|setname",
+        arity: 3,
+        run: Handler::Barrier(set_name),
+        summary: "Names the connection.",
+        about: About {
+            since: "2.6.9",
+            arguments: &[argument("connection-name", Kind::String)],
+            ..CLIENT
+        },
+    },
+    CommandSpec {
+        name: "client|getname",
+        arity: 2,
+        run: Handler::Barrier(get_name),
+        summary: "Returns the connection's name.",
+        about: About { since: "2.6.9", ..CLIENT },
+    },
+    CommandSpec {
+        name: "client|setinfo",
+        arity: 4,
+        run: Handler::Barrier(set_info),
+        summary: "Names the client's library.",
+        about: About {
+            since: "7.2.0",
+            arguments: &[argument(
+                "attr",
+                Kind::OneOf(&[
+                    token("LIB-NAME", "libname", Kind::String),
+                    token("LIB-VER", "libver", Kind::String),
+                ]),
+            )],
+            ..CLIENT
+        },
+    },
+    CommandSpec {
+        name: "client|id",
+        arity: 2,
+        run: Handler::Barrier(id),
+        summary: "Returns the connection's number.",
+        about: About { since: "5.0.0", ..CLIENT },
+    },
+    CommandSpec {
+        name: "client|info",
+        arity: 2,
+        run: Handler::Barrier(info),
+        summary: "Tells about this connection.",
+        about: About { since: "6.2.0", ..CLIENT },
+    },
+    CommandSpec {
+        name: "client|list",
+        arity: -2,
+        run: Handler::Barrier(list),
+        summary: "Tells about the RESP connections of the node, one a line.",
+        about: About {
+            flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+            categories: &["@admin", "@slow", "@dangerous", "@connection"],
+            since: "2.4.0",
+            complexity: "O(N) where N is the number of connections",
+            arguments: &[
+                optional(token("TYPE", "client-type", Kind::OneOf(TYPES))),
+                optional(token(
+                    "ID",
+                    "client-id",
+                    Kind::Block(&[many(argument("client-id", Kind::Integer))]),
+                )),
+            ],
+            ..CLIENT
+        },
+    },
+    KILL,
+    PAUSE,
+    UNPAUSE,
+    NO_EVICT,
+    NO_TOUCH,
+    REPLY,
+    TRACKING,
+    CACHING,
+    GETREDIR,
+    TRACKINGINFO,
+    CommandSpec {
+        name: "client|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { since: "5.0.0", ..CLIENT },
+    },
+];
+
+pub(crate) const TYPES: &[Argument] = &[
+    token("NORMAL", "normal", Kind::PureToken),
+    token("MASTER", "master", Kind::PureToken),
+    token("REPLICA", "replica", Kind::PureToken),
+    token("PUBSUB", "pubsub", Kind::PureToken),
+];
+
+fn set_name<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.session.set_name(Name::Connection, connection_name(args.get(2))?);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+/// `CLIENT GETNAME`: null when there is none.
+fn get_name<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    match scene.session.name() {
+        "" => scene.reply.null(),
+        name => scene.reply.bulk(name.as_bytes()),
+    }
+    Ok(())
+}
+
+/// `CLIENT SETINFO LIB-NAME|LIB-VER value`.
+fn set_info<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let attribute = args.get(2);
+    let (which, what) = if attribute.eq_ignore_ascii_case(b"LIB-NAME") {
+        (Name::Library, "lib-name")
+    } else if attribute.eq_ignore_ascii_case(b"LIB-VER") {
+        (Name::LibraryVersion, "lib-ver")
+    } else {
+        return Err(CommandError::ClientAttribute(attribute));
+    };
+    let value = check_name(args.get(3)).map_err(|error| CommandError::Name { what, error })?;
+    scene.session.set_name(which, value);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+fn id<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.reply.unsigned(scene.facts.client.id);
+    Ok(())
+}
+
+fn info<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let mut text = String::new();
+    push_line(&mut text, &scene.facts.client, scene.session);
+    scene.reply.verbatim(&text);
+    Ok(())
+}
+
+/// `CLIENT LIST [TYPE normal|master|replica|pubsub] [ID id ...]`.
+fn list<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let filter = Filter::read(args)?;
+    let mut text = String::new();
+    let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {
+        if filter.takes(client.id, session) {
+            push_line(&mut text, &client, session);
+        }
+    };
+    visit(scene.facts.client, scene.session);
+    (scene.facts.other_clients)(&mut visit);
+    scene.reply.verbatim(&text);
+    Ok(())
+}
+
+/// The filter of `CLIENT LIST`.
+enum Filter {
+    /// All connections.
+    All,
+    /// No connections, because the type does not exist in kvorum.
+    None,
+    /// Connections with subscriptions, or those without.
+    Subscribed(bool),
+    /// Connections with these ids.
+    Ids(Vec<u64>),
+}
+
+impl Filter {
+    fn read(args: Arguments<'_>) -> Result<Filter, CommandError<'_>> {
+        if args.len() == 2 {
+            return Ok(Filter::All);
+        }
+        let kind = args.get(2);
+        if kind.eq_ignore_ascii_case(b"TYPE") && args.len() == 4 {
+            let word = args.get(3);
+            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
+            return if is(b"normal") {
+                Ok(Filter::Subscribed(false))
+            } else if is(b"pubsub") {
+                Ok(Filter::Subscribed(true))
+            } else if is_of_other_nodes(word) {
+                Ok(Filter::None)
+            } else {
+                Err(CommandError::ClientType(word))
+            };
+        }
+        if kind.eq_ignore_ascii_case(b"ID") && args.len() > 3 {
+            let ids = args.from(3).map(|id| std::str::from_utf8(id).ok()?.parse().ok());
+            let mut ids = ids.collect::<Option<Vec<_>>>().ok_or(CommandError::ClientId)?;
+            ids.sort_unstable();
+            return Ok(Filter::Ids(ids));
+        }
+        Err(CommandError::Syntax)
+    }
+
+    fn takes(&self, id: u64, session: &ConnectionState) -> bool {
+        match self {
+            Filter::All => true,
+            Filter::Subscribed(is) => *is == session.is_subscribed(),
+            Filter::None => false,
+            Filter::Ids(ids) => ids.binary_search(&id).is_ok(),
+        }
+    }
+}
+
+/// One line of `name=value` pairs. Only names that Redis has: some clients refuse others.
+fn push_line(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
+    let ClientFacts { id, user, address, local_address, age_s, idle_s } = client;
+    let mode = session.tracking().map(|tracking| tracking.mode);
+    let flags = [
+        ('O', session.is_monitor()),
+        ('P', session.is_subscribed()),
+        ('x', session.is_in_transaction()),
+        ('t', mode.is_some()),
+        ('B', mode == Some(TrackingMode::Broadcast)),
+        ('r', session.is_read_only()),
+    ];
+    let mut flags: String = flags.iter().filter(|(_, is)| *is).map(|(flag, _)| *flag).collect();
+    if flags.is_empty() {
+        flags.push('N');
+    }
+    let count = |kind| session.subscriptions(kind).count();
+    writeln!(
+        text,
+        "id={id} addr={address} laddr={local_address} name={name} age={age_s} \
+         idle={idle_s} flags={flags} db={database} sub={channels} psub={patterns} \
+         ssub={shard_channels} multi={queued} user={user} redir={redirect} resp={version} \
+         lib-name={library} lib-ver={library_version}",
+        name = session.name(),
+        database = session.database(),
+        channels = count(SubscriptionKind::Channel),
+        patterns = count(SubscriptionKind::Pattern),
+        shard_channels = count(SubscriptionKind::ShardChannel),
+        queued = session.queued().map_or_else(|| "-1".to_owned(), |count| count.to_string()),
+        redirect = redirected_to(session),
+        version = session.version().number(),
+        library = session.name_of(Name::Library),
+        library_version = session.name_of(Name::LibraryVersion),
+    )
+    .expect("a String takes everything");
+}

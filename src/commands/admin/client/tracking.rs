@@ -1,0 +1,258 @@
+//! The `CLIENT` subcommands for client-side caching.
+
+use std::collections::BTreeSet;
+
+use kvorum_protocol::resp::Arguments;
+
+use super::CLIENT;
+use super::control::SWITCH;
+use crate::command_error::CommandError;
+use crate::connection::ConnectionState;
+use crate::connection::tracking::{Tracking, TrackingMode};
+use crate::data::string::options::word;
+use crate::dispatch::After;
+use crate::effects::ServerEffect;
+use crate::stats::facts::ClientFacts;
+use crate::table::spec::{
+    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, token,
+};
+use crate::words::{integer, is};
+
+pub(crate) const TRACKING: CommandSpec = CommandSpec {
+    name: "client|tracking",
+    arity: -3,
+    run: Handler::Barrier(tracking),
+    summary: "Tells the connection, or another one, when keys change whose values it has read.",
+    about: About {
+        since: "6.0.0",
+        complexity: "O(1). Some options may introduce additional complexity.",
+        arguments: &[
+            SWITCH[0],
+            optional(token("REDIRECT", "client-id", Kind::Integer)),
+            optional(many(token("PREFIX", "prefix", Kind::String))),
+            optional(word("bcast", "BCAST")),
+            optional(word("optin", "OPTIN")),
+            optional(word("optout", "OPTOUT")),
+            optional(word("noloop", "NOLOOP")),
+        ],
+        ..CLIENT
+    },
+};
+
+pub(crate) const CACHING: CommandSpec = CommandSpec {
+    name: "client|caching",
+    arity: 3,
+    run: Handler::Barrier(caching),
+    summary: "Says whether the keys of the next command are tracked, with OPTIN or OPTOUT.",
+    about: About {
+        since: "6.0.0",
+        arguments: &[argument("mode", Kind::OneOf(&[word("yes", "YES"), word("no", "NO")]))],
+        ..CLIENT
+    },
+};
+
+pub(crate) const GETREDIR: CommandSpec = CommandSpec {
+    name: "client|getredir",
+    arity: 2,
+    run: Handler::Barrier(getredir),
+    summary: "Returns the connection that is told of keys instead: 0: none, -1: no tracking.",
+    about: About { since: "6.0.0", ..CLIENT },
+};
+
+pub(crate) const TRACKINGINFO: CommandSpec = CommandSpec {
+    name: "client|trackinginfo",
+    arity: 2,
+    run: Handler::Barrier(trackinginfo),
+    summary: "Returns what CLIENT TRACKING and CLIENT CACHING have said.",
+    about: About { since: "6.2.0", ..CLIENT },
+};
+
+/// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
+fn tracking<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let (mut redirect, mut prefixes) = (None, Vec::new());
+    let (mut broadcasts, mut opts_in, mut opts_out, mut skips_own) = (false, false, false, false);
+    let mut words = args.from(3);
+    while let Some(word) = words.next() {
+        match word {
+            word if is(word, "REDIRECT") && words.len() > 0 => {
+                if redirect.is_some() {
+                    let words = "ERR A client can only redirect to a single other client";
+                    return Err(CommandError::Words(words));
+                }
+                redirect = Some(redirection(words.next().unwrap_or_default(), scene)?);
+            }
+            word if is(word, "PREFIX") && words.len() > 0 => {
+                prefixes.push(words.next().unwrap_or_default());
+            }
+            word if is(word, "BCAST") => broadcasts = true,
+            word if is(word, "OPTIN") => opts_in = true,
+            word if is(word, "OPTOUT") => opts_out = true,
+            word if is(word, "NOLOOP") => skips_own = true,
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    let tracking = if is(args.get(2), "ON") {
+        let before = scene.session.tracking();
+        let options = [broadcasts, opts_in, opts_out];
+        let mode = mode(before.map(|before| before.mode), !prefixes.is_empty(), options)?;
+        let before = before.map(|before| before.prefixes.clone());
+        match all_prefixes(before.unwrap_or_default(), &prefixes, mode) {
+            Ok(prefixes) => Some(Tracking { mode, skips_own, redirect, prefixes }),
+            Err(words) => {
+                scene.reply.error(&words);
+                return Ok(());
+            }
+        }
+    } else if is(args.get(2), "OFF") {
+        None
+    } else {
+        return Err(CommandError::Syntax);
+    };
+    scene.session.track(tracking.clone());
+    scene.after = After::Obey(ServerEffect::Track(tracking));
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+/// Parses the id of an existing connection.
+fn redirection<'a>(word: &'a [u8], scene: &CommandContext<'_>) -> Result<u64, CommandError<'a>> {
+    let number = u64::try_from(integer(word)?).ok();
+    number
+        .filter(|number| is_there(*number, scene))
+        .ok_or(CommandError::Words("ERR The client ID you want redirect to does not exist"))
+}
+
+fn is_there(number: u64, scene: &CommandContext<'_>) -> bool {
+    let mut is_there = scene.facts.client.id == number;
+    (scene.facts.other_clients)(&mut |client: ClientFacts<'_>, _: &ConnectionState| {
+        is_there |= client.id == number;
+    });
+    is_there
+}
+
+fn mode(
+    before: Option<TrackingMode>,
+    has_prefixes: bool,
+    [broadcasts, opts_in, opts_out]: [bool; 3],
+) -> Result<TrackingMode, CommandError<'static>> {
+    let words = if has_prefixes && !broadcasts {
+        "ERR PREFIX option requires BCAST mode to be enabled"
+    } else if before.is_some_and(|mode| (mode == TrackingMode::Broadcast) != broadcasts) {
+        "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
+         then re-enabling it with a different mode."
+    } else if broadcasts && (opts_in || opts_out) {
+        "ERR OPTIN and OPTOUT are not compatible with BCAST"
+    } else if opts_in && opts_out {
+        "ERR You can't specify both OPTIN mode and OPTOUT mode"
+    } else if opts_in && before == Some(TrackingMode::OptOut)
+        || opts_out && before == Some(TrackingMode::OptIn)
+    {
+        "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and \
+         then re-enabling it with a different mode."
+    } else {
+        return Ok(match (broadcasts, opts_in, opts_out) {
+            (true, _, _) => TrackingMode::Broadcast,
+            (_, true, _) => TrackingMode::OptIn,
+            (_, _, true) => TrackingMode::OptOut,
+            _ => TrackingMode::Read,
+        });
+    };
+    Err(CommandError::Words(words))
+}
+
+/// Merges the new prefixes into the old ones. Returns an error text if two overlap.
+fn all_prefixes(
+    mut before: BTreeSet<Box<[u8]>>,
+    new: &[&[u8]],
+    mode: TrackingMode,
+) -> Result<BTreeSet<Box<[u8]>>, Vec<u8>> {
+    if mode != TrackingMode::Broadcast {
+        return Ok(before);
+    }
+    let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
+    let refuse = |prefix: &[u8], other: &[u8], which: &[u8]| {
+        let behind = b"'. Prefixes for a single client must not overlap.";
+        Err([b"ERR Prefix '", prefix, b"' overlaps with ", which, b" '", other, behind].concat())
+    };
+    for (at, prefix) in new.iter().enumerate() {
+        if let Some(other) = before.iter().find(|other| overlap(prefix, other)) {
+            return refuse(prefix, other, b"an existing prefix");
+        }
+        if let Some(other) = new[at + 1..].iter().find(|other| overlap(prefix, other)) {
+            return refuse(prefix, other, b"another provided prefix");
+        }
+    }
+    before.extend(new.iter().map(|prefix| Box::from(*prefix)));
+    if new.is_empty() {
+        before.insert(Box::default());
+    }
+    Ok(before)
+}
+
+/// `CLIENT CACHING YES|NO`.
+fn caching<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let Some(Tracking { mode, .. }) = scene.session.tracking() else {
+        return Err(CommandError::Words(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
+             or OPTOUT mode enabled",
+        ));
+    };
+    let words = match args.get(2) {
+        word if is(word, "YES") && *mode != TrackingMode::OptIn => {
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
+        }
+        word if is(word, "NO") && *mode != TrackingMode::OptOut => {
+            "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
+        }
+        word if is(word, "YES") || is(word, "NO") => {
+            scene.session.say_caching();
+            scene.reply.simple("OK");
+            return Ok(());
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    Err(CommandError::Words(words))
+}
+
+/// Returns the redirect target's id: 0 without a redirect, and -1 if tracking is off.
+pub(crate) fn redirected_to(session: &ConnectionState) -> i64 {
+    let redirect = session.tracking().map(|tracking| tracking.redirect.unwrap_or(0));
+    redirect.map_or(-1, |number| i64::try_from(number).expect("connections are counted"))
+}
+
+fn getredir<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.reply.signed(redirected_to(scene.session));
+    Ok(())
+}
+
+fn trackinginfo<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let none = Tracking::default();
+    let tracking = scene.session.tracking();
+    let has_said = scene.session.has_said_caching();
+    let is_broken = tracking
+        .and_then(|tracking| tracking.redirect)
+        .is_some_and(|number| !is_there(number, scene));
+    let (is_on, tracking) = (tracking.is_some(), tracking.unwrap_or(&none));
+    let flags = [
+        ("off", !is_on),
+        ("on", is_on),
+        ("bcast", tracking.mode == TrackingMode::Broadcast),
+        ("optin", tracking.mode == TrackingMode::OptIn),
+        ("caching-yes", has_said && tracking.mode == TrackingMode::OptIn),
+        ("optout", tracking.mode == TrackingMode::OptOut),
+        ("caching-no", has_said && tracking.mode == TrackingMode::OptOut),
+        ("noloop", tracking.skips_own),
+        ("broken_redirect", is_broken),
+    ];
+    let flags: Vec<&str> = flags.iter().filter(|(_, is)| *is).map(|(flag, _)| *flag).collect();
+    scene.reply.map(3);
+    scene.reply.bulk(b"flags");
+    scene.reply.set(flags.len());
+    flags.iter().for_each(|flag| scene.reply.bulk(flag.as_bytes()));
+    scene.reply.bulk(b"redirect");
+    scene.reply.signed(redirected_to(scene.session));
+    scene.reply.bulk(b"prefixes");
+    scene.reply.array(tracking.prefixes.len());
+    tracking.prefixes.iter().for_each(|prefix| scene.reply.bulk(prefix));
+    Ok(())
+}

@@ -1,0 +1,287 @@
+//! `CONFIG`: the Redis settings that clients and tools query, and kvorum's own. `CONFIG SET`
+//! changes a node's local settings until it restarts. Replicated settings go through the log as a
+//! `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
+
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::{DATABASES, SCRIPT_STEPS_RANGE, SETTINGS};
+use kvorum_protocol::notices::Notices;
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::size;
+
+use super::command::help;
+use super::server::SERVER;
+use crate::command_error::CommandError;
+use crate::dispatch::After;
+use crate::effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting};
+use crate::glob;
+use crate::keyspace::{KeyspaceMut, within};
+use crate::stats::facts::{Facts, Fsync};
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+};
+use crate::words::{integer, is};
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "config",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands about the configuration.",
+    about: About {
+        flags: &[],
+        categories: &["@slow"],
+        since: "2.0.0",
+        complexity: "Depends on the subcommand.",
+        subcommands: SUBCOMMANDS,
+        ..SERVER
+    },
+}];
+
+const ADMIN: About = About {
+    flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+    categories: &["@admin", "@slow", "@dangerous"],
+    ..SERVER
+};
+
+const PAIRS: &[Argument] = &[many(argument(
+    "data",
+    Kind::Block(&[argument("parameter", Kind::String), argument("value", Kind::String)]),
+))];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "config|get",
+        arity: -3,
+        run: Handler::Barrier(get),
+        summary: "Returns the settings whose names match a pattern.",
+        about: About {
+            since: "2.0.0",
+            complexity: "O(N) where N is the number of settings",
+            arguments: &[many(argument("parameter", Kind::Pattern))],
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "config|set",
+        arity: -4,
+        run: Handler::Barrier(set),
+        summary: "Changes replicated settings, or those of this node until it restarts.",
+        about: About {
+            since: "2.0.0",
+            complexity: "O(N) where N is the number of settings",
+            arguments: PAIRS,
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "config|replicate",
+        arity: -4,
+        run: Handler::Alone(replicate),
+        summary: "Changes replicated settings; the log entry that CONFIG SET makes for them.",
+        about: About {
+            cluster_version: HARDENED,
+            complexity: "O(N) where N is the number of settings",
+            arguments: PAIRS,
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "config|resetstat",
+        arity: 2,
+        run: Handler::Barrier(reset_statistics),
+        summary: "Begins the counters of INFO stats again.",
+        about: About { since: "2.0.0", ..ADMIN },
+    },
+    CommandSpec {
+        name: "config|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About {
+            flags: &[Flag::Loading, Flag::Stale],
+            categories: &["@slow"],
+            since: "5.0.0",
+            ..ADMIN
+        },
+    },
+];
+
+/// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
+fn get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let mut settings = settings(scene.facts);
+    settings.retain(|(name, _)| {
+        args.from(2).any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
+    });
+    scene.reply.map(settings.len());
+    for (name, value) in settings {
+        // Echo the name in the client's letter case.
+        let asked = args.from(2).find(|pattern| is(pattern, name));
+        scene.reply.bulk(asked.unwrap_or(name.as_bytes()));
+        scene.reply.bulk(value.as_bytes());
+    }
+    Ok(())
+}
+
+/// `CONFIG SET parameter value [parameter value ...]`.
+fn set<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let settings = settings(scene.facts);
+    let (mut names, mut changes) = (Vec::new(), Vec::new());
+    for (name, value) in args.pairs_from(2) {
+        let setting = settings.iter().find(|(known, _)| is(name, known));
+        let (known, present) = setting.ok_or(CommandError::UnknownSetting(name))?;
+        if names.contains(known) {
+            return Err(CommandError::NoSetting { name, why: "duplicate parameter" });
+        }
+        names.push(known);
+        let change = change(known, value, scene.facts);
+        match change.map_err(|why| CommandError::NoSetting { name, why })? {
+            Some(change) => changes.push(change),
+            // Accept the current value of an immutable setting: tools often set `save` to "".
+            None if value == present.as_bytes() => {}
+            None => {
+                return Err(CommandError::NoSetting { name, why: "can't set immutable config" });
+            }
+        }
+    }
+    scene.after = After::Obey(ServerEffect::Configure(changes));
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+/// `CONFIG REPLICATE parameter value [parameter value ...]`.
+fn replicate<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let pairs: Vec<_> = parse_replicate(args)?.iter().map(Setting::pair).collect();
+    within(keys, SETTINGS, |settings| {
+        pairs
+            .iter()
+            .for_each(|(name, value)| settings.set(name.as_bytes(), value.as_bytes(), None));
+    });
+    keys.reload_settings();
+    reply.simple("OK");
+    Ok(())
+}
+
+fn parse_replicate(args: Arguments<'_>) -> Result<Vec<Setting>, CommandError<'_>> {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let parse = |(name, value)| {
+        let setting = replicated(name, value).and_then(|it| it.ok_or("not a replicated setting"));
+        setting.map_err(|why| CommandError::NoSetting { name, why })
+    };
+    args.pairs_from(2).map(parse).collect()
+}
+
+/// Whether a command is a `CONFIG REPLICATE` that will succeed.
+pub(crate) fn sets_valid_settings(args: Arguments<'_>) -> bool {
+    crate::table::resolve(args).is_ok_and(|row| row.name == "config|replicate")
+        && parse_replicate(args).is_ok()
+}
+
+/// Encodes the `CONFIG REPLICATE` for these settings into `scratch`, which must be empty.
+pub fn replicate_call<'a>(settings: &[Setting], scratch: &'a mut Vec<u8>) -> Call<'a> {
+    let pairs: Vec<_> = settings.iter().map(Setting::pair).collect();
+    let mut words = vec!["CONFIG", "REPLICATE"];
+    words.extend(pairs.iter().flat_map(|(name, value)| [*name, value.as_str()]));
+    Call::encode(0, words.into_iter().map(str::as_bytes), scratch);
+    Call::written(scratch)
+}
+
+/// Parses the value of a replicated setting; `None` for any other name.
+fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str> {
+    if is(name, NOTIFY_KEYSPACE_EVENTS) {
+        let notices = Notices::read(value);
+        let notices = notices.ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
+        return Ok(Some(Setting::Notices(notices)));
+    }
+    if is(name, SCRIPT_STEPS_MAX) {
+        let steps = integer(value).ok().filter(|steps| SCRIPT_STEPS_RANGE.contains(steps));
+        let steps = steps.ok_or("argument must be between 100000 and 2000000000 inclusive")?;
+        return Ok(Some(Setting::ScriptStepsMax(steps)));
+    }
+    Ok(None)
+}
+
+/// Parses a new value. Returns `None` for a setting that requires a restart.
+fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>, &'static str> {
+    let number = || integer(value).map_err(|_| "argument couldn't be parsed into an integer");
+    let size = || usize::try_from(number()?).map_err(|_| "argument must not be negative");
+    let memory = || {
+        let bytes = std::str::from_utf8(value).ok().and_then(size::parse);
+        bytes.ok_or("argument must be a memory value")
+    };
+    Ok(Some(match name {
+        "client-output-max" => Setting::ClientOutputMax(
+            usize::try_from(memory()?).map_err(|_| "argument must be a memory value")?,
+        ),
+        "loglevel" => {
+            Setting::LogLevel(LogLevel::read(value).ok_or(
+                "argument(s) must be one of the following: debug, verbose, notice, warning",
+            )?)
+        }
+        "maxclients" => match size()? {
+            0 => return Err("argument must be at least 1"),
+            count if count > facts.connections_room => {
+                return Err("there is room for no more than the node was started with");
+            }
+            count => Setting::ConnectionsMax(count),
+        },
+        "maxmemory" => Setting::MemoryMax(Some(memory()?).filter(|bytes| *bytes > 0)),
+        "slowlog-log-slower-than" => Setting::SlowerThan(match number()? {
+            -1 => None,
+            us => Some(u64::try_from(us).map_err(|_| "argument must be -1 or more")?),
+        }),
+        "slowlog-max-len" => Setting::SlowLogLength(size()?),
+        _ => return replicated(name.as_bytes(), value),
+    }))
+}
+
+fn reset_statistics<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.after = After::Obey(ServerEffect::ResetStatistics);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
+    let server = &facts.server;
+    // The log is an append-only file, whatever its fsync policy.
+    let fsync = match server.fsync {
+        Fsync::Always => "always",
+        Fsync::EveryMs(_) => "everysec",
+        Fsync::Never => "no",
+    };
+    let slower_than = facts.slow_log.threshold_us;
+    let slower_than = slower_than.map_or_else(|| "-1".to_owned(), |us| us.to_string());
+    vec![
+        ("appendfsync", fsync.to_owned()),
+        ("appendonly", "yes".to_owned()),
+        ("client-output-max", facts.client_output_max.to_string()),
+        ("cluster-enabled", "no".to_owned()),
+        ("databases", DATABASES.to_string()),
+        ("dir", server.data_dir.to_owned()),
+        ("loglevel", facts.log_level.word().to_owned()),
+        ("maxclients", server.connections_max.to_string()),
+        ("maxmemory", server.memory_max.unwrap_or(0).to_string()),
+        ("maxmemory-policy", server.memory_policy.to_owned()),
+        (NOTIFY_KEYSPACE_EVENTS, facts.notices.to_string()),
+        ("port", server.tcp_port.to_string()),
+        ("proto-max-bulk-len", server.value_bytes_max.to_string()),
+        ("read-quorum", facts.cluster.read_quorum.to_string()),
+        ("replica-read-only", "yes".to_owned()),
+        ("save", String::new()),
+        (SCRIPT_STEPS_MAX, facts.script_steps_max.to_string()),
+        ("slave-read-only", "yes".to_owned()),
+        ("slowlog-log-slower-than", slower_than),
+        ("slowlog-max-len", facts.slow_log.length_max.to_string()),
+        ("timeout", "0".to_owned()),
+        ("write-quorum", facts.cluster.write_quorum.to_string()),
+    ]
+}

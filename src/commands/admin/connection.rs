@@ -1,0 +1,299 @@
+//! Connection commands: `PING`, `ECHO`, `SELECT`, `HELLO`, `AUTH`, `QUIT` and `RESET`.
+
+use kvorum_protocol::request::Password;
+use kvorum_protocol::resp::{Arguments, Reply, Version};
+
+use crate::acl::DEFAULT;
+use crate::command_error::CommandError;
+use crate::connection::{ConnectionState, Name, check_name};
+use crate::dispatch::After;
+use crate::effects::ServerEffect;
+use crate::stats::facts::{Facts, NodeRole};
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, State, argument,
+    optional, token,
+};
+use crate::words::{database, is};
+
+/// The Redis version that kvorum reports. Clients choose their commands by it.
+pub const REDIS_VERSION: &str = "7.4.0";
+
+pub(crate) const CONNECTION: About = About {
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
+    categories: &["@fast", "@connection"],
+    group: "connection",
+    ..ABOUT
+};
+
+/// The metadata of commands that are allowed before authentication.
+const FOR_ALL: About = About {
+    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
+    ..CONNECTION
+};
+
+/// Ends whatever the connection is doing, so it is allowed in every state.
+const ENDING: About = About {
+    flags: &[
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::Fast,
+        Flag::NoAuth,
+        Flag::AllowBusy,
+        Flag::NotQueued,
+        Flag::ForSubscribers,
+    ],
+    ..CONNECTION
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "ping",
+        arity: -1,
+        run: Handler::Session(ping_subscriber, Some(State::Answer(ping))),
+        summary: "Answers PONG, or the message.",
+        about: About {
+            flags: &[Flag::Fast, Flag::ForSubscribers],
+            arguments: &[optional(argument("message", Kind::String))],
+            ..CONNECTION
+        },
+    },
+    CommandSpec {
+        name: "echo",
+        arity: 2,
+        run: Handler::Answer(echo),
+        summary: "Returns its argument.",
+        about: About {
+            flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+            arguments: &[argument("message", Kind::String)],
+            ..CONNECTION
+        },
+    },
+    CommandSpec {
+        name: "select",
+        arity: 2,
+        run: Handler::Session(select, Some(State::Answer(selected))),
+        summary: "Chooses a database, from 0 to 15.",
+        about: About { arguments: &[argument("index", Kind::Integer)], ..CONNECTION },
+    },
+    CommandSpec {
+        name: "hello",
+        arity: -1,
+        run: Handler::Barrier(hello),
+        summary: "Chooses the protocol version and tells about the server.",
+        about: About {
+            since: "6.0.0",
+            arguments: &[optional(argument(
+                "arguments",
+                Kind::Block(&[
+                    argument("protover", Kind::Integer),
+                    optional(token(
+                        "AUTH",
+                        "auth",
+                        Kind::Block(&[
+                            argument("username", Kind::String),
+                            argument("password", Kind::String),
+                        ]),
+                    )),
+                    optional(token("SETNAME", "clientname", Kind::String)),
+                ]),
+            ))],
+            secrets: Some(Secrets::Behind { word: b"AUTH", count: 2 }),
+            ..FOR_ALL
+        },
+    },
+    CommandSpec {
+        name: "auth",
+        arity: -2,
+        run: Handler::Barrier(auth),
+        summary: "Logs a user in.",
+        about: About {
+            arguments: &[
+                optional(argument("username", Kind::String)),
+                argument("password", Kind::String),
+            ],
+            secrets: Some(Secrets::All),
+            ..FOR_ALL
+        },
+    },
+    CommandSpec {
+        name: "quit",
+        arity: -1,
+        run: Handler::Barrier(quit),
+        summary: "Closes the connection after all replies are sent.",
+        about: ENDING,
+    },
+    CommandSpec {
+        name: "reset",
+        arity: 1,
+        run: Handler::Barrier(reset),
+        summary: "Returns the connection to its first state.",
+        about: About { since: "6.2.0", ..ENDING },
+    },
+];
+
+/// A RESP2 subscriber receives the reply in the format of a pub/sub message.
+fn ping_subscriber<'a>(
+    args: Arguments<'a>,
+    session: &mut ConnectionState,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    if args.len() > 2 || !session.is_subscribed() || session.version() == Version::Resp3 {
+        return ping(args, reply);
+    }
+    reply.array(2);
+    reply.bulk(b"pong");
+    reply.bulk(args.from(1).next().unwrap_or_default());
+    Ok(())
+}
+
+fn ping<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    match args.len() {
+        1 => reply.simple("PONG"),
+        2 => reply.bulk(args.get(1)),
+        _ => return Err(CommandError::WrongArity("ping")),
+    }
+    Ok(())
+}
+
+fn echo<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.bulk(args.get(1));
+    Ok(())
+}
+
+fn select<'a>(
+    args: Arguments<'a>,
+    session: &mut ConnectionState,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    session.select(database(args.get(1))?);
+    selected(args, reply)
+}
+
+/// In a transaction, the database was already selected when the command was queued.
+fn selected<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    database(args.get(1))?;
+    reply.simple("OK");
+    Ok(())
+}
+
+/// Returns the user and password of `AUTH`, or of `HELLO` with `AUTH`. Returns `None` for other
+/// commands and for invalid arguments.
+#[must_use]
+pub fn credentials<'a>(args: Arguments<'a>) -> Option<(&'a [u8], Password<'a>)> {
+    let (user, password) = match args.get(0) {
+        name if is(name, "auth") => match args.len() {
+            2 => (DEFAULT.as_bytes(), args.get(1)),
+            3 => (args.get(1), args.get(2)),
+            _ => return None,
+        },
+        name if is(name, "hello") => read_hello(args, Version::Resp2).ok()?.credentials?,
+        _ => return None,
+    };
+    Some((user, Password(password)))
+}
+
+fn auth<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let users = &scene.facts.users;
+    match users.login {
+        None => return Err(CommandError::Syntax),
+        Some(_) if args.len() == 2 && users.default_is_open => {
+            return Err(CommandError::NoPassword);
+        }
+        Some(false) => return Err(CommandError::WrongPassword),
+        Some(true) => scene.reply.simple("OK"),
+    }
+    Ok(())
+}
+
+/// The arguments of `HELLO`.
+struct Hello<'a> {
+    version: Version,
+    credentials: Option<(&'a [u8], &'a [u8])>,
+    name: Option<&'a str>,
+}
+
+/// `HELLO [2|3 [AUTH user password] [SETNAME name]]`.
+fn read_hello(args: Arguments<'_>, mut version: Version) -> Result<Hello<'_>, CommandError<'_>> {
+    let mut words = args.from(1);
+    if let Some(word) = words.next() {
+        let number = std::str::from_utf8(word).ok().and_then(|word| word.parse::<i64>().ok());
+        version = match number.ok_or(CommandError::ProtocolVersion)? {
+            2 => Version::Resp2,
+            3 => Version::Resp3,
+            _ => return Err(CommandError::NoProtocol),
+        };
+    }
+    let (mut credentials, mut name) = (None, None);
+    while let Some(option) = words.next() {
+        if is(option, "AUTH") && words.len() >= 2 {
+            credentials = words.next().zip(words.next());
+        } else if is(option, "SETNAME") {
+            let word = words.next().ok_or(CommandError::HelloOption(option))?;
+            name = Some(connection_name(word)?);
+        } else {
+            return Err(CommandError::HelloOption(option));
+        }
+    }
+    Ok(Hello { version, credentials, name })
+}
+
+/// Changes nothing unless all arguments are valid and authentication succeeds.
+fn hello<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let Hello { version, name, .. } = read_hello(args, scene.session.version())?;
+    if scene.facts.users.login == Some(false) {
+        return Err(CommandError::WrongPassword);
+    }
+    if scene.facts.users.needs_login {
+        return Err(CommandError::HelloBeforeLogin);
+    }
+    scene.session.set_version(version);
+    if let Some(name) = name {
+        scene.session.set_name(Name::Connection, name);
+    }
+    scene.reply.version = version;
+    print_hello(scene.facts, &mut scene.reply);
+    Ok(())
+}
+
+/// In this order, and with bulk strings as keys: redis-cli insists on both.
+fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
+    reply.map(7);
+    reply.bulk(b"server");
+    reply.bulk(b"redis");
+    reply.bulk(b"version");
+    reply.bulk(REDIS_VERSION.as_bytes());
+    reply.bulk(b"proto");
+    reply.unsigned(u64::from(reply.version.number()));
+    reply.bulk(b"id");
+    reply.unsigned(facts.client.id);
+    reply.bulk(b"mode");
+    reply.bulk(b"standalone");
+    reply.bulk(b"role");
+    reply.bulk(if facts.cluster.role == NodeRole::Leader { b"master" } else { b"replica" });
+    reply.bulk(b"modules");
+    reply.array(0);
+}
+
+/// Checks the name that a connection is given.
+pub(crate) fn connection_name(name: &[u8]) -> Result<&str, CommandError<'_>> {
+    check_name(name).map_err(|error| CommandError::Name { what: "Client names", error })
+}
+
+fn quit<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.reply.simple("OK");
+    scene.after = After::Close;
+    Ok(())
+}
+
+fn reset<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let session = &scene.session;
+    if session.is_subscribed() || session.tracking().is_some() || session.is_monitor() {
+        scene.after = After::Obey(ServerEffect::TellNothing);
+    }
+    scene.session.reset();
+    scene.reply.version = scene.session.version();
+    scene.reply.simple("RESET");
+    Ok(())
+}

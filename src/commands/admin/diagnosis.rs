@@ -1,0 +1,336 @@
+//! Diagnostic commands: `SLOWLOG`, `LATENCY` and `MEMORY`. `DEBUG` is always rejected.
+
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::command::help;
+use crate::command_error::CommandError;
+use crate::dispatch::After;
+use crate::effects::ServerEffect;
+use crate::keyspace::Keyspace;
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, many,
+    optional, token,
+};
+use crate::words::{integer, is};
+
+const FAMILY: About = About { categories: &["@slow"], group: "server", ..ABOUT };
+
+const ADMIN: About = About {
+    flags: &[Flag::Admin, Flag::Loading, Flag::Stale],
+    categories: &["@admin", "@slow", "@dangerous"],
+    ..FAMILY
+};
+
+const HELP: About = About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "slowlog",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about commands that took the node long.",
+        about: About { since: "2.2.12", subcommands: SLOWLOG, ..FAMILY },
+    },
+    CommandSpec {
+        name: "latency",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about what has delayed the node; it keeps nothing of that.",
+        about: About { since: "2.8.13", subcommands: LATENCY, ..FAMILY },
+    },
+    CommandSpec {
+        name: "memory",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about memory.",
+        about: About { since: "4.0.0", subcommands: MEMORY, ..FAMILY },
+    },
+    CommandSpec {
+        name: "debug",
+        arity: -2,
+        run: Handler::Answer(debug),
+        summary: "Always an error.",
+        about: ADMIN,
+    },
+];
+
+const SLOWLOG: &[CommandSpec] = &[
+    CommandSpec {
+        name: "slowlog|get",
+        arity: -2,
+        run: Handler::Barrier(slowlog_get),
+        summary: "Returns the newest slow commands, 10 unless told otherwise, -1 for all.",
+        about: About {
+            since: "2.2.12",
+            arguments: &[optional(argument("count", Kind::Integer))],
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "slowlog|len",
+        arity: 2,
+        run: Handler::Barrier(slowlog_len),
+        summary: "Returns how many slow commands are kept.",
+        about: About { since: "2.2.12", ..ADMIN },
+    },
+    CommandSpec {
+        name: "slowlog|reset",
+        arity: 2,
+        run: Handler::Barrier(slowlog_reset),
+        summary: "Forgets the slow commands.",
+        about: About { since: "2.2.12", ..ADMIN },
+    },
+    CommandSpec {
+        name: "slowlog|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { since: "6.2.0", ..HELP },
+    },
+];
+
+const LATENCY: &[CommandSpec] = &[
+    CommandSpec {
+        name: "latency|latest",
+        arity: 2,
+        run: Handler::Answer(nothing),
+        summary: "Returns the last delay of each kind: none.",
+        about: About { since: "2.8.13", ..ADMIN },
+    },
+    CommandSpec {
+        name: "latency|history",
+        arity: 3,
+        run: Handler::Answer(nothing),
+        summary: "Returns the delays of a kind: none.",
+        about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
+    },
+    CommandSpec {
+        name: "latency|reset",
+        arity: -2,
+        run: Handler::Answer(zero),
+        summary: "Forgets delays, and returns of how many kinds: 0.",
+        about: About {
+            since: "2.8.13",
+            arguments: &[optional(many(argument("event", Kind::String)))],
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "latency|graph",
+        arity: 3,
+        run: Handler::Answer(graph),
+        summary: "Always an error: there is nothing to draw.",
+        about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
+    },
+    CommandSpec {
+        name: "latency|histogram",
+        arity: -2,
+        run: Handler::Answer(histogram),
+        summary: "Returns how long commands took: nothing.",
+        about: About {
+            since: "7.0.0",
+            arguments: &[optional(many(argument("command", Kind::String)))],
+            ..ADMIN
+        },
+    },
+    CommandSpec {
+        name: "latency|doctor",
+        arity: 2,
+        run: Handler::Answer(latency_doctor),
+        summary: "Says where to look for delays.",
+        about: About { since: "2.8.13", ..ADMIN },
+    },
+    CommandSpec {
+        name: "latency|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { since: "2.8.13", ..HELP },
+    },
+];
+
+const MEMORY: &[CommandSpec] = &[
+    CommandSpec {
+        name: "memory|usage",
+        arity: -3,
+        run: Handler::Read(usage),
+        summary: "Returns how many bytes of memory a key takes, about.",
+        about: About {
+            flags: &[Flag::ReadOnly],
+            categories: &["@read", "@slow"],
+            keys: &[KeySpec::one(2, KeyUse::Inspect)],
+            since: "4.0.0",
+            arguments: &[KEY, optional(token("SAMPLES", "count", Kind::Integer))],
+            ..FAMILY
+        },
+    },
+    CommandSpec {
+        name: "memory|stats",
+        arity: 2,
+        run: Handler::Barrier(memory_stats),
+        summary: "Returns what the node's memory is used for.",
+        about: About { since: "4.0.0", ..FAMILY },
+    },
+    CommandSpec {
+        name: "memory|doctor",
+        arity: 2,
+        run: Handler::Barrier(memory_doctor),
+        summary: "Says whether the node is short of memory.",
+        about: About { since: "4.0.0", ..FAMILY },
+    },
+    CommandSpec {
+        name: "memory|purge",
+        arity: 2,
+        run: Handler::Answer(done),
+        summary: "Does nothing: free memory is given back within 30 seconds.",
+        about: About { since: "4.0.0", ..FAMILY },
+    },
+    CommandSpec {
+        name: "memory|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { since: "4.0.0", ..HELP },
+    },
+];
+
+/// `SLOWLOG GET [count]`.
+fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let entries = scene.facts.slow_log.entries();
+    let count = match args.len() {
+        2 => 10,
+        3 => match integer(args.get(2)) {
+            Ok(-1) => entries.len(),
+            count => {
+                let count = count.ok().and_then(|count| usize::try_from(count).ok());
+                let words = "ERR count should be greater than or equal to -1";
+                count.ok_or(CommandError::Words(words))?
+            }
+        },
+        _ => return Err(CommandError::WrongArity("slowlog|get")),
+    };
+    let reply = &mut scene.reply;
+    reply.array(count.min(entries.len()));
+    for slow in entries.iter().take(count) {
+        reply.array(6);
+        reply.unsigned(slow.id);
+        reply.unsigned(slow.unix_time_s);
+        reply.unsigned(slow.took_us);
+        reply.array(slow.arguments.len());
+        slow.arguments.iter().for_each(|argument| reply.bulk(argument));
+        reply.bulk(slow.address.as_bytes());
+        reply.bulk(slow.name.as_bytes());
+    }
+    Ok(())
+}
+
+fn slowlog_len<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.reply.unsigned(scene.facts.slow_log.entries().len() as u64);
+    Ok(())
+}
+
+fn slowlog_reset<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.after = After::Obey(ServerEffect::ForgetSlow);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+/// No latency samples are recorded, as with Redis's `latency-monitor-threshold 0`.
+fn nothing<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.array(0);
+    Ok(())
+}
+
+fn zero<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(0);
+    Ok(())
+}
+
+fn histogram<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.map(0);
+    Ok(())
+}
+
+fn graph<'a>(args: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
+    Err(CommandError::NoSamples(args.get(2)))
+}
+
+fn latency_doctor<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.verbatim(
+        "kvorum keeps no history of delays. SLOWLOG GET has the commands that took long, and the \
+         metrics of --http-listen how long the disk and the other members take.\n",
+    );
+    Ok(())
+}
+
+fn done<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.simple("OK");
+    Ok(())
+}
+
+/// The per-key overhead: the item header and a slot in the hash table, which is between half and
+/// nearly full.
+const KEY_OVERHEAD_BYTES: usize = 32;
+
+/// The overhead of an expiry time.
+const DEADLINE_BYTES: usize = 32;
+
+/// `MEMORY USAGE key [SAMPLES count]`. There is nothing to sample in a string.
+fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    match args.len() {
+        3 => {}
+        5 if is(args.get(3), "SAMPLES") => {
+            if integer(args.get(4))? < 0 {
+                return Err(CommandError::Syntax);
+            }
+        }
+        _ => return Err(CommandError::Syntax),
+    }
+    let key = args.get(2);
+    let Some(found) = keys.find(key) else {
+        reply.null();
+        return Ok(());
+    };
+    let deadline = if found.deadline.is_some() { DEADLINE_BYTES } else { 0 };
+    reply.unsigned((key.len() + found.value.len() + KEY_OVERHEAD_BYTES + deadline) as u64);
+    Ok(())
+}
+
+/// Reports the subset of Redis's fields that applies to kvorum.
+fn memory_stats<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let stats = &scene.facts.stats;
+    let a_key = stats.used_memory.checked_div(stats.keys).unwrap_or(0);
+    let figures = [
+        ("total.allocated", stats.used_memory),
+        ("keys.count", stats.keys),
+        ("keys.bytes-per-key", a_key),
+        ("allocator.resident", stats.resident_memory),
+    ];
+    scene.reply.map(figures.len());
+    for (name, figure) in figures {
+        scene.reply.bulk(name.as_bytes());
+        scene.reply.unsigned(figure);
+    }
+    Ok(())
+}
+
+fn memory_doctor<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let (used, most) = (scene.facts.stats.used_memory, scene.facts.server.memory_max);
+    scene.reply.verbatim(&match most {
+        None => format!("{used} bytes are used; there is no limit (--memory-max).\n"),
+        Some(most) if used / 9 >= most / 10 => format!(
+            "{used} of {most} bytes (--memory-max) are used: writes that need room will be refused \
+             soon. Delete keys, or start this node again with a larger limit.\n"
+        ),
+        Some(most) => format!("{used} of {most} bytes (--memory-max) are used.\n"),
+    });
+    Ok(())
+}
+
+fn debug<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
+    Err(CommandError::Words(
+        "ERR DEBUG command not allowed: it would stop a node, or change it and not the others",
+    ))
+}

@@ -1,0 +1,11 @@
+//! The commands that concern a connection or a node, and not the keys.
+
+pub(crate) mod client;
+pub(crate) mod command;
+pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod diagnosis;
+pub(crate) mod observation;
+pub(crate) mod publish;
+pub(crate) mod replication;
+pub(crate) mod server;

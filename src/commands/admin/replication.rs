@@ -1,0 +1,164 @@
+//! Replication commands: `WAIT`, `WAITAOF`, `READONLY`, `READWRITE` and `ROLE`.
+
+use kvorum_protocol::limits::Limits;
+use kvorum_protocol::resp::{Arguments, Shape};
+
+use crate::command_error::CommandError;
+use crate::data::requests::number;
+use crate::dispatch::{Action, Wait};
+use crate::stats::facts::NodeRole;
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument,
+};
+
+const WAIT: About = About { categories: &["@slow", "@connection"], group: "generic", ..ABOUT };
+
+const CLUSTER: About = About {
+    flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    categories: &["@fast", "@connection"],
+    since: "3.0.0",
+    group: "cluster",
+    ..ABOUT
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "wait",
+        arity: 3,
+        run: Handler::Request(wait),
+        summary: "Waits until so many other nodes hold the connection's last write durably.",
+        about: About {
+            since: "3.0.0",
+            arguments: &[
+                argument("numreplicas", Kind::Integer),
+                argument("timeout", Kind::Integer),
+            ],
+            ..WAIT
+        },
+    },
+    CommandSpec {
+        name: "waitaof",
+        arity: 4,
+        run: Handler::Request(waitaof),
+        summary: "The same, and whether this node holds it durably.",
+        about: About {
+            since: "7.2.0",
+            arguments: &[
+                argument("numlocal", Kind::Integer),
+                argument("numreplicas", Kind::Integer),
+                argument("timeout", Kind::Integer),
+            ],
+            ..WAIT
+        },
+    },
+    CommandSpec {
+        name: "readonly",
+        arity: 1,
+        run: Handler::Barrier(readonly),
+        summary: "This node's own state answers the connection's reads, whatever its age.",
+        about: CLUSTER,
+    },
+    CommandSpec {
+        name: "readwrite",
+        arity: 1,
+        run: Handler::Barrier(readwrite),
+        summary: "Undoes READONLY: reads are as the server is configured.",
+        about: CLUSTER,
+    },
+    CommandSpec {
+        name: "role",
+        arity: 1,
+        run: Handler::Barrier(role),
+        summary: "Returns the node's role in the cluster.",
+        about: About {
+            flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
+            categories: &["@admin", "@fast", "@dangerous"],
+            since: "2.8.12",
+            group: "server",
+            ..ABOUT
+        },
+    },
+];
+
+fn wait<'a>(
+    args: Arguments<'a>,
+    _: &Limits,
+    _: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    wait_for(false, args.get(1), args.get(2), Shape::Wait)
+}
+
+fn waitaof<'a>(
+    args: Arguments<'a>,
+    _: &Limits,
+    _: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    let here = match number(args.get(1)) {
+        Some(here @ 0..=1) => here == 1,
+        _ => return Err(CommandError::NotZeroOrOne),
+    };
+    wait_for(here, args.get(2), args.get(3), Shape::Waitaof)
+}
+
+/// Rejects a negative count. Redis treats it as "do not wait", but it is probably a mistake.
+fn wait_for<'a>(
+    here: bool,
+    others: &[u8],
+    timeout_ms: &[u8],
+    shape: Shape,
+) -> Result<Action<'a>, CommandError<'a>> {
+    let others = number(others).and_then(|others| usize::try_from(others).ok());
+    let others = others.ok_or(CommandError::NotAnInteger)?;
+    let timeout_ms = number(timeout_ms).ok_or(CommandError::Timeout)?;
+    let timeout_ms = (timeout_ms > 0).then_some(timeout_ms);
+    Ok(Action::Wait { wait: Wait { here, others, timeout_ms }, shape })
+}
+
+fn readonly<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.session.set_read_only(true);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+fn readwrite<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    scene.session.set_read_only(false);
+    scene.reply.simple("OK");
+    Ok(())
+}
+
+/// `master`, offset, replicas; or `slave`, the leader's host and port, the state, the offset.
+/// The offset is the commit index.
+fn role<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+    let (cluster, reply) = (&scene.facts.cluster, &mut scene.reply);
+    if cluster.role == NodeRole::Leader {
+        reply.array(3);
+        reply.bulk(b"master");
+        reply.unsigned(cluster.commit.0);
+        reply.array(cluster.replicas.iter().filter(|replica| replica.connected).count());
+        for replica in cluster.replicas.iter().filter(|replica| replica.connected) {
+            let (host, port) = host_and_port(replica.address);
+            reply.array(3);
+            reply.bulk(host.as_bytes());
+            reply.bulk(port.to_string().as_bytes());
+            reply.bulk(replica.durable.0.to_string().as_bytes());
+        }
+        return Ok(());
+    }
+    let (host, port) = cluster.leader.map_or(("", 0), |leader| host_and_port(leader.address));
+    let connected = cluster.leader.is_some_and(|leader| leader.connected);
+    reply.array(5);
+    reply.bulk(b"slave");
+    reply.bulk(host.as_bytes());
+    reply.unsigned(u64::from(port));
+    reply.bulk(if connected { b"connected" } else { b"connect" });
+    reply.unsigned(cluster.commit.0);
+    Ok(())
+}
+
+/// Splits `host:port`, and strips the brackets of an IPv6 address.
+pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    (host, port.parse().unwrap_or(0))
+}

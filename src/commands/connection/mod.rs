@@ -1,0 +1,425 @@
+//! The per-connection state of RESP.
+
+pub(crate) mod push;
+pub(crate) mod queue;
+pub(crate) mod subscriptions;
+pub(crate) mod tracking;
+
+use kvorum_protocol::limits::{Limits, RESP_NAME_BYTES_MAX};
+use kvorum_protocol::resp::{Arguments, Version};
+use kvorum_protocol::response::Response;
+
+use crate::command_error::CommandError;
+use crate::connection::queue::{Exec, Queue};
+use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
+use crate::connection::tracking::{Caching, Tracking};
+use crate::stats::observed::CommandNumber;
+use crate::table::flag::Flag;
+use crate::table::spec::CommandSpec;
+use crate::words::database;
+
+/// The `CLIENT REPLY` mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Hearing {
+    #[default]
+    All,
+    /// Skip the reply to the next command.
+    AllButNext,
+    /// Skip the reply to the current command.
+    AllButThis,
+    Nothing,
+}
+
+/// The state of one RESP connection; five words until the client names itself.
+#[derive(Debug, Default)]
+pub struct ConnectionState {
+    version: Version,
+    hearing: Hearing,
+    read_only: bool,
+    /// The selected database.
+    database: u8,
+    names: Option<Box<Names>>,
+    /// The queued commands and watched keys for the next `EXEC`.
+    queue: Option<Box<Queue>>,
+    /// `None` without subscriptions.
+    subscriptions: Option<Box<Subscriptions>>,
+    /// The `CLIENT TRACKING` options.
+    tracking: Option<Box<Tracking>>,
+    caching: Caching,
+    /// The current command.
+    command: CommandNumber,
+    /// Whether the connection is in `MONITOR` mode.
+    is_monitor: bool,
+}
+
+/// Each is empty until it is set.
+#[derive(Debug, Default)]
+struct Names {
+    connection: Box<str>,
+    library: Box<str>,
+    library_version: Box<str>,
+}
+
+/// Selects one of a connection's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Name {
+    Connection,
+    Library,
+    LibraryVersion,
+}
+
+/// Why a name is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NameError {
+    /// Only printable ASCII without spaces, so that `CLIENT LIST` stays one line a connection.
+    SpecialCharacters,
+    /// Over [`RESP_NAME_BYTES_MAX`].
+    TooLong,
+}
+
+impl ConnectionState {
+    /// The protocol version that replies are printed in.
+    #[inline]
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    pub(crate) fn set_version(&mut self, version: Version) {
+        self.version = version;
+    }
+
+    /// Returns whether the reply to the current command is sent (`CLIENT REPLY`).
+    #[inline]
+    #[must_use]
+    pub fn hears(&self) -> bool {
+        matches!(self.hearing, Hearing::All | Hearing::AllButNext)
+    }
+
+    pub(crate) fn hear(&mut self, hearing: Hearing) {
+        self.hearing = hearing;
+    }
+
+    /// `CLIENT REPLY SKIP`, which may itself be skipped, and has no effect after `OFF`.
+    pub(crate) fn skip_next(&mut self) {
+        if self.hearing != Hearing::Nothing {
+            self.hearing = Hearing::AllButNext;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn begin_command(&mut self, command: CommandNumber) {
+        self.command = command;
+    }
+
+    /// Returns the current command.
+    #[inline]
+    #[must_use]
+    pub fn command(&self) -> CommandNumber {
+        self.command
+    }
+
+    /// Advances the `CLIENT REPLY` and `CLIENT CACHING` state once the current command has been
+    /// executed or submitted.
+    #[inline]
+    pub fn end_command(&mut self) {
+        self.hearing = match self.hearing {
+            Hearing::AllButNext => Hearing::AllButThis,
+            Hearing::AllButThis => Hearing::All,
+            other => other,
+        };
+        if self.tracking.is_some() && !self.is_in_transaction() {
+            self.caching = self.caching.end_command();
+        }
+    }
+
+    /// Returns whether `READONLY` is set, which allows stale reads from this node's own state.
+    #[inline]
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.read_only
+    }
+
+    pub(crate) fn set_read_only(&mut self, read_only: bool) {
+        self.read_only = read_only;
+    }
+
+    /// Returns the selected database.
+    #[inline]
+    #[must_use]
+    pub fn database(&self) -> u8 {
+        self.database
+    }
+
+    pub(crate) fn select(&mut self, database: u8) {
+        self.database = database;
+    }
+
+    // Push messages
+
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.is_monitor
+    }
+
+    /// `MONITOR`.
+    pub(crate) fn begin_to_monitor(&mut self) {
+        self.is_monitor = true;
+    }
+
+    /// Returns whether the connection has any subscription.
+    #[must_use]
+    pub fn is_subscribed(&self) -> bool {
+        self.subscriptions.is_some()
+    }
+
+    /// Returns whether a command is forbidden because a RESP2 connection is subscribed.
+    #[inline]
+    pub(crate) fn refuses(&self, row: &CommandSpec) -> bool {
+        self.is_subscribed() && self.version == Version::Resp2 && !row.has(Flag::ForSubscribers)
+    }
+
+    /// Returns whether the subscription is new.
+    pub(crate) fn subscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        self.subscriptions.get_or_insert_default().add(kind, name)
+    }
+
+    /// Returns whether the subscription existed.
+    pub(crate) fn unsubscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        let Some(subscriptions) = &mut self.subscriptions else { return false };
+        let has_listened = subscriptions.remove(kind, name);
+        if subscriptions.is_empty() {
+            self.subscriptions = None;
+        }
+        has_listened
+    }
+
+    pub(crate) fn has_subscribed(&self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        let subscriptions = self.subscriptions.as_ref();
+        subscriptions.is_some_and(|subscriptions| subscriptions.of(kind).contains(name))
+    }
+
+    /// Returns the subscription count that Redis reports for this kind.
+    pub(crate) fn subscription_count(&self, kind: SubscriptionKind) -> usize {
+        self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(kind))
+    }
+
+    /// The names or patterns of a kind, in order.
+    pub(crate) fn subscriptions(&self, kind: SubscriptionKind) -> impl Iterator<Item = &[u8]> {
+        let subscriptions = self.subscriptions.iter();
+        subscriptions.flat_map(move |subscriptions| subscriptions.of(kind)).map(|name| &**name)
+    }
+
+    /// Returns the `CLIENT TRACKING` options, or `None` if tracking is off.
+    #[inline]
+    #[must_use]
+    pub fn tracking(&self) -> Option<&Tracking> {
+        self.tracking.as_deref()
+    }
+
+    pub(crate) fn track(&mut self, tracking: Option<Tracking>) {
+        self.tracking = tracking.map(Box::new);
+        if self.tracking.is_none() {
+            self.caching = Caching::Unsaid;
+        }
+    }
+
+    /// Returns whether to track the keys that the current command reads.
+    #[inline]
+    #[must_use]
+    pub fn remembers_keys(&self) -> bool {
+        self.tracking.as_ref().is_some_and(|tracking| tracking.remembers(self.caching))
+    }
+
+    /// `CLIENT CACHING`.
+    pub(crate) fn say_caching(&mut self) {
+        self.caching = Caching::Next;
+    }
+
+    pub(crate) fn has_said_caching(&self) -> bool {
+        self.caching != Caching::Unsaid
+    }
+
+    /// Carries `CLIENT CACHING` over the current command, which is a `CLIENT` subcommand.
+    pub(crate) fn put_caching_off(&mut self) {
+        if self.caching == Caching::Now {
+            self.caching = Caching::Next;
+        }
+    }
+
+    // Transactions
+
+    /// Returns whether the connection is between `MULTI` and `EXEC` or `DISCARD`.
+    #[must_use]
+    pub fn is_in_transaction(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.is_open())
+    }
+
+    /// Returns the number of queued commands, or `None` outside a transaction.
+    pub(crate) fn queued(&self) -> Option<usize> {
+        self.queue.as_ref().and_then(|queue| queue.count())
+    }
+
+    /// Whether a command is to be queued.
+    #[inline]
+    pub(crate) fn queues(&self, row: &CommandSpec) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.takes(row))
+    }
+
+    pub(crate) fn begin_transaction(&mut self) -> Result<(), CommandError<'static>> {
+        self.queue.get_or_insert_default().begin(self.database)
+    }
+
+    pub(crate) fn queue<'a>(
+        &mut self,
+        row: &CommandSpec,
+        args: Arguments<'a>,
+        limits: &Limits,
+    ) -> Result<(), CommandError<'a>> {
+        // An invalid database number fails when the command executes.
+        let selected = if row.name == "select" { database(args.get(1)).ok() } else { None };
+        let queue = self.queue.as_mut().expect("it takes the command");
+        queue.push(row, args, selected, limits)
+    }
+
+    /// The command in `args` was refused.
+    #[cold]
+    pub(crate) fn note_refusal(&mut self, args: Arguments<'_>, refusal: &CommandError<'_>) {
+        let Some(queue) = &mut self.queue else { return };
+        let is = |name: &[u8]| args.get(0).eq_ignore_ascii_case(name);
+        if matches!(refusal, CommandError::NoMulti(_)) {
+            // Keep the watched keys.
+            return;
+        }
+        if is(b"EXEC") {
+            self.forget_transaction();
+        } else if !matches!(refusal, CommandError::NestedMulti | CommandError::WatchInMulti) {
+            queue.refuse();
+        }
+    }
+
+    pub(crate) fn transaction<'a>(
+        &self,
+        out: &'a mut Vec<u8>,
+    ) -> Result<Exec<'a>, CommandError<'static>> {
+        self.queue.as_ref().ok_or(CommandError::NoMulti("EXEC"))?.exec(out)
+    }
+
+    pub(crate) fn forget_transaction(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.forget();
+        }
+        self.drop_empty_queue();
+    }
+
+    fn drop_empty_queue(&mut self) {
+        if self.queue.as_ref().is_some_and(|queue| queue.is_empty()) {
+            self.queue = None;
+        }
+    }
+
+    /// Records that the node accepted the transaction. A `SELECT` in it takes effect only if the
+    /// transaction executes.
+    pub fn end_transaction(&mut self) {
+        let chosen = self.queue.take().and_then(|queue| queue.database());
+        let chosen = chosen.filter(|chosen| *chosen != self.database);
+        self.queue = chosen.map(|chosen| Box::new(Queue::choosing(chosen)));
+    }
+
+    /// Handles the reply to a transaction. Later commands whose database depends on the outcome are
+    /// dispatched only after this.
+    pub fn transaction_answered(&mut self, response: &Response<'_>) {
+        let Some(chosen) = self.queue.as_ref().and_then(|queue| queue.chosen()) else { return };
+        self.queue = None;
+        // Null: a key that was watched has changed.
+        if matches!(response, Response::Reply { reply, .. } if !reply.starts_with(b"*-1")) {
+            self.database = chosen;
+        }
+    }
+
+    /// Returns whether the selected database depends on a pending `EXEC`.
+    #[inline]
+    pub(crate) fn is_choosing(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.chosen().is_some())
+    }
+
+    pub(crate) fn may_watch(&self, keys: usize) -> bool {
+        self.queue.as_ref().is_none_or(|queue| queue.has_room_for(keys))
+    }
+
+    /// Records that the node accepted the `WATCH` in `args`.
+    pub fn watch(&mut self, args: Arguments<'_>) {
+        let database = self.database;
+        self.queue.get_or_insert_default().watch(database, args);
+    }
+
+    /// Undoes the last `watch`, because the node did not accept it.
+    pub fn unwatch_last(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.forget_last();
+        }
+        self.drop_empty_queue();
+    }
+
+    /// Handles the reply to a `WATCH`. Returns false if it is not a list of versions and must be
+    /// sent to the client.
+    pub fn watched(&mut self, response: &Response<'_>) -> bool {
+        let Some(queue) = &mut self.queue else { return true };
+        let is_watching = queue.watched(response);
+        self.drop_empty_queue();
+        is_watching
+    }
+
+    /// Returns the name from `CLIENT SETNAME`, or an empty string.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.name_of(Name::Connection)
+    }
+
+    pub(crate) fn name_of(&self, which: Name) -> &str {
+        self.names.as_deref().map_or("", |names| match which {
+            Name::Connection => &names.connection,
+            Name::Library => &names.library,
+            Name::LibraryVersion => &names.library_version,
+        })
+    }
+
+    /// An empty name removes it.
+    pub(crate) fn set_name(&mut self, which: Name, name: &str) {
+        let names = self.names.get_or_insert_default();
+        let place = match which {
+            Name::Connection => &mut names.connection,
+            Name::Library => &mut names.library,
+            Name::LibraryVersion => &mut names.library_version,
+        };
+        *place = name.into();
+    }
+
+    /// `RESET`: restores RESP2, no name and `READWRITE`. The library name and version stay, as in
+    /// Redis.
+    pub(crate) fn reset(&mut self) {
+        self.version = Version::Resp2;
+        if self.hearing != Hearing::AllButThis {
+            self.hearing = Hearing::All;
+        }
+        self.read_only = false;
+        self.database = 0;
+        self.queue = None;
+        self.subscriptions = None;
+        self.is_monitor = false;
+        self.track(None);
+        if self.names.is_some() {
+            self.set_name(Name::Connection, "");
+        }
+    }
+}
+
+/// Checks a name that a client gives itself.
+pub(crate) fn check_name(name: &[u8]) -> Result<&str, NameError> {
+    if name.len() > RESP_NAME_BYTES_MAX {
+        return Err(NameError::TooLong);
+    }
+    match std::str::from_utf8(name) {
+        Ok(name) if name.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(name),
+        _ => Err(NameError::SpecialCharacters),
+    }
+}

@@ -1,0 +1,92 @@
+//! Push messages: pub/sub and client-side cache invalidation.
+
+use kvorum_protocol::resp::{Reply, Version};
+
+use super::ConnectionState;
+
+/// The channel on which RESP2 clients receive invalidations.
+const INVALIDATE: &[u8] = b"__redis__:invalidate";
+
+/// A push message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Push<'a> {
+    /// A message of a channel.
+    Message {
+        /// The channel.
+        channel: &'a [u8],
+        /// The payload.
+        message: &'a [u8],
+    },
+    /// A message for a pattern subscription.
+    PatternMessage {
+        /// The pattern.
+        pattern: &'a [u8],
+        /// The channel.
+        channel: &'a [u8],
+        /// The payload.
+        message: &'a [u8],
+    },
+    /// A message of a shard channel.
+    ShardMessage {
+        /// The channel.
+        channel: &'a [u8],
+        /// The payload.
+        message: &'a [u8],
+    },
+    /// Invalidates a key in the client's cache.
+    Invalid {
+        /// The key; `None`: all of them.
+        key: Option<&'a [u8]>,
+        /// Whether another connection redirected its invalidations to this one.
+        is_redirected: bool,
+    },
+    /// The redirect target with this connection id has closed.
+    NobodyThere(u64),
+}
+
+impl ConnectionState {
+    /// Appends a push message, or nothing if the connection cannot receive it in RESP2.
+    pub fn push(&self, push: &Push<'_>, out: &mut Vec<u8>) {
+        let mut reply = Reply::new(out, self.version());
+        match *push {
+            Push::Message { channel, message } => put(&mut reply, &[b"message", channel, message]),
+            Push::PatternMessage { pattern, channel, message } => {
+                put(&mut reply, &[b"pmessage", pattern, channel, message]);
+            }
+            Push::ShardMessage { channel, message } => {
+                put(&mut reply, &[b"smessage", channel, message]);
+            }
+            Push::Invalid { key, is_redirected } => {
+                if self.version() == Version::Resp3 {
+                    reply.push(2);
+                    reply.bulk(b"invalidate");
+                } else if is_redirected && self.is_subscribed() {
+                    reply.push(3);
+                    reply.bulk(b"message");
+                    reply.bulk(INVALIDATE);
+                } else {
+                    return;
+                }
+                match key {
+                    Some(key) => {
+                        reply.array(1);
+                        reply.bulk(key);
+                    }
+                    None => reply.null(),
+                }
+            }
+            Push::NobodyThere(number) => {
+                if self.version() == Version::Resp3 {
+                    reply.push(2);
+                    reply.bulk(b"tracking-redir-broken");
+                    reply.unsigned(number);
+                }
+            }
+        }
+    }
+}
+
+fn put(reply: &mut Reply<'_>, words: &[&[u8]]) {
+    reply.push(words.len());
+    words.iter().for_each(|word| reply.bulk(word));
+}

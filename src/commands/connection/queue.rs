@@ -1,0 +1,227 @@
+//! A connection's commands queued since `MULTI`, and its watched keys.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+
+use kvorum_protocol::command::{Check, Expected, Transaction, TransactionBuilder};
+use kvorum_protocol::limits::{CHECKS_MAX, Limits, TRANSACTION_CALLS_MAX};
+use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::response::Response;
+use kvorum_protocol::types::LogIndex;
+
+use crate::command_error::CommandError;
+use crate::table::flag::Flag;
+use crate::table::spec::{CommandSpec, State};
+
+/// A key whose version `WATCH` has asked for.
+#[derive(Debug)]
+struct Watched {
+    database: u8,
+    key: Box<[u8]>,
+    /// `None` until the answer has come.
+    version: Option<LogIndex>,
+}
+
+/// A connection's state for its next `EXEC`.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    /// The commands since `MULTI`; `None` before it.
+    commands: Option<Commands>,
+    watched: Vec<Watched>,
+    /// The key count of each pending `WATCH`, in the order sent.
+    asked: VecDeque<usize>,
+    /// The number of leading entries of `asked` whose replies are to be ignored.
+    forgotten: usize,
+    /// The database that becomes selected if the pending `EXEC` executes. The other fields are
+    /// empty while this is set.
+    chosen: Option<u8>,
+}
+
+#[derive(Debug, Default)]
+struct Commands {
+    transaction: TransactionBuilder,
+    /// The number of queued commands, even if the transaction is aborted.
+    count: usize,
+    /// The database that is selected after the queued commands.
+    database: u8,
+    /// One of them was refused: none will take effect.
+    is_broken: bool,
+    /// One of them may change the state.
+    writes: bool,
+}
+
+/// The request that `EXEC` produces.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Exec<'a> {
+    /// A transaction that may write.
+    Write(Transaction<'a>),
+    /// A read-only transaction.
+    Read(Transaction<'a>),
+    /// A `WATCH` reply is pending; retry later.
+    Later,
+}
+
+impl Queue {
+    /// Returns the state that remains while a transaction containing `SELECT` is pending.
+    pub(crate) fn choosing(database: u8) -> Queue {
+        Queue { chosen: Some(database), ..Queue::default() }
+    }
+
+    pub(crate) fn chosen(&self) -> Option<u8> {
+        self.chosen
+    }
+
+    /// Whether a command is to be queued.
+    pub(crate) fn takes(&self, row: &CommandSpec) -> bool {
+        self.commands.is_some() && !row.has(Flag::NotQueued)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.commands.is_some()
+    }
+
+    /// Returns the number of queued commands, or `None` before `MULTI`.
+    pub(crate) fn count(&self) -> Option<usize> {
+        self.commands.as_ref().map(|commands| commands.count)
+    }
+
+    /// Whether nothing is kept.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.commands.is_none()
+            && self.watched.is_empty()
+            && self.asked.is_empty()
+            && self.chosen.is_none()
+    }
+
+    /// Discards the queued commands and watched keys. Pending `WATCH` replies may still arrive.
+    pub(crate) fn forget(&mut self) {
+        self.commands = None;
+        self.watched.clear();
+        self.forgotten = self.asked.len();
+    }
+
+    /// `MULTI`.
+    pub(crate) fn begin(&mut self, database: u8) -> Result<(), CommandError<'static>> {
+        if self.commands.is_some() {
+            return Err(CommandError::NestedMulti);
+        }
+        self.commands = Some(Commands { database, ..Commands::default() });
+        Ok(())
+    }
+
+    /// A command was refused: `EXEC` will be, too.
+    pub(crate) fn refuse(&mut self) {
+        if let Some(commands) = &mut self.commands {
+            commands.is_broken = true;
+            commands.transaction = TransactionBuilder::default();
+        }
+    }
+
+    /// Queues a command. For `SELECT`, `selected` is the new database.
+    pub(crate) fn push<'a>(
+        &mut self,
+        row: &CommandSpec,
+        args: Arguments<'a>,
+        selected: Option<u8>,
+        limits: &Limits,
+    ) -> Result<(), CommandError<'a>> {
+        let commands = self.commands.as_mut().expect("a command is queued behind MULTI");
+        let state = row.run.state().ok_or(CommandError::NotInTransaction)?;
+        if commands.is_broken {
+            return Ok(());
+        }
+        let transaction = &mut commands.transaction;
+        let bytes = args.from(0).map(|argument| argument.len() + 4).sum::<usize>();
+        if transaction.calls() >= TRANSACTION_CALLS_MAX
+            || transaction.bytes() + bytes > limits.request_bytes_max()
+        {
+            return Err(CommandError::TransactionTooLarge);
+        }
+        commands.database = selected.unwrap_or(commands.database);
+        commands.writes |= matches!(state, State::Change(_));
+        transaction.call(commands.database, args.from(0));
+        commands.count += 1;
+        Ok(())
+    }
+
+    /// `EXEC`: encodes the transaction into `out`. The queue is kept until the node accepts it.
+    pub(crate) fn exec<'a>(&self, out: &'a mut Vec<u8>) -> Result<Exec<'a>, CommandError<'static>> {
+        let commands = self.commands.as_ref().ok_or(CommandError::NoMulti("EXEC"))?;
+        if commands.is_broken {
+            return Err(CommandError::Aborted);
+        }
+        if !self.asked.is_empty() {
+            return Ok(Exec::Later);
+        }
+        let mut transaction = Cow::Borrowed(&commands.transaction);
+        for Watched { database, key, version } in &self.watched {
+            let version = version.expect("each WATCH is answered");
+            let expected = Expected::Version(version);
+            transaction.to_mut().check(&Check { database: *database, key, expected });
+        }
+        out.clear();
+        transaction.encode(out);
+        let transaction = Transaction::decode(out).expect("its parts were counted");
+        Ok(match commands.writes {
+            true => Exec::Write(transaction),
+            false => Exec::Read(transaction),
+        })
+    }
+
+    /// Returns the database that is selected after `EXEC`.
+    pub(crate) fn database(&self) -> Option<u8> {
+        self.commands.as_ref().map(|commands| commands.database)
+    }
+
+    /// Records keys whose versions have been requested.
+    pub(crate) fn watch(&mut self, database: u8, args: Arguments<'_>) {
+        let keys = args.from(1);
+        self.asked.push_back(keys.len());
+        self.watched.extend(keys.map(|key| Watched { database, key: key.into(), version: None }));
+    }
+
+    /// Undoes the last `watch`.
+    pub(crate) fn forget_last(&mut self) {
+        let keys = self.asked.pop_back().expect("they were asked for");
+        self.watched.truncate(self.watched.len() - keys);
+    }
+
+    /// Whether `keys` more keys may be watched.
+    pub(crate) fn has_room_for(&self, keys: usize) -> bool {
+        self.watched.len() + keys <= CHECKS_MAX
+    }
+
+    /// Stores the versions for the oldest pending `WATCH`. Returns false for any other response,
+    /// and its keys are then not watched.
+    pub(crate) fn watched(&mut self, response: &Response<'_>) -> bool {
+        let keys = self.asked.pop_front().expect("each WATCH is answered once");
+        let versions = match response {
+            Response::Reply { reply, .. } => versions(reply),
+            _ => None,
+        };
+        if self.forgotten > 0 {
+            self.forgotten -= 1;
+            return versions.is_some();
+        }
+        let first = self.watched.partition_point(|watched| watched.version.is_some());
+        let asked = first..first + keys;
+        let Some(versions) = versions else {
+            self.watched.drain(asked);
+            return false;
+        };
+        for (watched, version) in self.watched[asked].iter_mut().zip(versions) {
+            watched.version = Some(version);
+        }
+        true
+    }
+}
+
+/// The numbers of an array.
+fn versions(reply: &[u8]) -> Option<Vec<LogIndex>> {
+    let text = std::str::from_utf8(reply.strip_prefix(b"*")?).ok()?;
+    let mut lines = text.lines();
+    let count = lines.next()?.parse().ok()?;
+    let version = |line: &str| line.strip_prefix(':')?.parse().ok().map(LogIndex);
+    let versions = lines.map(version).collect::<Option<Vec<_>>>()?;
+    (versions.len() == count).then_some(versions)
+}

@@ -1,0 +1,313 @@
+//! Commands on whole databases, and commands that move keys between them.
+
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::notices::Class;
+use kvorum_protocol::resp::{Arguments, Reply, Version};
+
+use super::keys::{READ, copied};
+use super::string::options::word;
+use crate::command_error::CommandError;
+use crate::glob;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+};
+use crate::words::{database, integer, is, short_integer};
+
+pub(crate) const LOOK: About = About {
+    flags: &[Flag::ReadOnly],
+    categories: &["@keyspace", "@read", "@slow"],
+    arguments: &[],
+    ..READ
+};
+
+const FLUSH: About = About {
+    flags: &[Flag::Write],
+    categories: &["@keyspace", "@write", "@slow", "@dangerous"],
+    group: "server",
+    arguments: &[optional(argument(
+        "flush-type",
+        Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
+    ))],
+    ..LOOK
+};
+
+const PATTERN: Argument = argument("pattern", Kind::Pattern);
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "keys",
+        arity: 2,
+        run: Handler::Read(keys_like),
+        summary: "Returns all keys that match a pattern. SCAN does so in parts.",
+        about: About {
+            categories: &["@keyspace", "@read", "@slow", "@dangerous"],
+            complexity: "O(N) where N is the number of keys",
+            arguments: &[PATTERN],
+            ..LOOK
+        },
+    },
+    CommandSpec {
+        name: "scan",
+        arity: -2,
+        run: Handler::Read(scan),
+        summary: "Returns some keys and a cursor for the next ones.",
+        about: About {
+            since: "2.8.0",
+            complexity: "O(1) for every call; O(N) for all of them",
+            arguments: &[
+                argument("cursor", Kind::Integer),
+                optional(token("MATCH", "pattern", Kind::Pattern)),
+                optional(token("COUNT", "count", Kind::Integer)),
+                optional(token("TYPE", "type", Kind::String)),
+            ],
+            ..LOOK
+        },
+    },
+    CommandSpec {
+        name: "randomkey",
+        arity: 1,
+        run: Handler::Read(randomkey),
+        summary: "Returns any key.",
+        about: LOOK,
+    },
+    CommandSpec {
+        name: "dbsize",
+        arity: 1,
+        run: Handler::Read(dbsize),
+        summary: "Returns the number of keys.",
+        about: About {
+            flags: &[Flag::ReadOnly, Flag::Fast],
+            categories: &["@keyspace", "@read", "@fast"],
+            group: "server",
+            ..LOOK
+        },
+    },
+    CommandSpec {
+        name: "flushdb",
+        arity: -1,
+        run: Handler::Write(flushdb),
+        summary: "Removes all keys of the database.",
+        about: FLUSH,
+    },
+    CommandSpec {
+        name: "flushall",
+        arity: -1,
+        run: Handler::Write(flushall),
+        summary: "Removes all keys of all databases.",
+        about: FLUSH,
+    },
+    CommandSpec {
+        name: "move",
+        arity: 3,
+        run: Handler::Write(move_key),
+        summary: "Moves a key to another database, where it must not exist.",
+        about: About {
+            flags: &[Flag::Write, Flag::Fast],
+            categories: &["@keyspace", "@write", "@fast"],
+            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
+            arguments: &[KEY, argument("db", Kind::Integer)],
+            ..LOOK
+        },
+    },
+    CommandSpec {
+        name: "swapdb",
+        arity: 3,
+        run: Handler::Write(swapdb),
+        summary: "Exchanges the keys of two databases.",
+        about: About {
+            flags: &[Flag::Write, Flag::Fast],
+            categories: &["@keyspace", "@write", "@fast", "@dangerous"],
+            since: "4.0.0",
+            group: "server",
+            arguments: &[argument("index1", Kind::Integer), argument("index2", Kind::Integer)],
+            ..LOOK
+        },
+    },
+];
+
+fn keys_like<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let pattern = args.get(1);
+    let mut found = Found::default();
+    keys.each(&mut |key| {
+        if is_matched(pattern, key, reply) {
+            found.push(key);
+        }
+    });
+    found.put(reply);
+    Ok(())
+}
+
+/// Buffers encoded keys, because their count precedes them in the reply.
+#[derive(Default)]
+struct Found {
+    count: usize,
+    printed: Vec<u8>,
+}
+
+impl Found {
+    fn push(&mut self, key: &[u8]) {
+        self.count += 1;
+        Reply::new(&mut self.printed, Version::Resp3).bulk(key);
+    }
+
+    fn put(self, reply: &mut Reply<'_>) {
+        reply.printed_array(self.count, &[&self.printed]);
+    }
+}
+
+/// The default `COUNT` of SCAN.
+const SCAN_COUNT: usize = 10;
+
+fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let cursor = cursor(args.get(1)).ok_or(CommandError::Words("ERR invalid cursor"))?;
+    let (mut pattern, mut count, mut is_string) = (&b"*"[..], SCAN_COUNT, true);
+    let mut words = args.from(2);
+    while let Some(option) = words.next() {
+        let value = words.next().ok_or(CommandError::Syntax)?;
+        if is(option, "COUNT") {
+            count = usize::try_from(integer(value)?).unwrap_or(0);
+            if count == 0 {
+                return Err(CommandError::Syntax);
+            }
+        } else if is(option, "MATCH") {
+            pattern = value;
+        } else if is(option, "TYPE") {
+            is_string = is(value, "string");
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let mut found = Found::default();
+    let next = keys.scan(cursor, count, &mut |key, _| {
+        if is_string && is_matched(pattern, key, reply) {
+            found.push(key);
+        }
+    });
+    let next = next.ok_or(CommandError::Words(
+        "TRYAGAIN the keys are being brought into another order, and cannot be scanned until then",
+    ))?;
+    reply.array(2);
+    reply.bulk(next.to_string().as_bytes());
+    found.put(reply);
+    Ok(())
+}
+
+/// Parses a cursor like C's `strtoul`: it may have a sign, and an empty one is 0.
+fn cursor(word: &[u8]) -> Option<u64> {
+    let (is_negative, digits) = match word {
+        [b'-', digits @ ..] => (true, digits),
+        [b'+', digits @ ..] => (false, digits),
+        digits => (false, digits),
+    };
+    if word.is_empty() {
+        return Some(0);
+    }
+    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
+    let number = std::str::from_utf8(digits).ok().filter(|_| is_number)?.parse::<u64>().ok()?;
+    Some(if is_negative { number.wrapping_neg() } else { number })
+}
+
+fn randomkey<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    match keys.any() {
+        Some(key) => reply.bulk(&key),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+fn dbsize<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(keys.count(keys.database()).keys as u64);
+    Ok(())
+}
+
+/// `ASYNC` and `SYNC` are equivalent: no flush waits for the memory to be freed.
+fn check_flush(args: Arguments<'_>) -> Result<(), CommandError<'_>> {
+    match args.len() {
+        1 => Ok(()),
+        2 if is(args.get(1), "ASYNC") || is(args.get(1), "SYNC") => Ok(()),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+fn flushdb<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    check_flush(args)?;
+    keys.flush(keys.database());
+    reply.simple("OK");
+    Ok(())
+}
+
+fn flushall<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    check_flush(args)?;
+    (0..DATABASES).for_each(|database| keys.flush(database));
+    reply.simple("OK");
+    Ok(())
+}
+
+fn move_key<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let (key, here, there) = (args.get(1), keys.database(), database(args.get(2))?);
+    if here == there {
+        return Err(CommandError::Words("ERR source and destination objects are the same"));
+    }
+    let moved = copied(key, keys).filter(|_| keys.of(there).find(key).is_none());
+    let is_moved = moved.is_some();
+    if let Some((value, deadline)) = moved {
+        keys.remove(key);
+        keys.select(there);
+        keys.set(key, &value, deadline);
+        keys.select(here);
+        keys.notify(Class::Generic, "move_from", key);
+        keys.select(there);
+        keys.notify(Class::Generic, "move_to", key);
+        keys.select(here);
+    }
+    reply.unsigned(u64::from(is_moved));
+    Ok(())
+}
+
+fn swapdb<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    short_integer(args.get(1)).map_err(|_| CommandError::Words("ERR invalid first DB index"))?;
+    short_integer(args.get(2)).map_err(|_| CommandError::Words("ERR invalid second DB index"))?;
+    let (one, other) = (database(args.get(1))?, database(args.get(2))?);
+    // Locks stay in their database, which a script's write overlay cannot represent.
+    let is_script = keys.leases().is_none();
+    if is_script
+        && keys.cluster_version() >= HARDENED
+        && (keys.has_locks(one) || keys.has_locks(other))
+    {
+        return Err(CommandError::Words(
+            "ERR a script cannot swap a database that has locks; send SWAPDB directly or in MULTI",
+        ));
+    }
+    keys.swap(one, other);
+    reply.simple("OK");
+    Ok(())
+}
+
+fn is_matched(pattern: &[u8], key: &[u8], reply: &mut Reply<'_>) -> bool {
+    if pattern == b"*" {
+        return true;
+    }
+    // The pattern after the first star may be retried at each byte of the key.
+    let tried = memchr::memchr(b'*', pattern).map_or(0, |star| pattern.len() - star);
+    reply.affords(4 * (pattern.len() + tried * key.len())) && glob::matches(pattern, key)
+}

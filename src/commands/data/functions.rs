@@ -1,0 +1,512 @@
+//! Redis functions: libraries of Lua functions that clients call by name.
+//!
+//! They are stored in an internal database ([`FUNCTIONS`]):
+//!
+//! | key | value |
+//! |---|---|
+//! | `n` | the names of all libraries, each preceded by a newline |
+//! | `c` + library | its code |
+//! | `d` + library | its functions, encoded for `FUNCTION LIST` |
+//! | `m` + library | the names of its functions, each preceded by a newline |
+//! | `f` + function | `w` if it may write or else `r`, followed by its library |
+
+use kvorum_protocol::limits::FUNCTIONS;
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_place, kill};
+use super::string::options::word;
+use crate::acl::User;
+use crate::admin::command::help;
+use crate::command_error::CommandError;
+use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Script, within};
+use crate::memory::OOM;
+use crate::rdb::Dump;
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, token,
+};
+use crate::words::{integer, is};
+use crate::{glob, rdb as function_dump};
+
+const FAMILY: About =
+    About { categories: &["@slow", "@scripting"], since: "7.0.0", group: "scripting", ..ABOUT };
+
+const READ: About = About { flags: &[Flag::NoScript], ..FAMILY };
+
+const WRITE: About = About {
+    flags: &[Flag::Write, Flag::NoScript],
+    categories: &["@write", "@slow", "@scripting"],
+    ..FAMILY
+};
+
+const GROW: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript], ..WRITE };
+
+const CALL: &[Argument] =
+    &[argument("function", Kind::String), scripts::CALL[1], scripts::CALL[2], scripts::CALL[3]];
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "fcall",
+        arity: -3,
+        run: Handler::Write(fcall),
+        summary: "Runs a function.",
+        about: About { arguments: CALL, since: "7.0.0", ..EVAL },
+    },
+    CommandSpec {
+        name: "fcall_ro",
+        arity: -3,
+        run: Handler::Read(fcall_ro),
+        summary: "Runs a function that only reads.",
+        about: About { arguments: CALL, ..EVAL_RO },
+    },
+    CommandSpec {
+        name: "function",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about functions.",
+        about: About { categories: &["@slow"], subcommands: FUNCTION, ..FAMILY },
+    },
+];
+
+const FUNCTION: &[CommandSpec] = &[
+    CommandSpec {
+        name: "function|load",
+        arity: -3,
+        run: Handler::Write(load),
+        summary: "Keeps a library of functions, and returns its name.",
+        about: About {
+            arguments: &[
+                optional(word("replace", "REPLACE")),
+                argument("function-code", Kind::String),
+            ],
+            ..GROW
+        },
+    },
+    CommandSpec {
+        name: "function|delete",
+        arity: 3,
+        run: Handler::Write(delete),
+        summary: "Removes a library with its functions.",
+        about: About { arguments: &[argument("library-name", Kind::String)], ..WRITE },
+    },
+    CommandSpec {
+        name: "function|flush",
+        arity: -2,
+        run: Handler::Write(flush),
+        summary: "Removes all libraries.",
+        about: About {
+            arguments: &[optional(argument(
+                "flush-type",
+                Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
+            ))],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "function|list",
+        arity: -2,
+        run: Handler::Read(list),
+        summary: "Tells about the libraries.",
+        about: About {
+            arguments: &[
+                optional(token("LIBRARYNAME", "library-name-pattern", Kind::String)),
+                optional(word("withcode", "WITHCODE")),
+            ],
+            ..READ
+        },
+    },
+    CommandSpec {
+        name: "function|stats",
+        arity: 2,
+        run: Handler::Read(stats),
+        summary: "Returns how many libraries and functions there are.",
+        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
+    },
+    CommandSpec {
+        name: "function|dump",
+        arity: 2,
+        run: Handler::Read(dump),
+        summary: "Returns all libraries as FUNCTION RESTORE takes them.",
+        about: READ,
+    },
+    CommandSpec {
+        name: "function|restore",
+        arity: -3,
+        run: Handler::Write(restore),
+        summary: "Brings back the libraries of a dump.",
+        about: About {
+            arguments: &[
+                argument("serialized-value", Kind::String),
+                optional(argument(
+                    "policy",
+                    Kind::OneOf(&[
+                        word("flush", "FLUSH"),
+                        word("append", "APPEND"),
+                        word("replace", "REPLACE"),
+                    ]),
+                )),
+            ],
+            ..GROW
+        },
+    },
+    CommandSpec {
+        name: "function|kill",
+        arity: 2,
+        run: Handler::Answer(kill),
+        summary: "Always an error: a function cannot be killed, and ends at the step limit.",
+        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
+    },
+    CommandSpec {
+        name: "function|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
+    },
+];
+
+fn key(kind: u8, name: &[u8]) -> Vec<u8> {
+    [&[kind], name].concat()
+}
+
+fn kept(keys: &dyn Keyspace, key: &[u8]) -> Option<Vec<u8>> {
+    keys.of(FUNCTIONS).find(key).map(|found| found.value.to_vec())
+}
+
+/// Returns the names in a stored list, where each is preceded by a newline.
+fn names_in(keys: &dyn Keyspace, list: &[u8]) -> Vec<Vec<u8>> {
+    let names = kept(keys, list).unwrap_or_default();
+    names.split(|byte| *byte == b'\n').skip(1).map(<[u8]>::to_vec).collect()
+}
+
+fn put_names(keys: &mut dyn KeyspaceMut, list: &[u8], names: &[Vec<u8>]) {
+    let text: Vec<u8> = names.iter().flat_map(|name| [b"\n", &name[..]].concat()).collect();
+    keys.set(list, &text, None);
+}
+
+/// The names of all libraries.
+fn names(keys: &dyn Keyspace) -> Vec<Vec<u8>> {
+    names_in(keys, b"n")
+}
+
+/// A resolved `FCALL`.
+struct Called {
+    code: Vec<u8>,
+    may_write: bool,
+    keys: usize,
+}
+
+fn called(keys: &dyn Keyspace, args: Arguments<'_>) -> Result<Called, CommandError<'static>> {
+    let found = kept(keys, &key(b'f', args.get(1)));
+    let found = found.ok_or(CommandError::Words("ERR Function not found"))?;
+    let code = kept(keys, &key(b'c', &found[1..])).expect("a function has a library");
+    let count =
+        integer(args.get(2)).map_err(|_| CommandError::Words("ERR Bad number of keys provided"))?;
+    let keys = check_key_count(count, args)?;
+    Ok(Called { code, may_write: found[0] == b'w', keys })
+}
+
+fn script<'a>(user: Option<&'a User>, args: Arguments<'a>, called: &'a Called) -> Script<'a> {
+    let name = str::from_utf8(args.get(1)).expect("functions have names of letters and digits");
+    let (source, arguments) = (&called.code[..], args.rest(3));
+    Script { name, source, arguments, keys: called.keys, is_function: true, user }
+}
+
+fn fcall<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    fcall_as(None, args, keys, reply)
+}
+
+pub(crate) fn fcall_as<'a>(
+    user: Option<&User>,
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let called = called(keys, args)?;
+    match called.may_write {
+        true if keys.is_memory_full() && !allows_oom(keys, args.get(1)) => return Err(OOM),
+        true => {
+            keys.evaluate_mut(&script(user, args, &called), reply.out);
+        }
+        false => keys.evaluate(&script(user, args, &called), reply.out),
+    }
+    Ok(())
+}
+
+fn fcall_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    fcall_ro_as(None, args, keys, reply)
+}
+
+pub(crate) fn fcall_ro_as<'a>(
+    user: Option<&User>,
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let called = called(keys, args)?;
+    if called.may_write {
+        return Err(CommandError::Words(
+            "ERR Can not execute a script with write flag using *_ro command.",
+        ));
+    }
+    keys.evaluate(&script(user, args, &called), reply.out);
+    Ok(())
+}
+
+/// Stores a library. On a name conflict, appends an error and returns false.
+fn keep(
+    keys: &mut dyn KeyspaceMut,
+    library: &Library,
+    code: &[u8],
+    replaces: bool,
+    out: &mut Vec<u8>,
+) -> bool {
+    let name = library.name.as_bytes();
+    let is_there = kept(keys, &key(b'c', name)).is_some();
+    let mut refuse = |words: String| {
+        Reply::neutral(out, usize::MAX).error(words.as_bytes());
+        false
+    };
+    if is_there && !replaces {
+        return refuse(format!("ERR Library '{}' already exists", library.name));
+    }
+    for Function { name: function, .. } in &library.functions {
+        let other = kept(keys, &key(b'f', function.as_bytes()));
+        if other.is_some_and(|other| &other[1..] != name) {
+            return refuse(format!("ERR Function {function} already exists"));
+        }
+    }
+    if is_there {
+        remove(keys, name);
+    }
+    let mut all = names(keys);
+    all.push(name.to_vec());
+    let functions = library.functions.iter().map(|function| function.name.clone().into_bytes());
+    let functions: Vec<_> = functions.collect();
+    within(keys, FUNCTIONS, |keys| {
+        put_names(keys, b"n", &all);
+        put_names(keys, &key(b'm', name), &functions);
+        keys.set(&key(b'c', name), code, None);
+        keys.set(&key(b'd', name), &described(&library.functions), None);
+        for Function { name: function, may_write, .. } in &library.functions {
+            let kind = if *may_write { b'w' } else { b'r' };
+            keys.set(&key(b'f', function.as_bytes()), &key(kind, name), None);
+        }
+    });
+    true
+}
+
+/// The functions as a part of a neutral reply.
+fn described(functions: &[Function]) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut reply = Reply::neutral(&mut out, usize::MAX);
+    reply.array(functions.len());
+    for Function { name, description, flags, .. } in functions {
+        reply.map(3);
+        reply.bulk(b"name");
+        reply.bulk(name.as_bytes());
+        reply.bulk(b"description");
+        match description {
+            Some(description) => reply.bulk(description),
+            None => reply.null(),
+        }
+        reply.bulk(b"flags");
+        reply.set(flags.len());
+        flags.iter().for_each(|flag| reply.simple(flag));
+    }
+    out
+}
+
+/// Returns whether an existing function has the flag `allow-oom`, from what [`described`] wrote.
+fn allows_oom(keys: &dyn Keyspace, function: &[u8]) -> bool {
+    let library = kept(keys, &key(b'f', function)).unwrap_or_default();
+    let described = kept(keys, &key(b'd', library.get(1..).unwrap_or_default()));
+    let (mut rest, mut bulks) = (described.as_deref().unwrap_or_default(), Vec::new());
+    while let Some(end) = rest.iter().position(|byte| *byte == b'\r') {
+        let line = &rest[..end];
+        rest = &rest[end + 2..];
+        match line {
+            [b'%', ..] => bulks.clear(),
+            [b'$', digits @ ..] => {
+                let length = integer(digits).ok().and_then(|length| length.try_into().ok());
+                let (bulk, after) = rest.split_at(length.expect("it was written here"));
+                bulks.push(bulk);
+                rest = &after[2..];
+            }
+            // The name is the second bulk string of each map.
+            b"+allow-oom" if bulks.get(1) == Some(&function) => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Removes a library; false when there is none.
+fn remove(keys: &mut dyn KeyspaceMut, name: &[u8]) -> bool {
+    if kept(keys, &key(b'c', name)).is_none() {
+        return false;
+    }
+    let others: Vec<_> = names(keys).into_iter().filter(|other| other != name).collect();
+    let functions = names_in(keys, &key(b'm', name));
+    within(keys, FUNCTIONS, |keys| {
+        put_names(keys, b"n", &others);
+        for function in &functions {
+            keys.remove(&key(b'f', function));
+        }
+        for kind in [b'c', b'd', b'm'] {
+            keys.remove(&key(kind, name));
+        }
+    });
+    true
+}
+
+fn load<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let replaces = match args.len() {
+        3 => false,
+        4 if is(args.get(2), "REPLACE") => true,
+        4 => return Err(CommandError::Quoted("ERR Unknown option given: ", args.get(2))),
+        _ => return Err(CommandError::Syntax),
+    };
+    let code = args.get(args.len() - 1);
+    let Some(library) = keys.library(code, reply.out) else { return Ok(()) };
+    if keep(keys, &library, code, replaces, reply.out) {
+        reply.bulk(library.name.as_bytes());
+    }
+    Ok(())
+}
+
+fn delete<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    if !remove(keys, args.get(2)) {
+        return Err(CommandError::Words("ERR Library not found"));
+    }
+    reply.simple("OK");
+    Ok(())
+}
+
+fn flush<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let refusal = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
+    flush_place(FUNCTIONS, refusal, args, keys, reply)
+}
+
+fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let (mut pattern, mut with_code) = (&b"*"[..], false);
+    let mut words = args.from(2);
+    while let Some(option) = words.next() {
+        if is(option, "WITHCODE") && !with_code {
+            with_code = true;
+        } else if is(option, "LIBRARYNAME") {
+            let missing = CommandError::Words("ERR library name argument was not given");
+            pattern = words.next().ok_or(missing)?;
+        } else {
+            return Err(CommandError::Quoted("ERR Unknown argument ", option));
+        }
+    }
+    let mut found = names(keys);
+    found.retain(|name| glob::matches_ignore_case(pattern, name));
+    reply.array(found.len());
+    for name in found {
+        reply.map(if with_code { 4 } else { 3 });
+        reply.bulk(b"library_name");
+        reply.bulk(&name);
+        reply.bulk(b"engine");
+        reply.bulk(b"LUA");
+        reply.bulk(b"functions");
+        let described = kept(keys, &key(b'd', &name)).expect("a library is described");
+        reply.out.extend_from_slice(&described);
+        if with_code {
+            reply.bulk(b"library_code");
+            reply.bulk(&kept(keys, &key(b'c', &name)).expect("a library has its code"));
+        }
+    }
+    Ok(())
+}
+
+fn stats<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let names = names(keys);
+    let functions = names.iter().map(|name| names_in(keys, &key(b'm', name)).len());
+    let functions = functions.sum::<usize>();
+    reply.map(2);
+    reply.bulk(b"running_script");
+    reply.null();
+    reply.bulk(b"engines");
+    reply.map(1);
+    reply.bulk(b"LUA");
+    reply.map(2);
+    reply.bulk(b"libraries_count");
+    reply.unsigned(names.len() as u64);
+    reply.bulk(b"functions_count");
+    reply.unsigned(functions as u64);
+    Ok(())
+}
+
+fn dump<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let code = |name: &Vec<u8>| kept(keys, &key(b'c', name)).expect("a library has its code");
+    reply.bulk(&function_dump::written(names(keys).iter().map(code)));
+    Ok(())
+}
+
+fn restore<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let (flushes, replaces) = match args.len() {
+        3 => (false, false),
+        4 if is(args.get(3), "APPEND") => (false, false),
+        4 if is(args.get(3), "FLUSH") => (true, false),
+        4 if is(args.get(3), "REPLACE") => (false, true),
+        4 => {
+            return Err(CommandError::Words(
+                "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+            ));
+        }
+        _ => return Err(CommandError::WrongArity("function|restore")),
+    };
+    let Dump(codes) = Dump::read(args.get(2)).map_err(CommandError::Words)?;
+    // Validate all libraries against the state before storing any.
+    let mut libraries = Vec::new();
+    for code in &codes {
+        let Some(library) = keys.library(code, reply.out) else { return Ok(()) };
+        let is_there = kept(keys, &key(b'c', library.name.as_bytes())).is_some();
+        if is_there && !flushes && !replaces {
+            let words = format!("ERR Library {} already exists", library.name);
+            reply.error(words.as_bytes());
+            return Ok(());
+        }
+        for Function { name, .. } in &library.functions {
+            let other = kept(keys, &key(b'f', name.as_bytes()));
+            let is_others = |other: Vec<u8>| &other[1..] != library.name.as_bytes();
+            if !flushes && other.is_some_and(is_others) {
+                reply.error(format!("ERR Function {name} already exists").as_bytes());
+                return Ok(());
+            }
+        }
+        libraries.push(library);
+    }
+    if flushes {
+        keys.flush(FUNCTIONS);
+    }
+    for (library, code) in libraries.iter().zip(&codes) {
+        if !keep(keys, library, code, replaces, reply.out) {
+            return Ok(());
+        }
+    }
+    reply.simple("OK");
+    Ok(())
+}

@@ -1,0 +1,290 @@
+//! Generic key commands, independent of the value's type.
+
+use kvorum_protocol::command::Op;
+use kvorum_protocol::limits::{KEYS_PER_READ_MAX, KEYS_PER_REQUEST_MAX, Limits};
+use kvorum_protocol::notices::Class;
+use kvorum_protocol::request::Read;
+use kvorum_protocol::resp::{Arguments, Reply, Shape};
+use kvorum_protocol::types::LogTimeMs;
+
+use super::requests::{key, keys, logged_keys, read, write};
+use crate::command_error::CommandError;
+use crate::dispatch::Action;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{
+    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, Quick, State, argument, many,
+    optional, token,
+};
+use crate::words::{database, is};
+
+pub(crate) const READ: About = About {
+    flags: &[Flag::ReadOnly, Flag::Fast],
+    categories: &["@keyspace", "@read", "@fast"],
+    group: "generic",
+    ..ABOUT
+};
+
+const DELETE: About = About {
+    flags: &[Flag::Write],
+    categories: &["@keyspace", "@write", "@slow"],
+    keys: &[KeySpec::range(1, -1, 1, KeyUse::Remove)],
+    group: "generic",
+    complexity: "O(N) where N is the number of keys",
+    arguments: &[many(KEY)],
+    ..ABOUT
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "del",
+        arity: -2,
+        run: Handler::FastPath(QUICK_DELETE, State::Change(delete)),
+        summary: "Removes keys, all at one point of the log.",
+        about: DELETE,
+    },
+    CommandSpec {
+        name: "unlink",
+        arity: -2,
+        run: Handler::FastPath(QUICK_DELETE, State::Change(delete)),
+        summary: "The same as DEL.",
+        about: About {
+            flags: &[Flag::Write, Flag::Fast],
+            categories: &["@keyspace", "@write", "@fast"],
+            since: "4.0.0",
+            ..DELETE
+        },
+    },
+    CommandSpec {
+        name: "exists",
+        arity: -2,
+        run: Handler::FastPath(
+            Quick { fits: is_read, request: exists_request },
+            State::Look(exists),
+        ),
+        summary: "Counts how many of the keys exist.",
+        about: About {
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
+            complexity: "O(N) where N is the number of keys",
+            arguments: &[many(KEY)],
+            ..READ
+        },
+    },
+    CommandSpec {
+        name: "type",
+        arity: 2,
+        run: Handler::FastPath(Quick { fits: is_read, request: kind_request }, State::Look(kind)),
+        summary: "Returns 'string', or 'none' for an absent key.",
+        about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], arguments: &[KEY], ..READ },
+    },
+    CommandSpec {
+        name: "touch",
+        arity: -2,
+        run: Handler::Read(exists),
+        summary: "Counts how many of the keys exist.",
+        about: About {
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
+            since: "3.2.1",
+            complexity: "O(N) where N is the number of keys",
+            arguments: &[many(KEY)],
+            ..READ
+        },
+    },
+    CommandSpec {
+        name: "copy",
+        arity: -3,
+        run: Handler::Write(copy),
+        summary: "Copies a value and its deadline to another key.",
+        about: About {
+            flags: &[Flag::Write, Flag::DenyOom],
+            keys: &[KeySpec::one(1, KeyUse::Read), KeySpec::one(2, KeyUse::Overwrite)],
+            since: "6.2.0",
+            complexity: "O(N) where N is the length of the value",
+            arguments: &[
+                argument("source", Kind::Key),
+                argument("destination", Kind::Key),
+                optional(token("DB", "destination-db", Kind::Integer)),
+                optional(token("REPLACE", "replace", Kind::PureToken)),
+            ],
+            ..DELETE
+        },
+    },
+    CommandSpec {
+        name: "rename",
+        arity: 3,
+        run: Handler::Write(rename),
+        summary: "Gives a key another name; what had that name goes.",
+        about: RENAME,
+    },
+    CommandSpec {
+        name: "renamenx",
+        arity: 3,
+        run: Handler::Write(renamenx),
+        summary: "Gives a key another name that no key has.",
+        about: About {
+            flags: &[Flag::Write, Flag::Fast],
+            categories: &["@keyspace", "@write", "@fast"],
+            keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Create)],
+            ..RENAME
+        },
+    },
+];
+
+const RENAME: About = About {
+    keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Overwrite)],
+    complexity: "O(N) where N is the length of the value",
+    arguments: &[argument("key", Kind::Key), argument("newkey", Kind::Key)],
+    ..DELETE
+};
+
+/// The fast path of DEL: one log entry that cluster version 1 supports.
+const QUICK_DELETE: Quick =
+    Quick { fits: |count| count <= KEYS_PER_REQUEST_MAX, request: delete_request };
+
+fn is_read(count: usize) -> bool {
+    count <= KEYS_PER_READ_MAX
+}
+
+/// Deletes a key and emits its keyspace notification. Returns false if it does not exist.
+pub fn delete_one(keys: &mut dyn KeyspaceMut, key: &[u8]) -> bool {
+    let existed = keys.remove(key);
+    if existed {
+        keys.notify(Class::Generic, "del", key);
+    }
+    existed
+}
+
+fn delete<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let deleted = reply.slice.take(args.len() - 1).filter(|at| delete_one(keys, args.get(at + 1)));
+    let deleted = reply.slice.sum(deleted.count());
+    reply.unsigned(deleted);
+    Ok(())
+}
+
+fn exists<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(args.from(1).filter(|key| keys.find(key).is_some()).count() as u64);
+    Ok(())
+}
+
+/// There are only strings.
+fn kind<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.simple(if keys.find(args.get(1)).is_some() { "string" } else { "none" });
+    Ok(())
+}
+
+/// Returns a copy of a key's value, and its expiry time.
+pub(crate) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(Vec<u8>, Option<LogTimeMs>)> {
+    keys.find(key).map(|found| (found.value.to_vec(), found.deadline))
+}
+
+/// `COPY source destination [DB database] [REPLACE]`.
+fn copy<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let (source, destination, here) = (args.get(1), args.get(2), keys.database());
+    let (mut there, mut replaces) = (here, false);
+    let mut words = args.from(3);
+    while let Some(word) = words.next() {
+        if is(word, "REPLACE") {
+            replaces = true;
+        } else if is(word, "DB") {
+            there = database(words.next().ok_or(CommandError::Syntax)?)?;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    if here == there && source == destination {
+        return Err(CommandError::Words("ERR source and destination objects are the same"));
+    }
+    let is_free = keys.of(there).find(destination).is_none();
+    let copied = copied(source, keys).filter(|_| is_free || replaces);
+    let is_copied = copied.is_some();
+    if let Some((value, deadline)) = copied {
+        keys.select(there);
+        keys.set(destination, &value, deadline);
+        note_other(keys, is_free, destination);
+        keys.notify(Class::Generic, "copy_to", destination);
+        keys.select(here);
+    }
+    reply.unsigned(u64::from(is_copied));
+    Ok(())
+}
+
+/// Redis deletes the destination before replacing it, so an overwrite also emits `new`.
+fn note_other(keys: &mut dyn KeyspaceMut, was_free: bool, key: &[u8]) {
+    if !was_free {
+        keys.notify(Class::New, "new", key);
+    }
+}
+
+fn rename<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    give_name(args, keys)?;
+    reply.simple("OK");
+    Ok(())
+}
+
+fn renamenx<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let is_free = keys.find(args.get(2)).is_none();
+    if is_free || keys.find(args.get(1)).is_none() {
+        give_name(args, keys)?;
+    }
+    reply.unsigned(u64::from(is_free));
+    Ok(())
+}
+
+fn give_name<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut) -> Answered<'a> {
+    let (key, name) = (args.get(1), args.get(2));
+    let (value, deadline) = copied(key, keys).ok_or(CommandError::Words("ERR no such key"))?;
+    if key != name {
+        let is_free = keys.find(name).is_none();
+        keys.remove(key);
+        keys.set(name, &value, deadline);
+        note_other(keys, is_free, name);
+        keys.notify(Class::Generic, "rename_from", key);
+        keys.notify(Class::Generic, "rename_to", name);
+    }
+    Ok(())
+}
+
+fn delete_request<'a>(
+    args: Arguments<'a>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    let op = match args.len() {
+        2 => Op::Delete { key: key(args, limits)? },
+        _ => Op::DeleteMany(logged_keys(args, limits, scratch)?),
+    };
+    write(op, Shape::Deleted)
+}
+
+fn exists_request<'a>(
+    args: Arguments<'a>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    read(Read::Exists(keys(args, limits, scratch)?), Shape::Number)
+}
+
+fn kind_request<'a>(
+    args: Arguments<'a>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    read(Read::Exists(keys(args, limits, scratch)?), Shape::Type)
+}

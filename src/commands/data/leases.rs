@@ -1,0 +1,288 @@
+//! Leases and fair locks, which Redis does not have.
+
+pub(crate) mod owners;
+
+use kvorum_protocol::limits::{
+    KEYS_PER_LEASE_MAX, LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS, LEASES, LEASES_MAX,
+    LEASES_PER_RENEWAL_MAX, LOCK_VALUE_BYTES_MAX,
+};
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::types::LogIndex;
+
+use super::string::store;
+use crate::admin::command::help;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut, Leases};
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many,
+};
+use crate::words::integer;
+
+const FAMILY: About = About {
+    flags: &[Flag::NoScript],
+    categories: &["@slow"],
+    since: "7.0.0",
+    group: "generic",
+    ..ABOUT
+};
+
+const WRITE: About =
+    About { flags: &[Flag::Write, Flag::NoScript], categories: &["@write", "@slow"], ..FAMILY };
+
+const GROW: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript], ..WRITE };
+
+const ID: Argument = argument("id", Kind::Integer);
+const TTL: Argument = argument("ttl-ms", Kind::Integer);
+const VALUE: Argument = argument("value", Kind::String);
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "lease",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about leases, with which keys end together.",
+        about: About { categories: &["@slow"], subcommands: LEASE, ..FAMILY },
+    },
+    CommandSpec {
+        name: "lock",
+        arity: 4,
+        run: Handler::Write(lock),
+        summary: "Takes a lock, or waits for its turn. Returns a lease and a token; 0: it waits.",
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::Insert)],
+            arguments: &[KEY, TTL, VALUE],
+            ..GROW
+        },
+    },
+];
+
+const LEASE: &[CommandSpec] = &[
+    CommandSpec {
+        name: "lease|grant",
+        arity: 3,
+        run: Handler::Write(grant),
+        summary: "Grants a lease, which ends when it is not renewed in time, and returns its id.",
+        about: About { arguments: &[TTL], ..GROW },
+    },
+    CommandSpec {
+        name: "lease|keepalive",
+        arity: -3,
+        run: Handler::Write(keepalive),
+        summary: "Renews leases, and returns the time to live of each: 0 when it has ended.",
+        about: About {
+            complexity: "O(N) where N is the number of leases",
+            arguments: &[many(ID)],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "lease|revoke",
+        arity: 3,
+        run: Handler::Write(revoke),
+        summary: "Ends a lease: removes its keys, releases its lock, or stops waiting for one.",
+        about: About {
+            complexity: "O(N) where N is the number of its keys",
+            arguments: &[ID],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "lease|set",
+        arity: -5,
+        run: Handler::Write(set),
+        summary: "Stores values that end with a lease; none if it has ended.",
+        about: About {
+            keys: &[KeySpec::range(3, -1, 2, KeyUse::Overwrite)],
+            complexity: "O(N) where N is the number of keys",
+            arguments: &[ID, many(argument("data", Kind::Block(&[KEY, VALUE])))],
+            ..GROW
+        },
+    },
+    CommandSpec {
+        name: "lease|attach",
+        arity: -4,
+        run: Handler::Write(attach),
+        summary: "Lets keys end with a lease, until they are changed. Returns how many exist.",
+        about: About {
+            keys: &[KeySpec::range(3, -1, 1, KeyUse::Update)],
+            complexity: "O(N) where N is the number of keys",
+            arguments: &[ID, many(KEY)],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "lease|info",
+        arity: 3,
+        run: Handler::Read(info),
+        summary: "Returns what is known of a lease; null when it has ended.",
+        about: About { arguments: &[ID], ..FAMILY },
+    },
+    CommandSpec {
+        name: "lease|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
+    },
+];
+
+const ENDED: CommandError<'static> =
+    CommandError::Words("NOLEASE there is no such lease, or it has ended");
+
+fn id(word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
+    let id = u64::try_from(integer(word)?).map_err(|_| CommandError::NotAnInteger)?;
+    Ok(LogIndex(id))
+}
+
+fn leases(keys: &mut dyn KeyspaceMut) -> Result<&mut dyn Leases, CommandError<'static>> {
+    keys.leases().ok_or(CommandError::Words("ERR there are no leases here"))
+}
+
+/// Grants a lease with the TTL in `word`.
+fn granted(keys: &mut dyn KeyspaceMut, word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
+    const _: () = assert!(LEASE_TTL_MIN_MS == 1000 && LEASE_TTL_MAX_MS == 31_536_000_000);
+    const _: () = assert!(LEASES_MAX == 1_048_576);
+    let ttl_ms = u64::try_from(integer(word)?).unwrap_or(0);
+    if !(LEASE_TTL_MIN_MS..=LEASE_TTL_MAX_MS).contains(&ttl_ms) {
+        return Err(CommandError::Words(
+            "ERR the time to live of a lease is 1000 to 31536000000 milliseconds",
+        ));
+    }
+    if keys.count(LEASES).keys > LEASES_MAX {
+        return Err(CommandError::Words(
+            "ERR there are 1048576 leases, the most that a cluster keeps; revoke those that are \
+             not needed",
+        ));
+    }
+    leases(keys)?.grant(ttl_ms).ok_or(CommandError::Words(
+        "ERR one transaction grants one lease; let another one grant the next",
+    ))
+}
+
+fn grant<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    reply.unsigned(granted(keys, args.get(2))?.0);
+    Ok(())
+}
+
+fn keepalive<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    const _: () = assert!(LEASES_PER_RENEWAL_MAX == 1024);
+    if args.len() - 2 > LEASES_PER_RENEWAL_MAX {
+        return Err(CommandError::Words(
+            "ERR one command renews at most 1024 leases; send several",
+        ));
+    }
+    let ids = args.from(2).map(id).collect::<Result<Vec<_>, _>>()?;
+    let leases = leases(keys)?;
+    reply.array(ids.len());
+    ids.into_iter().for_each(|id| reply.unsigned(leases.renew(id).unwrap_or(0)));
+    Ok(())
+}
+
+fn revoke<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let id = id(args.get(2))?;
+    reply.unsigned(u64::from(leases(keys)?.revoke(id)));
+    Ok(())
+}
+
+/// Parses the id of a lease, and checks that the keys in `added` can be attached to it.
+fn accepting<'a>(
+    keys: &mut dyn KeyspaceMut,
+    word: &[u8],
+    mut added: impl ExactSizeIterator<Item = &'a [u8]>,
+) -> Result<LogIndex, CommandError<'static>> {
+    const _: () = assert!(KEYS_PER_LEASE_MAX == 65_536);
+    let id = id(word)?;
+    keys.lease_owner(id).ok_or(ENDED)?;
+    let leases = leases(keys)?;
+    if !leases.has_room(id, added.len()) {
+        return Err(CommandError::Words(
+            "ERR at most 65536 keys belong to one lease; grant another one for the rest",
+        ));
+    }
+    if added.any(|key| leases.holder(key).is_some_and(|holder| holder != id)) {
+        return Err(CommandError::Words(
+            "ERR one of the keys is a lock that another lease holds; use LOCK to wait for it",
+        ));
+    }
+    Ok(id)
+}
+
+fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
+    if args.len().is_multiple_of(2) {
+        return Err(CommandError::WrongArity("lease|set"));
+    }
+    let id = accepting(keys, args.get(2), args.pairs_from(3).map(|(key, _)| key))?;
+    for (key, value) in args.pairs_from(3) {
+        store(keys, key, value, None);
+        leases(keys)?.attach(id, key);
+    }
+    reply.simple("OK");
+    Ok(())
+}
+
+fn attach<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let id = accepting(keys, args.get(2), args.from(3))?;
+    let leases = leases(keys)?;
+    let attached = args.from(3).filter(|key| leases.attach(id, key)).count();
+    reply.unsigned(attached as u64);
+    Ok(())
+}
+
+fn info<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let Some(lease) = keys.lease(id(args.get(2))?) else {
+        reply.null();
+        return Ok(());
+    };
+    reply.map(5);
+    reply.bulk(b"ttl-ms");
+    reply.unsigned(lease.ttl_ms);
+    reply.bulk(b"left-ms");
+    reply.unsigned(lease.left_ms);
+    reply.bulk(b"token");
+    reply.unsigned(lease.token.0);
+    reply.bulk(b"keys");
+    reply.unsigned(lease.keys as u64);
+    reply.bulk(b"waits-for");
+    match lease.waits_for {
+        Some(key) => reply.bulk(key),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+fn lock<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    const _: () = assert!(LOCK_VALUE_BYTES_MAX == 4096);
+    let (key, value) = (args.get(1), args.get(3));
+    if value.len() > LOCK_VALUE_BYTES_MAX {
+        return Err(CommandError::Words("ERR the value of a lock has at most 4096 bytes"));
+    }
+    let id = granted(keys, args.get(2))?;
+    let is_taken = leases(keys)?.take(id, key, value);
+    reply.array(2);
+    reply.unsigned(id.0);
+    // This entry both granted the lease and created the key, so the id is the fencing token.
+    reply.unsigned(if is_taken { id.0 } else { 0 });
+    Ok(())
+}

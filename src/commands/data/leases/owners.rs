@@ -1,0 +1,132 @@
+//! Restricts a lease to its user.
+//!
+//! An entry does not record its client. So from cluster version 4 on the leader logs a user's lease
+//! command as `ACL RUN user LEASE ...`, and every node checks the owner when it applies the entry.
+//! A command without that prefix comes from a `default` user with all permissions.
+
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::command::{Call, Command, Op, Transaction};
+use kvorum_protocol::limits::LEASES_PER_RENEWAL_MAX;
+use kvorum_protocol::request::{Read, Request};
+use kvorum_protocol::resp::{Args, Arguments, Reply};
+use kvorum_protocol::types::LogIndex;
+
+use super::{id, leases};
+use crate::acl::User;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut, LeaseOwner};
+use crate::table::resolve_in;
+use crate::table::spec::{Answered, CommandSpec, Handler};
+use crate::words::is;
+
+const NOT_OWNER: CommandError<'static> = CommandError::Words(
+    "NOPERM the lease belongs to another user; only that user or an administrator can use it",
+);
+
+/// Whether a request contains `LEASE` or `LOCK`.
+#[inline]
+#[must_use]
+pub fn uses_leases(request: &Request<'_>) -> bool {
+    let is_lease = |call: Call<'_>| {
+        call.iter().next().is_some_and(|name| is(name, "LEASE") || is(name, "LOCK"))
+    };
+    let has_lease = |all: Transaction<'_>| all.calls(true).chain(all.calls(false)).any(is_lease);
+    match *request {
+        Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. }) => {
+            is_lease(call)
+        }
+        Request::Read(Read::Transaction(all))
+        | Request::Write(Command { op: Op::Transaction(all), .. }) => has_lease(all),
+        _ => false,
+    }
+}
+
+/// Whether a command grants a lease or uses one.
+pub(crate) fn needs_owner(row: &CommandSpec) -> bool {
+    row.name == "lock" || row.name.starts_with("lease|") && !matches!(row.run, Handler::Answer(_))
+}
+
+/// A lease command with the user that sent it.
+pub(crate) struct Owned<'a> {
+    name: &'a [u8],
+    row: &'static CommandSpec,
+    args: Arguments<'a>,
+}
+
+impl<'a> Owned<'a> {
+    /// Reads the arguments of `ACL RUN`; `None` unless they name a lease command.
+    pub(crate) fn of(args: Arguments<'a>, cluster_version: u16) -> Option<Owned<'a>> {
+        let (name, args) = (args.get(2), args.rest(3));
+        let row = resolve_in(args, cluster_version).ok()?;
+        (cluster_version >= HARDENED && needs_owner(row)).then_some(Owned { name, row, args })
+    }
+
+    /// Executes the command.
+    pub(crate) fn change(
+        &self,
+        user: &User,
+        keys: &mut dyn KeyspaceMut,
+        reply: &mut Reply<'_>,
+    ) -> Answered<'a> {
+        let Handler::Write(run) = self.row.run else { return self.look(user, keys, reply) };
+        self.authorize(user, keys)?;
+        run(self.args, keys, reply)?;
+        if self.grants() {
+            let id = keys.version();
+            leases(keys)?.assign(id, self.name);
+        }
+        Ok(())
+    }
+
+    /// Executes the command if it only reads.
+    pub(crate) fn look(
+        &self,
+        user: &User,
+        keys: &dyn Keyspace,
+        reply: &mut Reply<'_>,
+    ) -> Answered<'a> {
+        let Handler::Read(run) = self.row.run else {
+            return Err(CommandError::NotHere(self.args.get(0)));
+        };
+        self.authorize(user, keys)?;
+        run(self.args, keys, reply)
+    }
+
+    fn grants(&self) -> bool {
+        matches!(self.row.name, "lease|grant" | "lock")
+    }
+
+    /// Checks every lease that the command names. The command itself reports an invalid id.
+    fn authorize(&self, user: &User, keys: &dyn Keyspace) -> Answered<'static> {
+        if self.grants() {
+            return Ok(());
+        }
+        let count = if self.row.name == "lease|keepalive" { LEASES_PER_RENEWAL_MAX } else { 1 };
+        let mut ids = self.args.from(2).take(count).filter_map(|word| id(word).ok());
+        let is_permitted =
+            user.permits_administration().is_ok() || ids.all(|id| self.owns(user, keys, id));
+        if is_permitted { Ok(()) } else { Err(NOT_OWNER) }
+    }
+
+    fn owns(&self, user: &User, keys: &dyn Keyspace, id: LogIndex) -> bool {
+        match keys.lease_owner(id) {
+            None => true,
+            Some(LeaseOwner::User(owner)) => owner == self.name,
+            Some(LeaseOwner::Unknown) => keys.lease_keys(id).iter().all(|key| may_lease(user, key)),
+        }
+    }
+}
+
+/// Whether the user has a command with which it could attach this key to a lease.
+fn may_lease(user: &User, key: &[u8]) -> bool {
+    let commands: [&[&[u8]]; 3] = [
+        &[b"LEASE", b"SET", b"0", key, b""],
+        &[b"LEASE", b"ATTACH", b"0", key],
+        &[b"LOCK", key, b"0", b""],
+    ];
+    commands.into_iter().any(|words| {
+        let mut args = Args::new();
+        words.iter().for_each(|word| args.add(word));
+        user.permits(args.of(&[])).is_ok()
+    })
+}

@@ -1,0 +1,137 @@
+//! `OBJECT`: reports how Redis would store a value.
+
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::keys::READ;
+use crate::admin::command::help;
+use crate::command_error::CommandError;
+use crate::keyspace::Keyspace;
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY};
+use crate::words::integer;
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "object",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands about how values are kept.",
+    about: About {
+        flags: &[],
+        categories: &["@slow"],
+        since: "2.2.3",
+        complexity: "Depends on the subcommand.",
+        arguments: &[],
+        subcommands: SUBCOMMANDS,
+        ..READ
+    },
+}];
+
+const ABOUT_KEY: About = About {
+    flags: &[Flag::ReadOnly],
+    categories: &["@keyspace", "@read", "@slow"],
+    keys: &[KeySpec::one(2, KeyUse::Inspect)],
+    since: "2.2.3",
+    arguments: &[KEY],
+    ..READ
+};
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "object|encoding",
+        arity: 3,
+        run: Handler::Read(encoding),
+        summary: "Returns the encoding that Redis would choose for a value.",
+        about: ABOUT_KEY,
+    },
+    CommandSpec {
+        name: "object|freq",
+        arity: 3,
+        run: Handler::Read(freq),
+        summary: "Always an error for a key that exists: access counts are not reported.",
+        about: About { since: "4.0.0", ..ABOUT_KEY },
+    },
+    CommandSpec {
+        name: "object|idletime",
+        arity: 3,
+        run: Handler::Read(idletime),
+        summary: "Always an error for a key that exists: times of use are not kept.",
+        about: ABOUT_KEY,
+    },
+    CommandSpec {
+        name: "object|refcount",
+        arity: 3,
+        run: Handler::Read(refcount),
+        summary: "Returns 1: values are not shared.",
+        about: ABOUT_KEY,
+    },
+    CommandSpec {
+        name: "object|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About {
+            flags: &[Flag::Loading, Flag::Stale],
+            categories: &["@keyspace", "@slow"],
+            keys: &[],
+            since: "6.2.0",
+            arguments: &[],
+            ..ABOUT_KEY
+        },
+    },
+];
+
+/// The longest string with Redis's `embstr` encoding.
+const EMBEDDED_BYTES_MAX: usize = 44;
+
+/// Replies with null for a missing key, and otherwise calls `tell` with its value.
+fn about<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+    tell: impl FnOnce(&[u8], &mut Reply<'_>) -> Answered<'a>,
+) -> Answered<'a> {
+    match keys.find(args.get(2)) {
+        Some(found) => tell(found.value, reply),
+        None => {
+            reply.null();
+            Ok(())
+        }
+    }
+}
+
+fn encoding<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    about(args, keys, reply, |value, reply| {
+        reply.bulk(match value.len() {
+            _ if integer(value).is_ok() => b"int",
+            0..=EMBEDDED_BYTES_MAX => b"embstr",
+            _ => b"raw",
+        });
+        Ok(())
+    })
+}
+
+fn freq<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    about(args, keys, reply, |_, _| {
+        Err(CommandError::Words(
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
+             note that when switching between policies at runtime LRU and LFU data will take \
+             some time to adjust.",
+        ))
+    })
+}
+
+fn idletime<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    about(args, keys, reply, |_, _| {
+        Err(CommandError::Words(
+            "ERR idle time is not tracked: no node remembers when a key was read",
+        ))
+    })
+}
+
+fn refcount<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    about(args, keys, reply, |_, reply| {
+        reply.unsigned(1);
+        Ok(())
+    })
+}

@@ -1,0 +1,83 @@
+//! `LIST`: paginated, ordered listing of keys by prefix.
+
+use std::ops::ControlFlow;
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
+use kvorum_protocol::resp::{Arguments, Reply, Version};
+
+use super::databases::LOOK;
+use crate::command_error::CommandError;
+use crate::keyspace::Keyspace;
+use crate::table::flag::Flag;
+use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, argument, optional, token};
+use crate::words::{integer, is};
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "list",
+    arity: -2,
+    run: Handler::Read(list),
+    summary: "Returns keys that begin with a prefix, in order and page by page.",
+    about: About {
+        flags: &[Flag::ReadOnly, Flag::KeyPrefix],
+        since: "8.4.0",
+        complexity: "O(log(N)+M) where N is the number of keys and M that of the page",
+        arguments: &[
+            argument("prefix", Kind::String),
+            optional(token("LIMIT", "count", Kind::Integer)),
+            optional(token("AFTER", "key", Kind::String)),
+            optional(token("WITHVALUES", "withvalues", Kind::PureToken)),
+        ],
+        ..LOOK
+    },
+}];
+
+/// Returns whether a call is a `LIST`, which is slow while the keys are unordered.
+#[must_use]
+pub fn lists_keys(call: Call<'_>) -> bool {
+    call.iter().next().is_some_and(|name| is(name, "list"))
+}
+
+/// Replies with whether more keys follow, the version that was read, and the keys. `WITHVALUES`
+/// adds each key's version and value.
+fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
+    let mut words = args.from(2);
+    while let Some(option) = words.next() {
+        if is(option, "WITHVALUES") {
+            has_values = true;
+            continue;
+        }
+        let value = words.next().ok_or(CommandError::Syntax)?;
+        if is(option, "LIMIT") {
+            let count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0);
+            limit = limit.min(count.ok_or(CommandError::Words("ERR LIMIT must be positive"))?);
+        } else if is(option, "AFTER") {
+            after = Some(value);
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let (mut page, mut count, mut has_more) = (Vec::new(), 0, false);
+    keys.range(args.get(1), after, &mut |key, found| {
+        let bytes = key.len() + if has_values { found.value.len() } else { 0 };
+        has_more = count == limit || count > 0 && page.len() + bytes > PAGE_BYTES_MAX;
+        if has_more {
+            return ControlFlow::Break(());
+        }
+        count += 1;
+        let mut page = Reply::new(&mut page, Version::Resp3);
+        page.bulk(key);
+        if has_values {
+            page.unsigned(found.version.0);
+            page.bulk(found.value);
+        }
+        ControlFlow::Continue(())
+    });
+    let mut head = Vec::new();
+    let mut print = Reply::new(&mut head, Version::Resp3);
+    print.unsigned(u64::from(has_more));
+    print.unsigned(keys.version().0);
+    reply.printed_array(2 + count * if has_values { 3 } else { 1 }, &[&head, &page]);
+    Ok(())
+}

@@ -1,0 +1,450 @@
+//! Lua scripting commands. A script is a log entry like any write, and runs on every node.
+//! Read-only scripts run as reads.
+//!
+//! Sources are stored in an internal database ([`LIBRARY`]), so they are part of snapshots and
+//! survive a failover:
+//!
+//! | key | value |
+//! |---|---|
+//! | `l` + SHA-1 | a source from `SCRIPT LOAD` |
+//! | `e` + SHA-1 | a source cached by `EVAL` |
+//! | `n` | the number of sources that `EVAL` has ever cached |
+//! | `r` + slot | the SHA-1 in this slot of the `EVAL` cache, a ring buffer |
+
+use std::borrow::Cow;
+
+use kvorum_protocol::limits::{EVALUATED_SCRIPTS_MAX, LIBRARY, SCRIPT_BYTES_MAX_WHEN_FULL};
+use kvorum_protocol::resp::{Arguments, Reply};
+use sha1::{Digest, Sha1};
+
+use super::functions::{fcall_as, fcall_ro_as};
+use super::string::options::word;
+use crate::acl::User;
+use crate::admin::command::help;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut, Script, within};
+use crate::memory::OOM;
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::resolve;
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+};
+use crate::words::{hexadecimal, integer, is};
+
+const FAMILY: About =
+    About { categories: &["@slow", "@scripting"], since: "2.6.0", group: "scripting", ..ABOUT };
+
+/// A script may need memory. [`MemoryNeed`](crate::memory::MemoryNeed) says when it is refused.
+pub(crate) const EVAL: About = About {
+    flags: &[
+        Flag::DenyOom,
+        Flag::NoScript,
+        Flag::Stale,
+        Flag::SkipMonitor,
+        Flag::NoMandatoryKeys,
+        Flag::MovableKeys,
+        Flag::RunsScript,
+    ],
+    keys: &[KeySpec::counted(2, KeyUse::ReadUpdate)],
+    complexity: "Depends on the script that is executed.",
+    arguments: CALL,
+    ..FAMILY
+};
+
+pub(crate) const EVAL_RO: About = About {
+    flags: &[
+        Flag::ReadOnly,
+        Flag::NoScript,
+        Flag::Stale,
+        Flag::SkipMonitor,
+        Flag::NoMandatoryKeys,
+        Flag::MovableKeys,
+        Flag::RunsScript,
+    ],
+    keys: &[KeySpec::counted(2, KeyUse::Read)],
+    since: "7.0.0",
+    ..EVAL
+};
+
+pub(crate) const CALL: &[Argument] = &[
+    argument("script", Kind::String),
+    argument("numkeys", Kind::Integer),
+    optional(many(KEY)),
+    optional(many(argument("arg", Kind::String))),
+];
+
+const CALL_BY_NAME: &[Argument] = &[argument("sha1", Kind::String), CALL[1], CALL[2], CALL[3]];
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "eval",
+        arity: -3,
+        run: Handler::Write(eval),
+        summary: "Runs a script in Lua.",
+        about: EVAL,
+    },
+    CommandSpec {
+        name: "evalsha",
+        arity: -3,
+        run: Handler::Write(evalsha),
+        summary: "Runs a script that was loaded, by the SHA-1 of its source.",
+        about: About { arguments: CALL_BY_NAME, ..EVAL },
+    },
+    CommandSpec {
+        name: "eval_ro",
+        arity: -3,
+        run: Handler::Read(eval_ro),
+        summary: "Runs a script that only reads.",
+        about: EVAL_RO,
+    },
+    CommandSpec {
+        name: "evalsha_ro",
+        arity: -3,
+        run: Handler::Read(evalsha_ro),
+        summary: "Runs a script that only reads and was loaded, by the SHA-1 of its source.",
+        about: About { arguments: CALL_BY_NAME, ..EVAL_RO },
+    },
+    CommandSpec {
+        name: "script",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about the scripts that are kept.",
+        about: About { categories: &["@slow"], subcommands: SCRIPT, ..FAMILY },
+    },
+];
+
+const ABOUT_SCRIPTS: About = About { flags: &[Flag::NoScript], ..FAMILY };
+
+const SCRIPT: &[CommandSpec] = &[
+    CommandSpec {
+        name: "script|load",
+        arity: 3,
+        run: Handler::Write(load),
+        summary: "Keeps a script, and returns the SHA-1 by which EVALSHA calls it.",
+        about: About {
+            flags: &[Flag::DenyOom, Flag::NoScript, Flag::Stale],
+            complexity: "O(N) where N is the length of the script",
+            arguments: &[argument("script", Kind::String)],
+            ..ABOUT_SCRIPTS
+        },
+    },
+    CommandSpec {
+        name: "script|exists",
+        arity: -3,
+        run: Handler::Read(exist),
+        summary: "Returns for each name whether there is such a script.",
+        about: About {
+            complexity: "O(N) where N is the number of names",
+            arguments: &[many(argument("sha1", Kind::String))],
+            ..ABOUT_SCRIPTS
+        },
+    },
+    CommandSpec {
+        name: "script|flush",
+        arity: -2,
+        run: Handler::Write(flush),
+        summary: "Forgets all scripts.",
+        about: About {
+            arguments: &[optional(argument(
+                "flush-type",
+                Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
+            ))],
+            ..ABOUT_SCRIPTS
+        },
+    },
+    CommandSpec {
+        name: "script|kill",
+        arity: 2,
+        run: Handler::Answer(kill),
+        summary: "Always an error: a script cannot be killed, and ends at the step limit.",
+        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..ABOUT_SCRIPTS },
+    },
+    CommandSpec {
+        name: "script|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { flags: &[Flag::Loading, Flag::Stale], since: "5.0.0", ..FAMILY },
+    },
+];
+
+/// The length of a script's name, a hexadecimal SHA-1.
+const NAME_BYTES: usize = 40;
+
+fn name_of(source: &[u8]) -> String {
+    let mut digits = vec![0; NAME_BYTES];
+    for (two, byte) in digits.as_chunks_mut().0.iter_mut().zip(Sha1::digest(source)) {
+        *two = hexadecimal(byte);
+    }
+    String::from_utf8(digits).expect("digits are ASCII")
+}
+
+/// The name in an argument; names are in lower case.
+fn name_in(word: &[u8]) -> Option<String> {
+    let name = std::str::from_utf8(word).ok().filter(|name| name.len() == NAME_BYTES)?;
+    Some(name.to_ascii_lowercase())
+}
+
+const NO_SCRIPT: CommandError<'static> =
+    CommandError::Words("NOSCRIPT No matching script. Please use EVAL.");
+
+/// Parses and validates `numkeys`.
+pub(crate) fn count_keys(args: Arguments<'_>) -> Result<usize, CommandError<'static>> {
+    check_key_count(integer(args.get(2))?, args)
+}
+
+/// Validates a parsed `numkeys`.
+pub(crate) fn check_key_count(
+    count: i64,
+    args: Arguments<'_>,
+) -> Result<usize, CommandError<'static>> {
+    match usize::try_from(count) {
+        Ok(count) if count <= args.len() - 3 => Ok(count),
+        Ok(_) => {
+            Err(CommandError::Words("ERR Number of keys can't be greater than number of args"))
+        }
+        Err(_) => Err(CommandError::Words("ERR Number of keys can't be negative")),
+    }
+}
+
+fn key(kind: u8, name: &str) -> Vec<u8> {
+    [&[kind], name.as_bytes()].concat()
+}
+
+/// Calls `look` with a stored script's source. `kinds` are the two key prefixes, the likelier one
+/// first.
+fn look_at_source<R>(
+    keys: &dyn Keyspace,
+    name: &str,
+    kinds: &[u8; 2],
+    look: impl FnOnce(&[u8]) -> R,
+) -> Option<R> {
+    let library = keys.of(LIBRARY);
+    let mut key = [0; 1 + NAME_BYTES];
+    key[1..].copy_from_slice(name.as_bytes());
+    let found = kinds.iter().find_map(|kind| {
+        key[0] = *kind;
+        library.find(&key)
+    });
+    found.map(|found| look(found.value))
+}
+
+fn is_kept(keys: &dyn Keyspace, name: &str) -> bool {
+    look_at_source(keys, name, b"el", |_| ()).is_some()
+}
+
+/// A script that a client calls.
+struct Called<'a> {
+    name: String,
+    source: Cow<'a, [u8]>,
+    keys: usize,
+}
+
+impl<'a> Called<'a> {
+    /// Takes the script from the arguments.
+    fn sent(args: Arguments<'a>) -> Result<Called<'a>, CommandError<'static>> {
+        let (source, keys) = (args.get(1), count_keys(args)?);
+        Ok(Called { name: name_of(source), source: source.into(), keys })
+    }
+
+    /// Looks the script up by its SHA-1.
+    fn kept(args: Arguments<'_>, keys: &dyn Keyspace) -> Result<Called<'a>, CommandError<'static>> {
+        let name = name_in(args.get(1)).ok_or(NO_SCRIPT)?;
+        let count = count_keys(args)?;
+        let source = look_at_source(keys, &name, b"le", <[u8]>::to_vec).ok_or(NO_SCRIPT)?;
+        Ok(Called { name, source: source.into(), keys: count })
+    }
+
+    fn script<'s>(&'s self, user: Option<&'s User>, args: Arguments<'s>) -> Script<'s> {
+        let Called { name, source, keys } = self;
+        Script { name, source, arguments: args.rest(3), keys: *keys, is_function: false, user }
+    }
+}
+
+fn eval<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    eval_as(None, args, keys, reply)
+}
+
+fn eval_as<'a>(
+    user: Option<&User>,
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let called = Called::sent(args)?;
+    let is_known = is_kept(keys, &called.name);
+    let is_script = keys.evaluate_mut(&called.script(user, args), reply.out);
+    if is_script && !is_known && may_cache(keys, &called.source) {
+        within(keys, LIBRARY, |library| keep_evaluated(library, &called.name, &called.source));
+    }
+    Ok(())
+}
+
+/// With full memory only short scripts are cached, which bounds what they can add.
+fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
+    !keys.is_memory_full() || source.len() <= SCRIPT_BYTES_MAX_WHEN_FULL
+}
+
+/// Adds a script to the `EVAL` cache, and evicts the oldest one if the cache is full.
+fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
+    let before = library.find(b"n").map_or(0, |found| {
+        u64::from_le_bytes(found.value.try_into().expect("it is only written here"))
+    });
+    let place = key(b'r', &(before % EVALUATED_SCRIPTS_MAX).to_string());
+    let oldest = library.find(&place).map(|found| [b"e", found.value].concat());
+    if let Some(oldest) = oldest {
+        library.remove(&oldest);
+    }
+    library.set(&place, name.as_bytes(), None);
+    library.set(b"n", &(before + 1).to_le_bytes(), None);
+    library.set(&key(b'e', name), source, None);
+}
+
+fn eval_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    eval_ro_as(None, args, keys, reply)
+}
+
+fn eval_ro_as<'a>(
+    user: Option<&User>,
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    keys.evaluate(&Called::sent(args)?.script(user, args), reply.out);
+    Ok(())
+}
+
+fn evalsha<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    evalsha_as(None, args, keys, reply)
+}
+
+fn evalsha_as<'a>(
+    user: Option<&User>,
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    keys.evaluate_mut(&Called::kept(args, keys)?.script(user, args), reply.out);
+    Ok(())
+}
+
+fn evalsha_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    evalsha_ro_as(None, args, keys, reply)
+}
+
+fn evalsha_ro_as<'a>(
+    user: Option<&User>,
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    keys.evaluate(&Called::kept(args, keys)?.script(user, args), reply.out);
+    Ok(())
+}
+
+/// Runs the script or function in `args` with a user's permissions.
+pub(crate) fn run_as<'a>(
+    user: &User,
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match resolve(args)?.name {
+        "eval" => eval_as(Some(user), args, keys, reply),
+        "evalsha" => evalsha_as(Some(user), args, keys, reply),
+        "fcall" => fcall_as(Some(user), args, keys, reply),
+        _ => look_as(user, args, keys, reply),
+    }
+}
+
+/// Like `run_as`, for read-only scripts and functions.
+pub(crate) fn look_as<'a>(
+    user: &User,
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match resolve(args)?.name {
+        "eval_ro" => eval_ro_as(Some(user), args, keys, reply),
+        "evalsha_ro" => evalsha_ro_as(Some(user), args, keys, reply),
+        "fcall_ro" => fcall_ro_as(Some(user), args, keys, reply),
+        _ => Err(CommandError::NotHere(args.get(0))),
+    }
+}
+
+fn load<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let source = args.get(2);
+    if keys.compiles(source, reply.out) {
+        let name = name_of(source);
+        if !keys.is_memory_full() {
+            within(keys, LIBRARY, |library| {
+                if library.find(&key(b'l', &name)).is_none() {
+                    library.set(&key(b'l', &name), source, None);
+                }
+            });
+        } else if !is_kept(keys, &name) {
+            // Clients load the script that releases a lock on first use, so this has to work. It
+            // goes into the bounded cache of EVAL.
+            if !may_cache(keys, source) {
+                return Err(OOM);
+            }
+            within(keys, LIBRARY, |library| keep_evaluated(library, &name, source));
+        }
+        reply.bulk(name.as_bytes());
+    }
+    Ok(())
+}
+
+fn exist<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.array(args.len() - 2);
+    for word in args.from(2) {
+        let is_there = name_in(word).is_some_and(|name| is_kept(keys, &name));
+        reply.unsigned(u64::from(is_there));
+    }
+    Ok(())
+}
+
+fn flush<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let refusal = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
+    flush_place(LIBRARY, refusal, args, keys, reply)
+}
+
+/// Flushes the internal database of scripts or functions. `refusal` is the error for an invalid
+/// option.
+pub(crate) fn flush_place<'a>(
+    place: u8,
+    refusal: &'static str,
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match args.len() {
+        2 => {}
+        3 if is(args.get(2), "ASYNC") || is(args.get(2), "SYNC") => {}
+        _ => return Err(CommandError::Words(refusal)),
+    }
+    keys.flush(place);
+    reply.simple("OK");
+    Ok(())
+}
+
+pub(crate) fn kill<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
+    Err(CommandError::Words("NOTBUSY No scripts in execution right now."))
+}

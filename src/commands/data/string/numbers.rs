@@ -1,0 +1,123 @@
+//! Counter commands: `INCR`, `DECR` and their variants.
+
+use kvorum_protocol::notices::Class;
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::COUNTER;
+use super::extended::Extended;
+use crate::command_error::CommandError;
+use crate::keyspace::KeyspaceMut;
+use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, Kind, argument};
+use crate::words::integer;
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "incr",
+        arity: 2,
+        run: Handler::Write(incr),
+        summary: "Adds one to a number; an absent key counts as 0.",
+        about: COUNTER,
+    },
+    CommandSpec {
+        name: "decr",
+        arity: 2,
+        run: Handler::Write(decr),
+        summary: "Takes one from a number; an absent key counts as 0.",
+        about: COUNTER,
+    },
+    CommandSpec {
+        name: "incrby",
+        arity: 3,
+        run: Handler::Write(incrby),
+        summary: "Adds to a number; an absent key counts as 0.",
+        about: About { arguments: &[KEY, argument("increment", Kind::Integer)], ..COUNTER },
+    },
+    CommandSpec {
+        name: "decrby",
+        arity: 3,
+        run: Handler::Write(decrby),
+        summary: "Subtracts from a number; an absent key counts as 0.",
+        about: About { arguments: &[KEY, argument("decrement", Kind::Integer)], ..COUNTER },
+    },
+    CommandSpec {
+        name: "incrbyfloat",
+        arity: 3,
+        run: Handler::Write(incrbyfloat),
+        summary: "Adds to a number that may have a fraction; an absent key counts as 0.",
+        about: About {
+            since: "2.6.0",
+            arguments: &[KEY, argument("increment", Kind::Double)],
+            ..COUNTER
+        },
+    },
+];
+
+fn incr<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    add(args.get(1), 1, keys, reply)
+}
+
+fn decr<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    add(args.get(1), -1, keys, reply)
+}
+
+fn incrby<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    add(args.get(1), integer(args.get(2))?, keys, reply)
+}
+
+fn decrby<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let less = integer(args.get(2))?.checked_neg();
+    add(args.get(1), less.ok_or(CommandError::Words("ERR decrement would overflow"))?, keys, reply)
+}
+
+fn add<'a>(
+    key: &[u8],
+    more: i64,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let found = keys.find(key);
+    let before = found.as_ref().map_or(Ok(0), |found| integer(found.value))?;
+    let sum = before.checked_add(more);
+    let sum = sum.ok_or(CommandError::Words("ERR increment or decrement would overflow"))?;
+    let deadline = found.and_then(|found| found.deadline);
+    keys.set(key, itoa::Buffer::new().format(sum).as_bytes(), deadline);
+    keys.notify(Class::String, "incrby", key);
+    reply.signed(sum);
+    Ok(())
+}
+
+fn incrbyfloat<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let read =
+        |word| Extended::read(word).ok_or(CommandError::Words("ERR value is not a valid float"));
+    let key = args.get(1);
+    let found = keys.find(key);
+    let before = found.map_or(Ok(Extended::ZERO), |found| read(found.value))?;
+    let sum = before.plus(read(args.get(2))?);
+    let sum =
+        sum.ok_or(CommandError::Words("ERR increment would produce NaN or Infinity"))?.print();
+    let deadline = found.and_then(|found| found.deadline);
+    keys.set(key, sum.as_bytes(), deadline);
+    keys.notify(Class::String, "incrbyfloat", key);
+    reply.bulk(sum.as_bytes());
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! Transaction commands: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
+
+use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::limits::Limits;
+use kvorum_protocol::request::{Read, Request};
+use kvorum_protocol::resp::{Arguments, Reply, Shape};
+
+use crate::admin::connection::CONNECTION;
+use crate::command_error::CommandError;
+use crate::connection::ConnectionState;
+use crate::connection::queue::Exec;
+use crate::dispatch::Action;
+use crate::keyspace::Keyspace;
+use crate::run::watch_stamp;
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, State, many};
+
+const TRANSACTION: About = About {
+    flags: &[
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::Fast,
+        Flag::AllowBusy,
+        Flag::NotQueued,
+    ],
+    categories: &["@fast", "@transaction"],
+    group: "transactions",
+    ..CONNECTION
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "multi",
+        arity: 1,
+        run: Handler::Session(multi, None),
+        summary: "Queues the commands behind it until EXEC.",
+        about: About { since: "1.2.0", ..TRANSACTION },
+    },
+    CommandSpec {
+        name: "exec",
+        arity: 1,
+        run: Handler::SessionRequest(exec, None),
+        summary: "Carries out the queued commands, all at one point of the log.",
+        about: About {
+            flags: &[
+                Flag::NoScript,
+                Flag::Loading,
+                Flag::Stale,
+                Flag::SkipSlowLog,
+                Flag::NotQueued,
+            ],
+            categories: &["@slow", "@transaction"],
+            since: "1.2.0",
+            complexity: "Depends on commands in the transaction",
+            ..TRANSACTION
+        },
+    },
+    CommandSpec {
+        name: "discard",
+        arity: 1,
+        run: Handler::Session(discard, None),
+        summary: "Forgets the queued commands.",
+        about: About {
+            since: "2.0.0",
+            complexity: "O(N), when N is the number of queued commands",
+            ..TRANSACTION
+        },
+    },
+    CommandSpec {
+        name: "watch",
+        arity: -2,
+        run: Handler::SessionRequest(watch, Some(State::Look(versions))),
+        summary: "Lets EXEC do nothing if one of the keys has changed by then.",
+        about: About {
+            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
+            since: "2.2.0",
+            complexity: "O(1) for every key.",
+            arguments: &[many(KEY)],
+            ..TRANSACTION
+        },
+    },
+    CommandSpec {
+        name: "unwatch",
+        arity: 1,
+        run: Handler::Session(unwatch, Some(State::Answer(done))),
+        summary: "Forgets the watched keys.",
+        about: About {
+            flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
+            since: "2.2.0",
+            ..TRANSACTION
+        },
+    },
+];
+
+fn multi<'a>(
+    _: Arguments<'a>,
+    session: &mut ConnectionState,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    session.begin_transaction()?;
+    reply.simple("OK");
+    Ok(())
+}
+
+fn discard<'a>(
+    _: Arguments<'a>,
+    session: &mut ConnectionState,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    if !session.is_in_transaction() {
+        return Err(CommandError::NoMulti("DISCARD"));
+    }
+    session.forget_transaction();
+    reply.simple("OK");
+    Ok(())
+}
+
+fn unwatch<'a>(
+    args: Arguments<'a>,
+    session: &mut ConnectionState,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    session.forget_transaction();
+    done(args, reply)
+}
+
+/// A queued `UNWATCH` has nothing to do, because `EXEC` clears the watched keys.
+fn done<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.simple("OK");
+    Ok(())
+}
+
+fn exec<'a>(
+    _: Arguments<'a>,
+    session: &mut ConnectionState,
+    _: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    let request = match session.transaction(scratch)? {
+        Exec::Write(transaction) => Request::Write(Command::new(Op::Transaction(transaction))),
+        Exec::Read(transaction) => Request::Read(Read::Transaction(transaction)),
+        Exec::Later => return Ok(Action::Later),
+    };
+    Ok(Action::Request { request, shape: Shape::Exec })
+}
+
+fn watch<'a>(
+    args: Arguments<'a>,
+    session: &mut ConnectionState,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    if session.is_in_transaction() {
+        return Err(CommandError::WatchInMulti);
+    }
+    if !session.may_watch(args.len() - 1) {
+        return Err(CommandError::TransactionTooLarge);
+    }
+    scratch.clear();
+    Call::encode(session.database(), args.from(0), scratch);
+    let call = Call::written(scratch);
+    kvorum_protocol::catalog::check_call(call, limits).map_err(CommandError::OverLimit)?;
+    Ok(Action::Request { request: Request::Read(Read::Call(call)), shape: Shape::Watch })
+}
+
+/// Returns the stamp of each key, which `EXEC` compares later.
+fn versions<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.array(args.len() - 1);
+    for key in args.from(1) {
+        reply.unsigned(keys.find(key).map_or(0, |found| watch_stamp(keys, found.version).0));
+    }
+    Ok(())
+}

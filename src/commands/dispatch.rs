@@ -1,0 +1,218 @@
+//! Maps a command to an action, and executes the commands about the node itself.
+
+use kvorum_protocol::catalog::check_call;
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::limits::Limits;
+use kvorum_protocol::request::{Read, Request};
+use kvorum_protocol::resp::{Args, Arguments, Reply, Shape};
+
+use crate::acl::Refusal;
+use crate::admin::publish::check_channel;
+use crate::command_error::CommandError;
+use crate::connection::ConnectionState;
+use crate::effects::ServerEffect;
+use crate::stats::facts::Facts;
+use crate::table::spec::{CommandContext, CommandSpec, Handler, State};
+use crate::table::{number_of_refused, resolve, resolve_numbered};
+
+/// The action to take for one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action<'a> {
+    /// Execute `request`, and [`encode`](crate::resp::encode()) its response in request order.
+    Request {
+        /// The request, within all limits.
+        request: Request<'a>,
+        /// The reply format.
+        shape: Shape,
+    },
+    /// Reply with the replica count of the connection's last write, once it is high enough.
+    Wait {
+        /// For how many to wait, and how long.
+        wait: Wait,
+        /// The reply format.
+        shape: Shape,
+    },
+    /// The whole reply was appended to `out`; it needs nothing from the node.
+    Reply,
+    /// Stop reading from this connection, and dispatch the command again when all earlier ones are
+    /// answered.
+    Later,
+    /// Read no further on this connection, and call [`execute`] with the same arguments once all
+    /// commands before this one are answered.
+    Barrier,
+}
+
+/// The condition of WAIT and WAITAOF.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wait {
+    /// This node has to hold the write durably.
+    pub here: bool,
+    /// The number of other nodes that must hold it durably.
+    pub others: usize,
+    /// Reply with the current count after this many milliseconds. `None` waits indefinitely.
+    pub timeout_ms: Option<u64>,
+}
+
+/// The follow-up to a barrier command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum After {
+    /// Keep the connection open.
+    Continue,
+    /// Start a snapshot in the background, and keep the connection open.
+    Snapshot,
+    /// Apply this effect to the node, and keep the connection open.
+    Obey(ServerEffect),
+    /// Close it when all its replies are sent.
+    Close,
+}
+
+/// Maps a decoded command, which has at least a name, to an action.
+///
+/// `refusal` is the result of the [permission check](crate::acl::authorize), and rejects the
+/// command. Key lists are encoded into `scratch`. An immediate reply is appended to `out`, which is
+/// otherwise unchanged.
+#[inline]
+pub fn dispatch<'a>(
+    session: &mut ConnectionState,
+    args: Arguments<'a>,
+    refusal: Option<&'a Refusal>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+    out: &mut Vec<u8>,
+) -> Action<'a> {
+    let action = match resolve_numbered(args, NEWEST) {
+        Ok((number, row)) => {
+            session.begin_command(number);
+            match refusal {
+                Some(refusal) => Err(CommandError::Refused(refusal)),
+                None if session.is_choosing() => Ok(Action::Later),
+                None if session.refuses(row) => Err(CommandError::Subscribed(row.name)),
+                None if session.queues(row) => queue(session, row, args, limits, out),
+                None => begin(session, row, args, limits, scratch, out),
+            }
+        }
+        Err(refusal) => {
+            session.begin_command(number_of_refused(args));
+            Err(refusal)
+        }
+    };
+    action.unwrap_or_else(|refusal| {
+        session.note_refusal(args, &refusal);
+        refusal.write(&mut Reply::new(out, session.version()));
+        Action::Reply
+    })
+}
+
+#[inline]
+fn begin<'a>(
+    session: &mut ConnectionState,
+    row: &CommandSpec,
+    args: Arguments<'a>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+    out: &mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    let version = session.version();
+    match row.run {
+        Handler::FastPath(quick, _) if session.database() == 0 && (quick.fits)(args.len()) => {
+            (quick.request)(args, limits, scratch)
+        }
+        Handler::FastPath(_, state) => call(session, state, args, limits, scratch),
+        Handler::Read(run) => call(session, State::Look(run), args, limits, scratch),
+        Handler::Write(run) | Handler::Alone(run) => {
+            call(session, State::Change(run), args, limits, scratch)
+        }
+        Handler::Publish(run) => {
+            check_channel(args.get(1))?;
+            let action = call(session, State::Change(run), args, limits, scratch)?;
+            let Action::Request { request, .. } = action else { return Ok(action) };
+            // The node fills in the number of receivers.
+            Ok(Action::Request { request, shape: Shape::Receivers(0) })
+        }
+        Handler::Request(run) => run(args, limits, scratch),
+        Handler::Answer(run) => run(args, &mut Reply::new(out, version)).map(|()| Action::Reply),
+        Handler::Session(run, _) => {
+            run(args, session, &mut Reply::new(out, version)).map(|()| Action::Reply)
+        }
+        Handler::SessionRequest(run, _) => run(args, session, limits, scratch),
+        Handler::Barrier(_) => Ok(Action::Barrier),
+        Handler::Subcommand => Err(CommandError::WrongArity(row.name)),
+    }
+}
+
+/// Wraps the command, unchanged, in a request that runs on the keyspace.
+fn call<'a>(
+    session: &ConnectionState,
+    state: State,
+    args: Arguments<'a>,
+    limits: &Limits,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    scratch.clear();
+    Call::encode(session.database(), args.from(0), scratch);
+    let call = Call::trusted(scratch);
+    check_call(call, limits).map_err(CommandError::OverLimit)?;
+    let (request, shape) = match state {
+        State::Change(_) => (Request::Write(Command::new(Op::Call(call))), Shape::Written),
+        State::Look(_) | State::Answer(_) => (Request::Read(Read::Call(call)), Shape::Read),
+    };
+    Ok(Action::Request { request, shape })
+}
+
+fn queue<'a>(
+    session: &mut ConnectionState,
+    row: &CommandSpec,
+    args: Arguments<'a>,
+    limits: &Limits,
+    out: &mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>> {
+    session.queue(row, args, limits)?;
+    Reply::new(out, session.version()).simple("QUEUED");
+    Ok(Action::Reply)
+}
+
+/// Executes a command about the node (`INFO` or `HOTKEYS`) for a non-RESP client, and appends its
+/// neutral reply.
+pub fn tell_of_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {
+    let mut args = Args::new();
+    let args = args.load(call);
+    let mut session = ConnectionState::default();
+    let reply = Reply::neutral(out, usize::MAX);
+    let mut scene = CommandContext { session: &mut session, facts, reply, after: After::Continue };
+    let done = match resolve(args) {
+        Ok(CommandSpec { run: Handler::Barrier(run), .. }) => run(args, &mut scene),
+        Ok(_) => Err(CommandError::NotHere(args.get(0))),
+        Err(refusal) => Err(refusal),
+    };
+    if let Err(refusal) = done {
+        refusal.write(&mut scene.reply);
+    }
+}
+
+/// Executes a command for which [`dispatch`] returned [`Action::Barrier`], and appends its reply to
+/// `out`.
+///
+/// # Panics
+/// For any other command.
+pub fn execute(
+    session: &mut ConnectionState,
+    args: Arguments<'_>,
+    facts: &Facts<'_>,
+    out: &mut Vec<u8>,
+) -> After {
+    let Ok(CommandSpec { name, run: Handler::Barrier(run), .. }) = resolve(args) else {
+        panic!("{} is no barrier", args.get(0).escape_ascii());
+    };
+    let reply = Reply::new(out, session.version());
+    let mut scene = CommandContext { session, facts, reply, after: After::Continue };
+    if let Err(refusal) = run(args, &mut scene) {
+        refusal.write(&mut scene.reply);
+    }
+    let after = scene.after;
+    if name.starts_with("client|") {
+        session.put_caching_off();
+    }
+    after
+}

@@ -1,0 +1,138 @@
+//! The side effects of commands on the node.
+
+use std::fmt;
+
+use kvorum_protocol::notices::{Class, Notices};
+
+use crate::connection::subscriptions::SubscriptionKind;
+use crate::connection::tracking::Tracking;
+
+/// The name of the replicated setting that selects the keyspace events to publish.
+pub const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
+
+/// The name of the replicated setting that limits the steps of scripts.
+pub const SCRIPT_STEPS_MAX: &str = "script-steps-max";
+
+/// An effect that the node applies after replying.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerEffect {
+    /// Close the connections with these ids.
+    Kill(Vec<u64>),
+    /// Pause command execution (`CLIENT PAUSE`).
+    Pause {
+        /// The duration, in milliseconds.
+        for_ms: u64,
+        /// Whether only writes are paused.
+        writes_only: bool,
+    },
+    /// Resume command execution.
+    Unpause,
+    /// Apply these validated settings.
+    Configure(Vec<Setting>),
+    /// Reset the counters of `INFO stats`.
+    ResetStatistics,
+    /// Clear the ACL log.
+    ForgetDenials,
+    /// Clear the slow log.
+    ForgetSlow,
+    /// Subscribe the connection to these channels or patterns.
+    Subscribe(SubscriptionKind, Vec<Box<[u8]>>),
+    /// Unsubscribe the connection from these channels or patterns.
+    Unsubscribe(SubscriptionKind, Vec<Box<[u8]>>),
+    /// Enable client-side cache tracking with these options, or disable it.
+    Track(Option<Tracking>),
+    /// Put the connection into `MONITOR` mode.
+    Monitor,
+    /// Stop all push messages to the connection.
+    TellNothing,
+}
+
+/// A setting that can be changed at runtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setting {
+    /// `client-output-max`, in bytes.
+    ClientOutputMax(usize),
+    /// `maxclients`.
+    ConnectionsMax(usize),
+    /// `maxmemory`, in bytes; `None`: no limit.
+    MemoryMax(Option<u64>),
+    /// `slowlog-log-slower-than`, in microseconds. `None` disables the slow log.
+    SlowerThan(Option<u64>),
+    /// `notify-keyspace-events`.
+    Notices(Notices),
+    /// `script-steps-max`.
+    ScriptStepsMax(i64),
+    /// `slowlog-max-len`.
+    SlowLogLength(usize),
+    /// `loglevel`.
+    LogLevel(LogLevel),
+}
+
+impl Setting {
+    /// Whether it is a setting of the cluster, which is stored in the log, and not one of a node.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        matches!(self, Setting::Notices(_) | Setting::ScriptStepsMax(_))
+    }
+
+    /// Returns the name and the value, as `CONFIG SET` takes them.
+    pub(crate) fn pair(&self) -> (&'static str, String) {
+        match self {
+            Setting::ClientOutputMax(bytes) => ("client-output-max", bytes.to_string()),
+            Setting::ConnectionsMax(count) => ("maxclients", count.to_string()),
+            Setting::MemoryMax(bytes) => ("maxmemory", bytes.unwrap_or(0).to_string()),
+            Setting::SlowerThan(us) => {
+                ("slowlog-log-slower-than", us.map_or_else(|| "-1".into(), |us| us.to_string()))
+            }
+            Setting::Notices(notices) => {
+                // The printed form hides `n` beside `A`, as in Redis, but it must be stored.
+                let letters = notices.to_string();
+                let is_hidden = notices.have(Class::New) && !letters.contains('n');
+                (NOTIFY_KEYSPACE_EVENTS, if is_hidden { letters + "n" } else { letters })
+            }
+            Setting::ScriptStepsMax(steps) => (SCRIPT_STEPS_MAX, steps.to_string()),
+            Setting::SlowLogLength(length) => ("slowlog-max-len", length.to_string()),
+            Setting::LogLevel(level) => ("loglevel", level.word().into()),
+        }
+    }
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self, self.pair()) {
+            (Setting::Notices(_), (name, value)) => write!(f, "{name} \"{value}\""),
+            (_, (name, value)) => write!(f, "{name} {value}"),
+        }
+    }
+}
+
+/// A Redis log level. Each level includes the ones listed after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogLevel {
+    /// Everything.
+    Debug,
+    /// Details for troubleshooting.
+    Verbose,
+    /// Events of interest to an operator.
+    Notice,
+    /// Problems that need attention.
+    Warning,
+}
+
+impl LogLevel {
+    const ALL: [LogLevel; 4] =
+        [LogLevel::Debug, LogLevel::Verbose, LogLevel::Notice, LogLevel::Warning];
+
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            LogLevel::Debug => "debug",
+            LogLevel::Verbose => "verbose",
+            LogLevel::Notice => "notice",
+            LogLevel::Warning => "warning",
+        }
+    }
+
+    pub(crate) fn read(word: &[u8]) -> Option<LogLevel> {
+        LogLevel::ALL.into_iter().find(|level| word.eq_ignore_ascii_case(level.word().as_bytes()))
+    }
+}

@@ -1,0 +1,307 @@
+//! The interface through which commands read and change the state.
+//!
+//! The server's store implements both traits, so commands need not maintain the state hash, memory
+//! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time
+//! and arguments. The exception is [`Keyspace::random`], which only reads may use.
+
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+
+use kvorum_protocol::notices::Class;
+use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::types::{LogIndex, LogTimeMs};
+
+use crate::acl::User;
+
+/// A script invocation.
+#[derive(Clone, Copy, Debug)]
+pub struct Script<'a> {
+    /// The hexadecimal SHA-1 of the source, by which clients call the script.
+    pub name: &'a str,
+    /// The Lua source.
+    pub source: &'a [u8],
+    /// `KEYS`, followed by `ARGV`.
+    pub arguments: Arguments<'a>,
+    /// The number of arguments that are keys.
+    pub keys: usize,
+    /// The source is a library, and `name` one of its functions.
+    pub is_function: bool,
+    /// The user whose permissions apply. `None` allows every command that scripts may call.
+    pub user: Option<&'a User>,
+}
+
+/// The metadata of a function library.
+#[derive(Clone, Debug, Default)]
+pub struct Library {
+    /// Its name.
+    pub name: String,
+    /// Its functions, in the order in which they are registered.
+    pub functions: Vec<Function>,
+}
+
+/// One function.
+#[derive(Clone, Debug)]
+pub struct Function {
+    /// Its name: letters, digits and underscores.
+    pub name: String,
+    /// The optional description.
+    pub description: Option<Vec<u8>>,
+    /// Its flags.
+    pub flags: Vec<&'static str>,
+    /// False if the function is declared read-only.
+    pub may_write: bool,
+}
+
+/// A key that exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Found<'a> {
+    /// Its value.
+    pub value: &'a [u8],
+    /// The entry that last changed it.
+    pub version: LogIndex,
+    /// The entry that created it.
+    pub created: LogIndex,
+    /// Its expiry time, if any.
+    pub deadline: Option<LogTimeMs>,
+}
+
+/// A live lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease<'a> {
+    /// The TTL that each renewal restores, in milliseconds.
+    pub ttl_ms: u64,
+    /// The remaining TTL, in milliseconds.
+    pub left_ms: u64,
+    /// The fencing token: the entry that created the lock's key. 0 if the lease is waiting or holds
+    /// no lock.
+    pub token: LogIndex,
+    /// The number of attached keys.
+    pub keys: usize,
+    /// The key that it waits for.
+    pub waits_for: Option<&'a [u8]>,
+}
+
+/// The user that a lease belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseOwner<'a> {
+    /// The user with this name.
+    User(&'a [u8]),
+    /// The lease was granted before cluster version 4.
+    Unknown,
+}
+
+/// The key counts of a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyCount {
+    /// All keys.
+    pub keys: usize,
+    /// Keys with an expiry time.
+    pub with_deadline: usize,
+}
+
+/// Read access to the state, one database at a time.
+pub trait Keyspace {
+    /// Returns log time. Keys that have expired by this time do not exist.
+    fn time(&self) -> LogTimeMs;
+
+    /// Returns the last entry whose changes are visible. For a write, this is its own entry.
+    fn version(&self) -> LogIndex;
+
+    /// The [cluster version](kvorum_protocol::cluster_version) in force.
+    fn cluster_version(&self) -> u16;
+
+    /// Returns the selected database.
+    fn database(&self) -> u8;
+
+    /// Returns a view of the same state with another database selected.
+    fn of(&self, database: u8) -> Box<dyn Keyspace + '_>;
+
+    /// A key, if it exists.
+    fn find(&self, key: &[u8]) -> Option<Found<'_>>;
+
+    /// Returns the key counts of a database.
+    fn count(&self, database: u8) -> KeyCount;
+
+    /// Calls `each` for about `count` keys from `cursor` on, and returns the next cursor. Cursor 0
+    /// starts and ends a scan. Returns `None` while the keys have no scan order.
+    fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        each: &mut dyn FnMut(&[u8], &Found<'_>),
+    ) -> Option<u64>;
+
+    /// Calls `each`, in key order and until it breaks, for the keys that start with `prefix` and
+    /// sort after `after`.
+    fn range(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
+    );
+
+    /// Calls `each` for all keys, in arbitrary order.
+    fn each(&self, each: &mut dyn FnMut(&[u8]));
+
+    /// Returns an arbitrary key.
+    fn any(&self) -> Option<Cow<'_, [u8]>>;
+
+    /// Returns a random number, which differs for each read.
+    fn random(&self) -> u64;
+
+    /// Returns a lease, if it is live.
+    fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
+        let _ = id;
+        None
+    }
+
+    /// Returns the owner of a lease, if the lease exists. Takes constant time.
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        let _ = id;
+        None
+    }
+
+    /// Returns the keys of a lease in any database, and the key that it waits for.
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        let _ = id;
+        Vec::new()
+    }
+
+    /// Identifies the set of keys that the selected database has. `SWAPDB` exchanges two of them.
+    fn key_set(&self) -> u8 {
+        self.database()
+    }
+
+    /// Runs a script, which may only read, and appends its neutral reply.
+    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
+        let _ = script;
+        reply.extend_from_slice(NO_SCRIPTS);
+    }
+
+    /// Returns a library's metadata. If its code fails, appends the error as a neutral reply.
+    fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {
+        let _ = code;
+        reply.extend_from_slice(NO_SCRIPTS);
+        None
+    }
+
+    /// Returns whether a script compiles. If not, appends the error as a neutral reply.
+    fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
+        let _ = source;
+        reply.extend_from_slice(NO_SCRIPTS);
+        false
+    }
+}
+
+/// Write access to the state. Every change gets the index of its log entry as its version.
+pub trait KeyspaceMut: Keyspace {
+    /// Stores a value with an optional expiry time.
+    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>);
+
+    /// Overwrites a value from offset `at`, padding it with zeros as needed. A missing key counts
+    /// as an empty value. Keeps the expiry time.
+    fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]);
+
+    /// Sets or clears a key's expiry time. Returns false if the key does not exist.
+    fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool;
+
+    /// Removes a key; false when it does not exist.
+    fn remove(&mut self, key: &[u8]) -> bool;
+
+    /// Removes all keys of a database.
+    fn flush(&mut self, database: u8);
+
+    /// Selects another database.
+    fn select(&mut self, database: u8);
+
+    /// Exchanges the keys of two databases.
+    fn swap(&mut self, one: u8, other: u8);
+
+    /// Whether a lease holds or waits for a lock in a database.
+    fn has_locks(&self, database: u8) -> bool {
+        let _ = database;
+        false
+    }
+
+    /// Returns whether [`notify`](KeyspaceMut::notify) events of this class have a consumer. The
+    /// result differs between nodes, so no change or reply may depend on it.
+    fn is_notified(&self, class: Class) -> bool {
+        let _ = class;
+        true
+    }
+
+    /// Emits a keyspace notification under its Redis event name. Does not change the state.
+    fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
+        let _ = (class, name, key);
+    }
+
+    /// Publishes a message to a channel's subscribers on all nodes. Does not change the state.
+    fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
+        let _ = (channel, message, is_sharded);
+    }
+
+    /// Returns whether the memory was full when this entry began, by the limit in the log.
+    fn is_memory_full(&self) -> bool {
+        false
+    }
+
+    /// Reports that the [`SETTINGS`](kvorum_protocol::limits::SETTINGS) database has changed.
+    fn reload_settings(&mut self) {}
+
+    /// Returns write access to leases, or `None` where they are unavailable, as in scripts.
+    fn leases(&mut self) -> Option<&mut dyn Leases> {
+        None
+    }
+
+    /// Runs a script and appends its neutral reply. Returns whether the source compiled.
+    fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
+        let _ = script;
+        reply.extend_from_slice(NO_SCRIPTS);
+        false
+    }
+}
+
+/// Runs `change` with another database selected.
+pub(crate) fn within(
+    keys: &mut dyn KeyspaceMut,
+    database: u8,
+    change: impl FnOnce(&mut dyn KeyspaceMut),
+) {
+    let before = keys.database();
+    keys.select(database);
+    change(keys);
+    keys.select(before);
+}
+
+/// Write access to leases. A lease's keys expire together unless the lease is renewed.
+pub trait Leases {
+    /// Grants a lease, whose id is the index of the entry; `None` when the entry has granted one
+    /// before.
+    fn grant(&mut self, ttl_ms: u64) -> Option<LogIndex>;
+
+    /// Records the user of a lease that was just granted, in place of `default`.
+    fn assign(&mut self, id: LogIndex, user: &[u8]);
+
+    /// Restarts a lease's TTL and returns it, or `None` if the lease has ended.
+    fn renew(&mut self, id: LogIndex) -> Option<u64>;
+
+    /// Revokes a lease. Returns false if it has already ended.
+    fn revoke(&mut self, id: LogIndex) -> bool;
+
+    /// Whether `keys` more keys may belong to a lease.
+    fn has_room(&self, id: LogIndex, keys: usize) -> bool;
+
+    /// Returns the lease that holds this key as its lock.
+    fn holder(&self, key: &[u8]) -> Option<LogIndex>;
+
+    /// Attaches a key to a lease until the key's next write. Returns false if the key does not
+    /// exist.
+    fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool;
+
+    /// Acquires a lock: stores the value and attaches the key to the lease. If the key exists or
+    /// has waiters, the lease queues instead. Returns whether the lock was acquired immediately.
+    fn take(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool;
+}
+
+/// The reply of a state without an interpreter, as in command tests.
+const NO_SCRIPTS: &[u8] = b"-ERR scripts do not run here\r\n";

@@ -1,0 +1,70 @@
+//! The Redis commands: their table, their implementation, permissions and the state of a RESP
+//! connection. This crate uses no sockets, files or clock.
+//!
+//! A RESP connection processes its input in a loop:
+//!
+//! 1. The [`Decoder`](kvorum_protocol::resp::Decoder) finds the next command.
+//! 2. [`dispatch()`] authorizes it and maps it to an action.
+//!    - [`Action::Request`]: submit the request to the node, and encode the responses in request
+//!      order.
+//!    - [`Action::Reply`]: the reply is already encoded, and is sent after the earlier replies.
+//!    - [`Action::Barrier`]: leave the command in the input and stop reading. When all earlier
+//!      commands are answered, decode it again and call [`execute()`] with the node's [`Facts`].
+//! 3. Drop the consumed bytes.
+//!
+//! Each connection needs a decoder and a [`ConnectionState`]. All connections can share `Args`, the
+//! scratch buffer of `dispatch` and the output buffer of an event loop iteration. Check the
+//! connection's output limit after each command, because the 24 bytes of `COMMAND DOCS` produce
+//! kilobytes.
+//!
+//! The state machine calls [`run()`] to apply a command and [`look`] to answer a read, and passes
+//! its store as a [`keyspace`].
+//!
+//! Reading order: `table`, where each command is one row and one function in `data` or `admin`;
+//! then `dispatch` and `connection`. `run` executes commands on the keyspace, and `script` does so
+//! for scripts. `effects` has their effects on the node, and `command_error` the error texts.
+//! [`acl`] has users and permissions.
+
+pub mod acl;
+mod admin;
+mod command_error;
+mod connection;
+mod data;
+mod dispatch;
+mod effects;
+mod glob;
+pub mod keyspace;
+mod memory;
+mod rdb;
+mod run;
+mod script;
+mod stats;
+mod table;
+mod words;
+
+pub use admin::config::replicate_call;
+pub use admin::connection::{REDIS_VERSION, credentials};
+pub use admin::publish::is_subscription;
+pub use command_error::code_of_refusal;
+pub use connection::ConnectionState;
+pub use connection::push::Push;
+pub use connection::subscriptions::SubscriptionKind;
+pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
+pub use data::export::{ExportCommand, ExportOptions};
+pub use data::keys::delete_one;
+pub use data::range::lists_keys;
+pub use dispatch::{Action, After, Wait, dispatch, execute, tell_of_node};
+pub use effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting};
+pub use glob::matches;
+pub use memory::MemoryNeed;
+pub use run::{is_forwardable, is_message, look, look_at_all, run, run_slice, run_transaction};
+pub use script::{ScriptKeys, Writes, run_for_script, table_work};
+pub use stats::facts::{
+    ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
+    ServerFacts, SnapshotFacts, StatsFacts, UserFacts,
+};
+pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
+pub use stats::observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work};
+pub use stats::slow_log::SlowLog;
+pub use stats::spelled::{Spelled, command_of};
+pub use table::{cluster_version_of, data_commands};

@@ -1,0 +1,180 @@
+//! Executes commands on the keyspace, both for log entries and for reads.
+//!
+//! Replies are *neutral*: RESP3, but with a null array as RESP2's `*-1`, so that every protocol can
+//! convert them ([`encode`](crate::resp::encode()) does so for RESP).
+
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::command::{Call, Check, Expected, Transaction};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::resp::{Args, Arguments, Reply, Slice};
+use kvorum_protocol::types::LogIndex;
+
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::spec::{Handler, State};
+use crate::table::{resolve, resolve_in};
+
+/// Whether a call publishes a message, and does nothing else.
+#[must_use]
+pub fn is_message(call: Call<'_>) -> bool {
+    let mut args = Args::new();
+    resolve(args.load(call)).is_ok_and(|row| matches!(row.run, Handler::Publish(_)))
+}
+
+/// Whether a follower forwards a call to the leader: a message, or a change of replicated settings.
+/// The follower can give the reply to both without running them.
+#[must_use]
+pub fn is_forwardable(call: Call<'_>) -> bool {
+    is_message(call) || crate::admin::config::sets_valid_settings(Args::new().load(call))
+}
+
+/// Runs a call that only reads, and appends its neutral reply. No other member repeats it, so it
+/// may be any command of this release, whatever the cluster version.
+pub fn look(keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
+    let end = out.len() + REPLY_BYTES_MAX;
+    look_upto(end, keys, call, args, out);
+}
+
+fn look_upto(end: usize, keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
+    let arguments = args.load(call);
+    answer(out, end, |reply| match resolve(arguments)?.run.state() {
+        Some(State::Look(run)) => run(arguments, keys, reply),
+        Some(State::Answer(run)) => run(arguments, reply),
+        Some(State::Change(_)) | None => Err(CommandError::NotHere(arguments.get(0))),
+    });
+}
+
+/// Runs any call on the state, and appends its neutral reply. A command that fails changes nothing.
+pub fn run(keys: &mut dyn KeyspaceMut, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
+    let end = out.len() + REPLY_BYTES_MAX;
+    run_upto(end, Handler::state_alone, keys, call, args, out);
+}
+
+fn run_upto(
+    end: usize,
+    state: fn(&Handler) -> Option<State>,
+    keys: &mut dyn KeyspaceMut,
+    call: Call<'_>,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) {
+    let arguments = args.load(call);
+    answer(out, end, |reply| run_row(state, keys, arguments, reply));
+}
+
+/// Like [`run`], but executes only the next slice. While the call [is midway](Slice::is_midway),
+/// the caller must repeat it with the same `args`, and nothing else may read or write a key.
+pub fn run_slice(
+    keys: &mut dyn KeyspaceMut,
+    call: Call<'_>,
+    slice: &mut Slice,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) {
+    let arguments = if slice.is_midway() { args.of(call.as_bytes()) } else { args.load(call) };
+    answer(out, out.len() + REPLY_BYTES_MAX, |reply| {
+        reply.slice = *slice;
+        run_row(Handler::state_alone, keys, arguments, reply).map(|()| *slice = reply.slice)
+    });
+    if !slice.is_midway() {
+        args.trim();
+    }
+}
+
+#[inline]
+fn run_row<'a>(
+    state: fn(&Handler) -> Option<State>,
+    keys: &mut dyn KeyspaceMut,
+    arguments: Arguments<'a>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
+    reply.cluster_version = keys.cluster_version();
+    match state(&resolve_in(arguments, reply.cluster_version)?.run) {
+        Some(State::Change(run)) => run(arguments, keys, reply),
+        Some(State::Look(run)) => run(arguments, keys, reply),
+        Some(State::Answer(run)) => run(arguments, reply),
+        None => Err(CommandError::NotHere(arguments.get(0))),
+    }
+}
+
+fn answer<'a>(
+    out: &mut Vec<u8>,
+    end: usize,
+    run: impl FnOnce(&mut Reply<'_>) -> Result<(), CommandError<'a>>,
+) {
+    let start = out.len();
+    if let Err(refusal) = run(&mut Reply::neutral(out, end)) {
+        out.truncate(start);
+        refusal.write(&mut Reply::neutral(out, end));
+    }
+}
+
+/// Executes a transaction and appends its neutral reply: an array of the commands' replies, or a
+/// null array if a check fails and there are no commands for that case.
+pub fn run_transaction(
+    keys: &mut dyn KeyspaceMut,
+    transaction: Transaction<'_>,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) {
+    let holds = transaction.checks().all(|check| holds(keys, &check));
+    let Some((calls, end)) = begin(transaction, holds, out) else { return };
+    for call in calls {
+        keys.select(call.database());
+        run_upto(end, Handler::state, keys, call, args, out);
+    }
+}
+
+/// Runs a transaction that only reads, as [`run_transaction`] does.
+pub fn look_at_all(
+    keys: &dyn Keyspace,
+    transaction: Transaction<'_>,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) {
+    let holds = transaction.checks().all(|check| holds(keys, &check));
+    let Some((calls, end)) = begin(transaction, holds, out) else { return };
+    calls.for_each(|call| look_upto(end, &*keys.of(call.database()), call, args, out));
+}
+
+/// Starts a transaction's reply. Returns the commands to execute and the output limit for their
+/// replies, or `None` if the reply is complete.
+fn begin<'a>(
+    transaction: Transaction<'a>,
+    holds: bool,
+    out: &mut Vec<u8>,
+) -> Option<(impl ExactSizeIterator<Item = Call<'a>> + use<'a>, usize)> {
+    let calls = transaction.calls(holds);
+    if !holds && calls.len() == 0 {
+        out.extend_from_slice(b"*-1\r\n");
+        return None;
+    }
+    let end = out.len() + REPLY_BYTES_MAX;
+    Reply::neutral(out, end).array(calls.len());
+    Some((calls, end))
+}
+
+/// Returns what `WATCH` remembers of a key with this version. One entry can write the same key in
+/// two databases, so the version alone does not reveal a `SWAPDB`. The stamp adds the key set above
+/// the 48 bits of a version.
+pub(crate) fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
+    if keys.cluster_version() < HARDENED {
+        return version;
+    }
+    LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.0)
+}
+
+fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {
+    let keys = keys.of(check.database);
+    let found = keys.find(check.key);
+    let none = LogIndex(0);
+    match check.expected {
+        Expected::Version(expected) => {
+            let version = found.map_or(none, |found| found.version);
+            expected == version || found.is_some() && expected == watch_stamp(&*keys, version)
+        }
+        Expected::CreatedBy(index) => found.map_or(none, |found| found.created) == index,
+        Expected::Value(value) => found.is_some_and(|found| found.value == value),
+        Expected::Exists(exists) => found.is_some() == exists,
+    }
+}

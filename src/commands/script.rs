@@ -1,0 +1,246 @@
+//! Executes the commands that a script calls, and enforces the restrictions on them.
+
+use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
+use kvorum_protocol::error::DecodeError;
+use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::types::LogTimeMs;
+
+use crate::acl::User;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::resolve_in;
+use crate::table::spec::{CommandSpec, State};
+use crate::words::{database, integer, is};
+
+/// A script's access to the keyspace.
+pub enum ScriptKeys<'k> {
+    /// Read-only access, with this database selected.
+    Look(&'k dyn Keyspace, u8),
+    /// Access from a log entry, which allows these writes.
+    Change(&'k mut dyn KeyspaceMut, Writes),
+}
+
+/// The write commands that a script may call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writes {
+    /// None: it has the flag `no-writes`.
+    None,
+    /// Only those that need no memory, because the memory is full. After its first write the script
+    /// may call all, as in Redis: an error would leave its work half done.
+    WithoutMemory,
+    /// All.
+    All,
+}
+
+impl ScriptKeys<'_> {
+    /// Returns the cluster version in force.
+    #[must_use]
+    pub fn cluster_version(&self) -> u16 {
+        self.state().cluster_version()
+    }
+
+    fn state(&self) -> &dyn Keyspace {
+        match self {
+            ScriptKeys::Look(keys, _) => *keys,
+            ScriptKeys::Change(keys, _) => *keys,
+        }
+    }
+}
+
+/// Executes a command for a script and appends its neutral reply. `args` has at least a name, and
+/// `user` is the script's sender, if restricted.
+///
+/// Returns the work beyond reading the arguments and writing the reply, in units of the time to
+/// copy one byte. A command that needs `work_max` or more is aborted and has no valid reply.
+pub fn run_for_script(
+    user: Option<&User>,
+    keys: &mut ScriptKeys<'_>,
+    args: Arguments<'_>,
+    work_max: usize,
+    out: &mut Vec<u8>,
+) -> usize {
+    let (start, end) = (out.len(), out.len() + REPLY_BYTES_MAX);
+    let mut reply = Reply::neutral(out, end);
+    // Work is charged even if the command fails.
+    let mut work = 0;
+    if let Err(refusal) = run(user, keys, args, work_max, &mut work, &mut reply) {
+        reply.out.truncate(start);
+        refusal.write(&mut reply);
+    }
+    work
+}
+
+/// The work of visiting one key during a scan.
+const KEY_WORK: usize = 256;
+
+/// Returns the work of one pass over the hash table in search of a database's keys. The table holds
+/// the keys of all databases; an empty database needs no pass.
+#[must_use]
+pub fn table_work(keys: &dyn Keyspace, database: u8) -> usize {
+    const EMPTY_TABLE_WORK: usize = 32 << 10;
+    if keys.count(database).keys == 0 {
+        return 0;
+    }
+    EMPTY_TABLE_WORK + 32 * (0..DATABASES).map(|number| keys.count(number).keys).sum::<usize>()
+}
+
+/// Returns the largest `COUNT` of a `SCAN`.
+fn scan_count(args: Arguments<'_>) -> usize {
+    let is_count = |at: &usize| is(args.get(*at), "COUNT");
+    let counts = (2..args.len() - 1).filter(is_count).map(|at| integer(args.get(at + 1)));
+    counts.flatten().max().map_or(10, |count| usize::try_from(count).unwrap_or(0))
+}
+
+/// Returns the work of commands that read much more than they return.
+fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
+    let length = |at: usize| {
+        let found = |keys: &dyn Keyspace| keys.find(args.get(at)).map_or(0, |key| key.value.len());
+        match keys {
+            ScriptKeys::Look(keys, number) => found(&*keys.of(*number)),
+            ScriptKeys::Change(keys, _) => found(*keys),
+        }
+    };
+    let are_keys = (1..args.len()).filter(|at| row.is_key(*at, args.len()));
+    match (row.name, keys) {
+        ("bitcount" | "bitop" | "bitpos" | "delex" | "digest", _) => are_keys.map(length).sum(),
+        // LCS is quadratic.
+        ("lcs", _) => are_keys.map(length).fold(16, usize::saturating_mul),
+        // For scripts that may write, the write overlay counts the visited keys.
+        (name @ ("keys" | "scan" | "randomkey"), ScriptKeys::Look(keys, number)) => {
+            let all = keys.count(*number).keys;
+            let visited = match name {
+                "keys" => all,
+                "scan" => all.min(scan_count(args)),
+                _ => 1,
+            };
+            let work = if name == "randomkey" { 0 } else { KEY_WORK * visited };
+            // The fewer keys a database has, the more of the table lies between two of them.
+            let is_counted = keys.cluster_version() >= HARDENED;
+            work + if is_counted { table_work(*keys, *number) / all.max(1) * visited } else { 0 }
+        }
+        _ => 0,
+    }
+}
+
+/// Returns the work that cluster version 2 omits, or charges only afterwards.
+fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
+    let ScriptKeys::Change(keys, _) = keys else { return 0 };
+    match row.name {
+        // The write overlay counts its index and the visited keys.
+        "scan" | "randomkey" if keys.cluster_version() >= HARDENED => 0,
+        // These sort all keys.
+        "keys" | "scan" | "randomkey" => KEY_WORK * keys.count(keys.database()).keys,
+        "set" if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) => {
+            keys.find(args.get(1)).map_or(0, |found| found.value.len())
+        }
+        // Software floating point, whose cost grows with the exponent.
+        "incrbyfloat" => {
+            let words = [args.get(2), keys.find(args.get(1)).map_or(&[][..], |found| found.value)];
+            let is_long = |word: &[u8]| word.len() > 40 || word.iter().any(u8::is_ascii_alphabetic);
+            if words.into_iter().any(is_long) { 1 << 20 } else { 6 << 10 }
+        }
+        _ => 0,
+    }
+}
+
+fn run<'a>(
+    user: Option<&User>,
+    keys: &mut ScriptKeys<'_>,
+    args: Arguments<'a>,
+    work_max: usize,
+    work_done: &mut usize,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
+    reply.cluster_version = keys.cluster_version();
+    let row = resolve_in(args, reply.cluster_version).map_err(|refusal| match refusal {
+        CommandError::WrongArity(_) => {
+            CommandError::Words("ERR Wrong number of args calling Redis command from script")
+        }
+        _ => CommandError::Words("ERR Unknown Redis command called from script"),
+    })?;
+    check_lengths(row, args)?;
+    if let Some(user) = user.filter(|_| row.is_for_scripts() || row.name == "select") {
+        let permitted = user.permits_row(row, args, reply.cluster_version);
+        permitted.map_err(|denial| CommandError::Words(denial.to_script()))?;
+    }
+    match (row.name, &mut *keys) {
+        ("select", keys) => {
+            let chosen = database(args.get(1))?;
+            match keys {
+                ScriptKeys::Look(_, number) => *number = chosen,
+                ScriptKeys::Change(keys, _) => keys.select(chosen),
+            }
+            reply.simple("OK");
+        }
+        ("time", keys) => put_time(keys.state().time(), reply),
+        (_, keys) => {
+            let work = work_of(row, keys, args);
+            if keys.state().cluster_version() < COUNTED_LOOPS {
+                return run_on_state(row, keys, args, reply).map(|()| *work_done = work);
+            }
+            let work = work.saturating_add(further_work_of(row, keys, args));
+            reply.work_left = work_max;
+            if !reply.affords(work) {
+                *work_done = work;
+                return Ok(());
+            }
+            let outcome = run_on_state(row, keys, args, reply);
+            *work_done = work_max - reply.work_left;
+            outcome?;
+        }
+    }
+    Ok(())
+}
+
+fn run_on_state<'a>(
+    row: &CommandSpec,
+    keys: &mut ScriptKeys<'_>,
+    args: Arguments<'a>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
+    let state = row.run.state().filter(|_| row.is_for_scripts());
+    let state =
+        state.ok_or(CommandError::Words("ERR This Redis command is not allowed from script"))?;
+    match (state, keys) {
+        (State::Answer(run), _) => run(args, reply),
+        (State::Look(run), ScriptKeys::Look(keys, number)) => run(args, &*keys.of(*number), reply),
+        (State::Look(run), ScriptKeys::Change(keys, _)) => run(args, *keys, reply),
+        (State::Change(run), ScriptKeys::Change(keys, Writes::All)) => run(args, *keys, reply),
+        (State::Change(run), ScriptKeys::Change(keys, writes @ Writes::WithoutMemory)) => {
+            if row.grows_data() {
+                return Err(crate::memory::OOM);
+            }
+            if row.is_in("@write") {
+                *writes = Writes::All;
+            }
+            run(args, *keys, reply)
+        }
+        (State::Change(_), _) => {
+            Err(CommandError::Words("ERR Write commands are not allowed from read-only scripts."))
+        }
+    }
+}
+
+/// Checks the length limits. Client input was checked earlier, but a script's arguments were not.
+fn check_lengths(row: &CommandSpec, args: Arguments<'_>) -> Result<(), CommandError<'static>> {
+    let too_large =
+        |what, limit| Err(CommandError::OverLimit(DecodeError::TooLarge { what, limit }));
+    for at in 1..args.len() {
+        let length = args.get(at).len();
+        if length > VALUE_BYTES_MAX {
+            return too_large("value", VALUE_BYTES_MAX);
+        }
+        if length > KEY_BYTES_MAX && row.is_key(at, args.len()) {
+            return too_large("key", KEY_BYTES_MAX);
+        }
+    }
+    Ok(())
+}
+
+/// In scripts, `TIME` returns log time, which is the same on all nodes.
+fn put_time(now: LogTimeMs, reply: &mut Reply<'_>) {
+    reply.array(2);
+    reply.bulk((now.0 / 1000).to_string().as_bytes());
+    reply.bulk((now.0 % 1000 * 1000).to_string().as_bytes());
+}

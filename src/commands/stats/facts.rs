@@ -1,0 +1,96 @@
+//! The node state that commands can report: [its status](kvorum_protocol::facts) and its RESP connections.
+
+use kvorum_protocol::notices::Notices;
+
+use super::hot_keys::HotKeys;
+use super::observed::CommandStats;
+use super::slow_log::SlowLog;
+use crate::acl::Denials;
+use crate::connection::ConnectionState;
+use crate::effects::LogLevel;
+use crate::keyspace::KeyCount;
+
+pub use kvorum_protocol::facts::{
+    ClusterFacts, Fsync, LeaderFacts, NodeRole, ReplicaFacts, ServerFacts, SnapshotFacts,
+    StatsFacts,
+};
+
+/// The state of a node when a command is [executed](crate::dispatch::execute()).
+///
+/// `other_clients` must omit the requesting connection, because `execute` borrows its
+/// [`ConnectionState`]. The event loop takes that state out of its table for the call (the default
+/// is cheap) and then puts it back.
+#[derive(Clone, Copy)]
+pub struct Facts<'a> {
+    /// The requesting connection.
+    pub client: ClientFacts<'a>,
+    /// Calls its argument once for every other RESP connection, in any order.
+    pub other_clients: ClientVisitor<'a>,
+    /// The node's view of the cluster.
+    pub cluster: ClusterFacts<'a>,
+    /// The process: version, clocks, addresses, settings.
+    pub server: ServerFacts<'a>,
+    /// Counters and sizes.
+    pub stats: StatsFacts,
+    /// The key counts of each database.
+    pub databases: &'a [KeyCount],
+    /// User information, and the result of checking the command's password.
+    pub users: UserFacts<'a>,
+    /// The slow log.
+    pub slow_log: &'a SlowLog,
+    /// Per-command statistics.
+    pub commands: &'a CommandStats,
+    /// The most used keys.
+    pub hot_keys: &'a HotKeys,
+    /// The upper bound for `maxclients`: its value at startup.
+    pub connections_room: usize,
+    /// The limit on unread output of all clients together, in bytes.
+    pub client_output_max: usize,
+    /// The log level.
+    pub log_level: LogLevel,
+    /// The `notify-keyspace-events` setting.
+    pub notices: Notices,
+    /// The step limit of scripts that is in force.
+    pub script_steps_max: i64,
+    /// The remaining capacity for subscriptions, in bytes: see
+    /// [`SUBSCRIPTION_BYTES_MAX`](kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX).
+    pub subscription_room_bytes: usize,
+}
+
+/// The inputs of authentication and ACL commands.
+#[derive(Clone, Copy)]
+pub struct UserFacts<'a> {
+    /// Whether the [`credentials`](crate::admin::connection::credentials) in the command are right; `None`: it has
+    /// none.
+    pub login: Option<bool>,
+    /// Whether the connection must still authenticate.
+    pub needs_login: bool,
+    /// Whether unauthenticated connections act as `default`, which has no password.
+    pub default_is_open: bool,
+    /// Whether there is a user of this name.
+    pub has: &'a dyn Fn(&[u8]) -> bool,
+    /// Recent denials, for `ACL LOG`.
+    pub denials: &'a Denials,
+    /// Fills a buffer with cryptographically secure random bytes.
+    pub draw: &'a dyn Fn(&mut [u8]),
+}
+
+/// Visits connections; see [`Facts::other_clients`].
+pub type ClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(ClientFacts<'_>, &ConnectionState));
+
+/// One connection.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientFacts<'a> {
+    /// The connection id, which the process never reuses.
+    pub id: u64,
+    /// The authenticated user.
+    pub user: &'a str,
+    /// The client's address.
+    pub address: &'a str,
+    /// The node's address that it is connected to.
+    pub local_address: &'a str,
+    /// Seconds since it was accepted.
+    pub age_s: u64,
+    /// Seconds since it last sent something.
+    pub idle_s: u64,
+}

@@ -1,0 +1,407 @@
+//! The view of a command for `INFO commandstats`, `MONITOR` and the audit log. Passwords are always
+//! redacted.
+
+use std::time::Duration;
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::Arguments;
+
+use crate::table::spec::{CommandSpec, Secrets, State};
+use crate::table::{NUMBERS, by_number, resolve};
+
+/// The placeholder for a password, as in Redis.
+const REDACTED: &[u8] = b"(redacted)";
+
+/// A command's number in the table; 0 for an unknown command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommandNumber(pub(crate) u16);
+
+impl CommandNumber {
+    /// Returns the number of the top-level command with this name.
+    ///
+    /// # Panics
+    /// If there is no such command.
+    #[must_use]
+    pub const fn of(name: &str) -> CommandNumber {
+        crate::table::number_of(name)
+    }
+
+    /// Returns the number of a call's command, without checking its arguments.
+    #[must_use]
+    pub fn of_call(call: Call<'_>) -> CommandNumber {
+        crate::table::number_of_call(call)
+    }
+
+    #[inline]
+    fn index(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
+/// The two separately timed phases of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// Admitting the command and sending any immediate reply.
+    Serve = 0,
+    /// Applying a committed write.
+    Apply = 1,
+}
+
+/// Per-command counts of executed and rejected calls, and execution time estimated by sampling.
+#[derive(Clone, Debug)]
+pub struct CommandStats {
+    /// Includes rejected calls.
+    calls: [u64; NUMBERS],
+    refused: [u64; NUMBERS],
+    /// By [`Work`].
+    timed: [[Timed; NUMBERS]; 2],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Timed {
+    nanos: u64,
+    /// The number of calls that `nanos` covers.
+    calls: u64,
+}
+
+/// The statistics of one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandUse {
+    /// Its name.
+    pub name: &'static str,
+    /// The number of executed calls.
+    pub calls: u64,
+    /// The number of rejected calls.
+    pub refused: u64,
+    /// The estimated total execution time.
+    pub took: Duration,
+}
+
+impl Default for CommandStats {
+    fn default() -> CommandStats {
+        let timed = [[Timed::default(); NUMBERS]; 2];
+        CommandStats { calls: [0; NUMBERS], refused: [0; NUMBERS], timed }
+    }
+}
+
+impl CommandStats {
+    /// Counts a call, whether executed, in progress or rejected.
+    #[inline]
+    pub fn count(&mut self, command: CommandNumber) {
+        self.calls[command.index()] += 1;
+    }
+
+    /// Counts a rejection. The caller must also `count` the call.
+    pub fn refuse(&mut self, command: CommandNumber) {
+        self.refused[command.index()] += 1;
+    }
+
+    /// Records the duration of a sampled call, weighted by the command's calls since the last
+    /// sample. The sum is thus monotonic, and its rate gives the mean.
+    pub fn time(&mut self, command: CommandNumber, work: Work, took: Duration) {
+        let calls = self.carried_out(command.index());
+        let timed = &mut self.timed[work as usize][command.index()];
+        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        timed.nanos = timed.nanos.saturating_add(nanos.saturating_mul(calls - timed.calls));
+        timed.calls = calls;
+    }
+
+    fn carried_out(&self, index: usize) -> u64 {
+        self.calls[index] - self.refused[index]
+    }
+
+    /// Returns the statistics of the commands that have been called.
+    pub fn used(&self) -> impl Iterator<Item = CommandUse> {
+        let sent = by_number().zip(1..).filter(|(_, index)| self.calls[*index] > 0);
+        sent.map(|(row, index)| CommandUse {
+            name: row.name,
+            calls: self.carried_out(index),
+            refused: self.refused[index],
+            took: self.timed.iter().map(|timed| Duration::from_nanos(timed[index].nanos)).sum(),
+        })
+    }
+}
+
+/// A command's category for auditing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deed {
+    /// Authentication.
+    Login,
+    /// Changes data or publishes a message.
+    Change,
+    /// Reads or changes settings, connections or permissions.
+    Administration,
+    /// Reads data.
+    Read,
+    /// Accesses no stored data.
+    Other,
+}
+
+/// A command with its secrets redacted.
+#[derive(Clone, Copy, Debug)]
+pub struct Observed<'a> {
+    is: Is,
+    args: Arguments<'a>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Is {
+    Command(&'static CommandSpec),
+    /// A request without a RESP equivalent.
+    Verb(&'static str, Deed),
+    Unknown,
+}
+
+impl<'a> Observed<'a> {
+    /// The command in `args`, which has at least a name.
+    #[must_use]
+    pub fn new(args: Arguments<'a>) -> Observed<'a> {
+        Observed { is: resolve(args).map_or(Is::Unknown, Is::Command), args }
+    }
+
+    /// Describes a request of another protocol that has no RESP equivalent.
+    #[must_use]
+    pub fn verb(name: &'static str, deed: Deed, args: Arguments<'a>) -> Observed<'a> {
+        Observed { is: Is::Verb(name, deed), args }
+    }
+
+    fn row(&self) -> Option<&'static CommandSpec> {
+        if let Is::Command(row) = self.is { Some(row) } else { None }
+    }
+
+    /// Returns the lowercase name, or `None` for an unknown command or wrong arity.
+    #[must_use]
+    pub fn name(&self) -> Option<&'static str> {
+        match self.is {
+            Is::Command(row) => Some(row.name),
+            Is::Verb(name, _) => Some(name),
+            Is::Unknown => None,
+        }
+    }
+
+    /// Returns the audit category.
+    #[must_use]
+    pub fn deed(&self) -> Deed {
+        let row = match self.is {
+            Is::Command(row) => row,
+            Is::Verb(_, deed) => return deed,
+            Is::Unknown => return Deed::Other,
+        };
+        // An export copies all keys, so the audit log records its start, like that of a backup.
+        let is_begin = |word: &[u8]| word.eq_ignore_ascii_case(b"BEGIN");
+        let starts_export = row.name == "export" && self.args.from(1).any(is_begin);
+        if row.is_for_administrators() || starts_export {
+            Deed::Administration
+        } else if self.first_secret().is_some() {
+            Deed::Login
+        } else {
+            match row.run.state() {
+                Some(State::Change(_)) => Deed::Change,
+                Some(State::Look(_)) => Deed::Read,
+                Some(State::Answer(_)) | None => Deed::Other,
+            }
+        }
+    }
+
+    fn first_secret(&self) -> Option<usize> {
+        (1..self.args.len()).find(|at| self.is_secret(*at))
+    }
+
+    /// The keys that it names.
+    #[must_use]
+    pub fn keys(&self) -> Vec<&'a [u8]> {
+        let keys = self.row().into_iter().flat_map(|row| row.keys(self.args));
+        keys.map(|(at, _)| self.args.get(at)).collect()
+    }
+
+    /// Returns the command's targets: keys, or names of users, settings and members. Never values.
+    #[must_use]
+    pub fn names(&self) -> Vec<&'a [u8]> {
+        let args = self.args;
+        match self.is {
+            Is::Command(CommandSpec { name: "config|set", .. }) => {
+                args.pairs_from(2).map(|(name, _)| name).collect()
+            }
+            Is::Command(CommandSpec {
+                name: "acl|setuser" | "acl|getuser" | "acl|dryrun", ..
+            }) => {
+                vec![args.get(2)]
+            }
+            Is::Command(CommandSpec { name: "acl|deluser" | "config|get", .. }) => {
+                args.from(2).collect()
+            }
+            Is::Command(_) => match self.first_secret() {
+                // The user, where there are a user and a password.
+                Some(at) if at + 1 < args.len() && self.is_secret(at + 1) => vec![args.get(at)],
+                Some(_) => Vec::new(),
+                None => self.keys(),
+            },
+            Is::Verb(..) => args.from(1).collect(),
+            Is::Unknown => Vec::new(),
+        }
+    }
+
+    /// Returns the name and arguments, with passwords redacted.
+    pub fn arguments(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        let this = *self;
+        let count = self.args.len();
+        (0..count).map(move |at| if this.is_secret(at) { REDACTED } else { this.args.get(at) })
+    }
+
+    fn is_secret(&self, at: usize) -> bool {
+        match self.row().and_then(|row| row.about.secrets) {
+            None => false,
+            Some(Secrets::All) => at > 0,
+            Some(Secrets::From(first)) => at >= first,
+            Some(Secrets::Behind { word, count }) => (at.saturating_sub(count)..at)
+                .any(|before| before > 0 && self.args.get(before).eq_ignore_ascii_case(word)),
+        }
+    }
+
+    /// Appends the `MONITOR` line, without the `+` and the line ending. Appends nothing for admin
+    /// commands, as in Redis.
+    ///
+    /// `at_us` is the Unix time in microseconds.
+    pub fn monitor_line(&self, at_us: u64, database: u8, address: &str, out: &mut Vec<u8>) {
+        if self.deed() == Deed::Administration {
+            return;
+        }
+        let (seconds, micros) = (at_us / 1_000_000, at_us % 1_000_000);
+        out.extend(format!("{seconds}.{micros:06} [{database} {address}]").bytes());
+        for (at, argument) in self.arguments().enumerate() {
+            if at == MONITORED_ARGUMENTS_MAX {
+                let more = self.args.len() - at;
+                out.extend(format!(" \"... ({more} more arguments)\"").bytes());
+                break;
+            }
+            let shown = &argument[..argument.len().min(MONITORED_BYTES_MAX)];
+            out.extend_from_slice(b" \"");
+            shown.iter().for_each(|byte| quote(*byte, out));
+            if let more @ 1.. = argument.len() - shown.len() {
+                out.extend(format!("... ({more} more bytes)").bytes());
+            }
+            out.push(b'"');
+        }
+    }
+}
+
+/// The most arguments, and bytes per argument, that `MONITOR` shows. Redis shows all, but here one
+/// large value must not fill the monitors' buffer.
+const MONITORED_ARGUMENTS_MAX: usize = 64;
+const MONITORED_BYTES_MAX: usize = 1024;
+
+/// A byte within quotes, as Redis and redis-cli write it.
+fn quote(byte: u8, out: &mut Vec<u8>) {
+    let escaped = match byte {
+        b'\\' | b'"' => byte,
+        b'\n' => b'n',
+        b'\r' => b'r',
+        b'\t' => b't',
+        0x07 => b'a',
+        0x08 => b'b',
+        b' '..=b'~' => return out.push(byte),
+        _ => return out.extend(format!("\\x{byte:02x}").bytes()),
+    };
+    out.extend([b'\\', escaped]);
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::resp::Args;
+
+    use super::*;
+
+    fn observe<R>(words: &[&[u8]], look: impl FnOnce(Observed<'_>) -> R) -> R {
+        let mut call = Vec::new();
+        Call::encode(0, words.iter().copied(), &mut call);
+        look(Observed::new(Args::new().load(Call::written(&call))))
+    }
+
+    fn line(words: &[&[u8]]) -> String {
+        let mut out = Vec::new();
+        observe(words, |seen| seen.monitor_line(1_797_602_914_453_268, 3, "127.0.0.1:1", &mut out));
+        String::from_utf8(out).unwrap()
+    }
+
+    /// What Redis 7.0 shows.
+    #[test]
+    fn monitors_see_what_redis_shows_and_no_passwords() {
+        for (words, expected) in [
+            (
+                &[&b"SET"[..], b"k", b"v\r\n\0\xc3\xbf\"\\x\x07\x1b"][..],
+                "\"SET\" \"k\" \"v\\r\\n\\x00\\xc3\\xbf\\\"\\\\x\\a\\x1b\"",
+            ),
+            (&[b"AUTH", b"u", b"pw"], "\"AUTH\" \"(redacted)\" \"(redacted)\""),
+            (
+                &[b"HELLO", b"2", b"auth", b"default", b"pw", b"SETNAME", b"x"],
+                "\"HELLO\" \"2\" \"auth\" \"(redacted)\" \"(redacted)\" \"SETNAME\" \"x\"",
+            ),
+            (&[b"ECHO", b"pw"], "\"ECHO\" \"pw\""),
+        ] {
+            assert_eq!(line(words), format!("1797602914.453268 [3 127.0.0.1:1] {expected}"));
+        }
+        assert_eq!(line(&[b"CONFIG", b"SET", b"port", b"1"]), "");
+        let long = line(&[b"SET", b"k", &[b'x'; MONITORED_BYTES_MAX + 2]]);
+        assert!(long.ends_with("x... (2 more bytes)\""), "{long}");
+    }
+
+    #[test]
+    fn deeds_and_keys_follow_from_the_table() {
+        for (words, deed, keys) in [
+            (&[&b"GET"[..], b"k"][..], Deed::Read, 1),
+            (&[b"MSET", b"a", b"1", b"b", b"2"], Deed::Change, 2),
+            (&[b"PUBLISH", b"c", b"m"], Deed::Change, 0),
+            (&[b"EVAL", b"return 1", b"1", b"k", b"x"], Deed::Change, 1),
+            (&[b"CONFIG", b"GET", b"*"], Deed::Administration, 0),
+            (&[b"EXPORT", b"BEGIN"], Deed::Administration, 0),
+            (&[b"AUTH", b"pw"], Deed::Login, 0),
+            (&[b"HELLO", b"3", b"AUTH", b"u", b"pw"], Deed::Login, 0),
+            (&[b"HELLO", b"3"], Deed::Other, 0),
+            (&[b"NOPE"], Deed::Other, 0),
+        ] {
+            let seen = observe(words, |seen| (seen.deed(), seen.keys().len()));
+            assert_eq!(seen, (deed, keys), "{}", words[0].escape_ascii());
+        }
+    }
+
+    #[test]
+    fn each_command_has_a_counter_of_its_own() {
+        let mut stats = CommandStats::default();
+        stats.count(CommandNumber::default());
+        assert_eq!(stats.used().count(), 0);
+        stats.refuse(CommandNumber::of("set"));
+        for name in ["get", "set", "get", "command"] {
+            stats.count(CommandNumber::of(name));
+        }
+        let used = stats.used().map(|used| (used.name, used.calls, used.refused));
+        let mut used: Vec<_> = used.collect();
+        used.sort_unstable();
+        assert_eq!(used, [("command", 1, 0), ("get", 2, 0), ("set", 0, 1)]);
+        assert_eq!(by_number().count(), NUMBERS - 1);
+    }
+
+    #[test]
+    fn a_call_that_was_timed_stands_for_those_before_it() {
+        let (mut stats, get, set) =
+            (CommandStats::default(), CommandNumber::of("get"), CommandNumber::of("set"));
+        let took = |stats: &CommandStats| stats.used().map(|used| used.took).collect::<Vec<_>>();
+        let micros = Duration::from_micros;
+        for _ in 0..10 {
+            stats.count(get);
+        }
+        assert_eq!(took(&stats), [micros(0)], "nothing is known");
+        stats.time(get, Work::Serve, micros(3));
+        assert_eq!(took(&stats), [micros(30)]);
+        stats.time(get, Work::Serve, micros(500));
+        assert_eq!(took(&stats), [micros(30)], "the same call, timed twice");
+        stats.count(get);
+        stats.time(get, Work::Serve, micros(1));
+        assert_eq!(took(&stats), [micros(31)]);
+        stats.count(set);
+        stats.refuse(set);
+        stats.count(set);
+        stats.time(set, Work::Serve, micros(2));
+        stats.time(set, Work::Apply, micros(5));
+        assert_eq!(took(&stats).iter().sum::<Duration>(), micros(31 + 2 + 5));
+    }
+}

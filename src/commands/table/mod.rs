@@ -1,0 +1,299 @@
+//! The command table. A command is one `CommandSpec` and one function, side by side in the file of
+//! its family. Name lookup, subcommands, arity checks, `COMMAND`, `COMMAND DOCS` and `HELP` are all
+//! derived from the table.
+//!
+//! To add a command, add its `CommandSpec` and its function. To add a family, add its file and list
+//! it in `FAMILIES`. An unreleased command must name the next cluster version in
+//! `About::cluster_version`. `spec` defines the table's types, and `requests` builds requests from
+//! arguments.
+
+pub(crate) mod absent;
+pub(crate) mod flag;
+pub(crate) mod key_spec;
+pub(crate) mod spec;
+pub(crate) mod version_3;
+
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::command::{Call, Op};
+use kvorum_protocol::resp::{Args, Arguments};
+
+use crate::command_error::CommandError;
+use crate::stats::observed::CommandNumber;
+use crate::table::spec::{CommandSpec, Handler};
+use crate::{acl, admin, data};
+
+const FAMILIES: [&[CommandSpec]; 26] = [
+    data::string::ROWS,
+    data::string::numbers::ROWS,
+    data::string::conditions::ROWS,
+    data::string::lcs::ROWS,
+    data::string::bits::ROWS,
+    data::string::bitfield::ROWS,
+    data::keys::ROWS,
+    data::databases::ROWS,
+    data::range::ROWS,
+    data::object::ROWS,
+    data::expiry::ROWS,
+    admin::connection::ROWS,
+    data::transactions::ROWS,
+    data::scripts::ROWS,
+    data::functions::ROWS,
+    acl::commands::ROWS,
+    data::leases::ROWS,
+    admin::client::ROWS,
+    admin::publish::ROWS,
+    admin::replication::ROWS,
+    admin::server::ROWS,
+    admin::config::ROWS,
+    admin::diagnosis::ROWS,
+    admin::observation::ROWS,
+    admin::command::ROWS,
+    data::export::ROWS,
+];
+
+/// One more than the highest command number. Commands and subcommands are numbered from 1.
+pub(crate) const NUMBERS: usize = {
+    let (mut count, mut family) = (1, 0);
+    while family < FAMILIES.len() {
+        let mut at = 0;
+        while at < FAMILIES[family].len() {
+            count += 1 + FAMILIES[family][at].about.subcommands.len();
+            at += 1;
+        }
+        family += 1;
+    }
+    count
+};
+
+/// The number of commands, without subcommands.
+const COUNT: usize = {
+    let (mut count, mut family) = (0, 0);
+    while family < FAMILIES.len() {
+        count += FAMILIES[family].len();
+        family += 1;
+    }
+    count
+};
+
+const HEAD_BYTES: usize = size_of::<u64>();
+
+/// The load factor is at most one half, so most lookups need one probe.
+const PLACES: usize = (2 * COUNT).next_power_of_two();
+
+/// A hash table with linear probing, built at compile time. Each slot holds the [`head`] of a
+/// command's name, its number and its `CommandSpec`.
+static INDEX: [Option<(u64, u16, &CommandSpec)>; PLACES] = INDEX_VALUE;
+const INDEX_VALUE: [Option<(u64, u16, &CommandSpec)>; PLACES] = {
+    let mut index = [None; PLACES];
+    let (mut number, mut family) = (1, 0);
+    while family < FAMILIES.len() {
+        let rows = FAMILIES[family];
+        let mut at = 0;
+        while at < rows.len() {
+            let name = rows[at].name.as_bytes();
+            let mut place = place(head(name));
+            while index[place].is_some() {
+                place = (place + 1) % PLACES;
+            }
+            index[place] = Some((head(name), number, &rows[at]));
+            // Subcommands are numbered after their parent.
+            #[allow(clippy::cast_possible_truncation, reason = "there are some hundreds")]
+            let numbers = 1 + rows[at].about.subcommands.len() as u16;
+            number += numbers;
+            at += 1;
+        }
+        family += 1;
+    }
+    index
+};
+
+/// The first bytes of a name in lower case, as one word: most names are compared in one step.
+#[inline]
+const fn head(name: &[u8]) -> u64 {
+    let (mut head, mut at) = (0, 0);
+    while at < name.len() && at < HEAD_BYTES {
+        head = head << 8 | name[at].to_ascii_lowercase() as u64;
+        at += 1;
+    }
+    head
+}
+
+/// Returns the first slot to probe for this head, by Fibonacci hashing.
+#[inline]
+const fn place(head: u64) -> usize {
+    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % PLACES
+}
+
+/// All commands, without their subcommands.
+pub(crate) fn rows() -> impl Iterator<Item = &'static CommandSpec> {
+    FAMILIES.into_iter().flatten()
+}
+
+/// Returns the commands and subcommands that exist under a cluster version.
+pub(crate) fn all_in(cluster_version: u16) -> impl Iterator<Item = &'static CommandSpec> {
+    by_number().filter(move |row| row.exists_in(cluster_version))
+}
+
+/// Returns the lowercase name and summary of each command that reads or writes the keyspace,
+/// directly or through a subcommand. For clients of the other protocols.
+pub fn data_commands() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let is_data = |row: &CommandSpec| {
+        matches!(row.run, Handler::Read(_) | Handler::Write(_) | Handler::FastPath(..))
+    };
+    let has_data =
+        move |row: &&CommandSpec| is_data(row) || row.about.subcommands.iter().any(is_data);
+    rows().filter(has_data).map(|row| (row.name, row.summary))
+}
+
+/// All commands and their subcommands, in the order of their numbers.
+pub(crate) fn by_number() -> impl Iterator<Item = &'static CommandSpec> {
+    rows().flat_map(|row| std::iter::once(row).chain(row.about.subcommands))
+}
+
+/// The number of the command with this name, which has no `|`.
+pub(crate) const fn number_of(name: &str) -> CommandNumber {
+    let name = name.as_bytes();
+    let mut place = place(head(name));
+    while let Some((_, number, row)) = INDEX_VALUE[place] {
+        let (known, mut at) = (row.name.as_bytes(), 0);
+        while known.len() == name.len()
+            && at < name.len()
+            && known[at] == name[at].to_ascii_lowercase()
+        {
+            at += 1;
+        }
+        if known.len() == name.len() && at == name.len() {
+            return CommandNumber(number);
+        }
+        place = (place + 1) % PLACES;
+    }
+    panic!("there is no such command")
+}
+
+/// Returns the number of a call's command, without checking its arguments.
+pub(crate) fn number_of_call(call: Call<'_>) -> CommandNumber {
+    let mut words = call.iter();
+    let Some((number, row)) = words.next().and_then(numbered) else {
+        return CommandNumber::default();
+    };
+    let sub = words.next().filter(|_| !row.about.subcommands.is_empty());
+    let sub = sub.and_then(|name| subcommand(row, name)).map_or(0, |at| 1 + at);
+    CommandNumber(number + u16::try_from(sub).expect("a command has few of them"))
+}
+
+/// Returns the lowest cluster version under which a write has its present meaning: that of the
+/// operation, or a later one that an option needs.
+#[must_use]
+pub fn cluster_version_of(op: &Op<'_>) -> u16 {
+    let of_options = |call: Call<'_>| {
+        let mut args = Args::new();
+        let args = args.load(call);
+        resolve(args).ok()?.about.options_version.map(|version| version(args))
+    };
+    let options = match *op {
+        Op::Call(call) => of_options(call),
+        Op::Transaction(transaction) => {
+            transaction.calls(true).chain(transaction.calls(false)).filter_map(of_options).max()
+        }
+        _ => None,
+    };
+    op.cluster_version().max(options.unwrap_or(0))
+}
+
+/// The command of this name.
+#[inline]
+fn command(name: &[u8]) -> Option<&'static CommandSpec> {
+    numbered(name).map(|(_, row)| row)
+}
+
+/// The command of this name, and its number.
+#[inline]
+fn numbered(name: &[u8]) -> Option<(u16, &'static CommandSpec)> {
+    let head = head(name);
+    let mut place = place(head);
+    loop {
+        let (known, number, row) = INDEX[place]?;
+        if known == head
+            && row.name.len() == name.len()
+            && (name.len() <= HEAD_BYTES || row.name.as_bytes().eq_ignore_ascii_case(name))
+        {
+            return Some((number, row));
+        }
+        place = (place + 1) % PLACES;
+    }
+}
+
+/// Returns the position of the subcommand with this name.
+fn subcommand(row: &CommandSpec, name: &[u8]) -> Option<usize> {
+    let is_named = |sub: &CommandSpec| sub.last_word().as_bytes().eq_ignore_ascii_case(name);
+    row.about.subcommands.iter().position(is_named)
+}
+
+/// Returns the command with this full name, `get` or `client|id`, under a cluster version.
+pub(crate) fn find(full_name: &[u8], cluster_version: u16) -> Option<&'static CommandSpec> {
+    let row = match full_name.iter().position(|byte| *byte == b'|') {
+        Some(at) => {
+            let row = command(&full_name[..at])?;
+            Some(&row.about.subcommands[subcommand(row, &full_name[at + 1..])?])
+        }
+        None => command(full_name),
+    };
+    row.filter(|row| row.exists_in(cluster_version))
+}
+
+/// Finds the command that `args` name (there is at least one) and compares their number with its
+/// arity.
+#[inline(always)]
+pub(crate) fn resolve(args: Arguments<'_>) -> Result<&'static CommandSpec, CommandError<'_>> {
+    resolve_in(args, NEWEST)
+}
+
+/// Like [`resolve`], but a command of a later cluster version is unknown. Code that applies an
+/// entry must use this, so that all members compute the same result.
+#[inline(always)]
+pub(crate) fn resolve_in(
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Result<&'static CommandSpec, CommandError<'_>> {
+    resolve_numbered(args, cluster_version).map(|(_, row)| row)
+}
+
+/// Like [`resolve_in`], and also returns the number of the command.
+#[inline(always)]
+pub(crate) fn resolve_numbered(
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Result<(CommandNumber, &'static CommandSpec), CommandError<'_>> {
+    let (number, row) = named(args, cluster_version)?;
+    if row.takes(args.len()) { Ok((number, row)) } else { Err(CommandError::WrongArity(row.name)) }
+}
+
+/// Returns the command that `args` name under a cluster version, without checking its arity.
+#[inline(always)]
+pub(crate) fn named(
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Result<(CommandNumber, &'static CommandSpec), CommandError<'_>> {
+    let found = numbered(args.get(0)).filter(|(_, row)| row.exists_in(cluster_version));
+    let (mut number, mut row) = found.ok_or(CommandError::UnknownCommand(args))?;
+    if !row.about.subcommands.is_empty() && args.len() > 1 {
+        let name = args.get(1);
+        let unknown = CommandError::UnknownSubcommand { subcommand: name, command: row.name };
+        let exists = |at: &usize| row.about.subcommands[*at].exists_in(cluster_version);
+        let at = subcommand(row, name).filter(exists).ok_or(unknown)?;
+        row = &row.about.subcommands[at];
+        number += 1 + u16::try_from(at).expect("a command has few of them");
+    }
+    Ok((CommandNumber(number), row))
+}
+
+/// Returns the number of a rejected command for the statistics, or 0 if it is unknown.
+#[cold]
+pub(crate) fn number_of_refused(args: Arguments<'_>) -> CommandNumber {
+    named(args, NEWEST).map_or(CommandNumber::default(), |(number, _)| number)
+}
+
+#[cfg(test)]
+mod catalog;
+#[cfg(test)]
+mod tests;

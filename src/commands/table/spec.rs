@@ -1,0 +1,315 @@
+//! The types of the command table: a command's handler and metadata.
+
+use kvorum_protocol::catalog::arity_allows;
+use kvorum_protocol::cluster_version::COMMANDS;
+use kvorum_protocol::limits::Limits;
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::flag::Flag;
+use super::key_spec::{KeySpec, KeyUse};
+use crate::command_error::CommandError;
+use crate::connection::ConnectionState;
+use crate::dispatch::{Action, After};
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::stats::facts::Facts;
+
+/// One command or subcommand. `about` holds the fields that have defaults.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommandSpec {
+    /// In lower case; `client|id` for a subcommand.
+    pub(crate) name: &'static str,
+    /// The argument count including the name, or a minimum if negative. Checked before `run`.
+    pub(crate) arity: i8,
+    /// The handler.
+    pub(crate) run: Handler,
+    pub(crate) summary: &'static str,
+    pub(crate) about: About,
+}
+
+/// A command's handler, classified by the access that it needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Handler {
+    /// Reads the keyspace.
+    Read(Look),
+    /// Writes the keyspace. The command becomes a log entry and runs on every node. A failed
+    /// command changes nothing.
+    Write(Change),
+    /// Like `Change`, but not allowed in transactions or scripts.
+    Alone(Change),
+    /// Like `Change`, for a pub/sub message. The reply is the number of receivers on this node.
+    Publish(Change),
+    /// Runs on the keyspace, with a fast path for the most common form.
+    FastPath(Quick, State),
+    /// Becomes another kind of request to the node.
+    Request(MakeRequest),
+    /// Replies immediately, without node or connection state.
+    Answer(Answer),
+    /// Changes only the connection state. In a transaction the second handler, if any, runs
+    /// instead.
+    Session(ChangeSession, Option<State>),
+    /// Becomes a request that depends on the connection state.
+    SessionRequest(MakeSessionRequest, Option<State>),
+    /// Reads node state or changes connection state, so it waits until all earlier commands of the
+    /// connection are answered.
+    Barrier(for<'a> fn(Arguments<'a>, &mut CommandContext<'_>) -> Answered<'a>),
+    /// Requires a subcommand.
+    Subcommand,
+}
+
+pub(crate) type Look = for<'a> fn(Arguments<'a>, &dyn Keyspace, &mut Reply<'_>) -> Answered<'a>;
+
+pub(crate) type Change =
+    for<'a> fn(Arguments<'a>, &mut dyn KeyspaceMut, &mut Reply<'_>) -> Answered<'a>;
+
+pub(crate) type Answer = for<'a> fn(Arguments<'a>, &mut Reply<'_>) -> Answered<'a>;
+
+/// Lists of keys are encoded into the buffer.
+pub(crate) type MakeRequest =
+    for<'a> fn(Arguments<'a>, &Limits, &'a mut Vec<u8>) -> Result<Action<'a>, CommandError<'a>>;
+
+pub(crate) type ChangeSession =
+    for<'a> fn(Arguments<'a>, &mut ConnectionState, &mut Reply<'_>) -> Answered<'a>;
+
+pub(crate) type MakeSessionRequest = for<'a> fn(
+    Arguments<'a>,
+    &mut ConnectionState,
+    &Limits,
+    &'a mut Vec<u8>,
+) -> Result<Action<'a>, CommandError<'a>>;
+
+/// A handler that runs on the keyspace, including in transactions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum State {
+    Look(Look),
+    Change(Change),
+    Answer(Answer),
+}
+
+/// A dedicated request for database 0, which is cheaper than a call and is supported by cluster
+/// version 1.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quick {
+    /// Whether the fast path applies to this argument count, including the name.
+    pub(crate) fits: fn(usize) -> bool,
+    pub(crate) request: MakeRequest,
+}
+
+impl Handler {
+    /// Returns the keyspace handler for a command that is sent on its own.
+    #[inline]
+    pub(crate) fn state_alone(&self) -> Option<State> {
+        match *self {
+            Handler::Alone(run) => Some(State::Change(run)),
+            _ => self.state(),
+        }
+    }
+
+    /// Returns the keyspace handler, if the command has one for transactions and scripts.
+    #[inline]
+    pub(crate) fn state(&self) -> Option<State> {
+        match *self {
+            Handler::Read(run) => Some(State::Look(run)),
+            Handler::Write(run) | Handler::Publish(run) => Some(State::Change(run)),
+            Handler::FastPath(_, state) => Some(state),
+            Handler::Answer(run) => Some(State::Answer(run)),
+            Handler::Session(_, state) | Handler::SessionRequest(_, state) => state,
+            Handler::Alone(_) | Handler::Request(_) | Handler::Barrier(_) | Handler::Subcommand => {
+                None
+            }
+        }
+    }
+}
+
+/// `Ok` once the reply is written. On error, the reply is unchanged.
+pub(crate) type Answered<'a> = Result<(), CommandError<'a>>;
+
+/// The context of a barrier command.
+pub(crate) struct CommandContext<'s> {
+    pub(crate) session: &'s mut ConnectionState,
+    pub(crate) facts: &'s Facts<'s>,
+    pub(crate) reply: Reply<'s>,
+    /// The follow-up action. The default keeps the connection open.
+    pub(crate) after: After,
+}
+
+/// The remaining fields of Redis's COMMAND and COMMAND DOCS replies. The commands of a family share
+/// most of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct About {
+    pub(crate) flags: &'static [Flag],
+    pub(crate) categories: &'static [&'static str],
+    pub(crate) keys: &'static [KeySpec],
+    /// The Redis version that introduced the command.
+    pub(crate) since: &'static str,
+    pub(crate) group: &'static str,
+    pub(crate) complexity: &'static str,
+    pub(crate) arguments: &'static [Argument],
+    pub(crate) subcommands: &'static [CommandSpec],
+    /// The arguments to redact as passwords.
+    pub(crate) secrets: Option<Secrets>,
+    /// The cluster version that adds the command. The leader admits it only from this version on,
+    /// and an entry that is applied under an older version treats it as unknown.
+    pub(crate) cluster_version: u16,
+    /// Returns the cluster version that the given options need, if the command gained options after
+    /// its release. The leader checks it at admission. The handler must compare it with the version
+    /// in force too, because only the handler can reject the option as the older release did.
+    pub(crate) options_version: Option<fn(Arguments<'_>) -> u16>,
+}
+
+/// Which arguments are passwords.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Secrets {
+    /// All of them.
+    All,
+    /// All from this one on.
+    From(usize),
+    /// The `count` arguments after `word`.
+    Behind { word: &'static [u8], count: usize },
+}
+
+/// One argument, as redis-cli shows it while a command is typed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Argument {
+    pub(crate) name: &'static str,
+    pub(crate) kind: Kind,
+    pub(crate) token: Option<&'static str>,
+    pub(crate) optional: bool,
+    pub(crate) multiple: bool,
+}
+
+/// The type of an argument.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    Key,
+    String,
+    Integer,
+    Double,
+    Pattern,
+    PureToken,
+    OneOf(&'static [Argument]),
+    Block(&'static [Argument]),
+}
+
+impl CommandSpec {
+    /// Whether the command has a flag.
+    #[inline]
+    pub(crate) fn has(&self, flag: Flag) -> bool {
+        self.about.flags.contains(&flag)
+    }
+
+    /// Whether the command exists under a cluster version. Reads need no log entry, so the commands
+    /// of [`COMMANDS`] also exist before the first write has raised the version.
+    #[inline]
+    pub(crate) fn exists_in(&self, cluster_version: u16) -> bool {
+        self.about.cluster_version <= cluster_version.max(COMMANDS)
+    }
+
+    /// Whether the arity allows `count` arguments, the name included.
+    #[inline]
+    pub(crate) fn takes(&self, count: usize) -> bool {
+        arity_allows(self.arity, count)
+    }
+
+    /// Whether the argument at `at` is a key at a fixed position, among `count` arguments.
+    pub(crate) fn is_key(&self, at: usize, count: usize) -> bool {
+        self.about
+            .keys
+            .iter()
+            .filter_map(KeySpec::fixed_range)
+            .any(|range| range.contains(at, count))
+    }
+
+    /// Returns the position and the use of each key. An invalid number of keys yields none, because
+    /// the command then fails. Shard channels are included.
+    pub(crate) fn keys<'a>(
+        &self,
+        args: Arguments<'a>,
+    ) -> impl Iterator<Item = (usize, KeyUse)> + use<'a> {
+        self.about.keys.iter().flat_map(move |spec| {
+            let usage = spec.usage_with(args);
+            spec.positions(args).into_iter().flatten().map(move |at| (at, usage))
+        })
+    }
+
+    /// Returns whether the command may grow the data and so needs free memory.
+    pub(crate) fn grows_data(&self) -> bool {
+        self.has(Flag::DenyOom)
+    }
+
+    /// Returns whether every client may send the command, even before authentication.
+    pub(crate) fn is_for_all(&self) -> bool {
+        self.has(Flag::NoAuth)
+    }
+
+    /// Whether it is in a category (`@read`).
+    pub(crate) fn is_in(&self, category: &str) -> bool {
+        self.about.categories.contains(&category)
+    }
+
+    /// Returns the subcommands that exist under a cluster version.
+    pub(crate) fn subcommands(&self, cluster_version: u16) -> Vec<&'static CommandSpec> {
+        self.about.subcommands.iter().filter(|sub| sub.exists_in(cluster_version)).collect()
+    }
+
+    /// Whether the command only reads keys.
+    pub(crate) fn reads(&self) -> bool {
+        self.has(Flag::ReadOnly)
+    }
+
+    /// Returns whether this is an admin command.
+    pub(crate) fn is_for_administrators(&self) -> bool {
+        self.has(Flag::Admin)
+    }
+
+    /// Whether a script may call the command.
+    pub(crate) fn is_for_scripts(&self) -> bool {
+        !self.has(Flag::NoScript)
+    }
+
+    /// `client` of `client|id`.
+    pub(crate) fn parent_name(&self) -> Option<&'static str> {
+        self.name.split_once('|').map(|(parent, _)| parent)
+    }
+
+    /// `id` of `client|id`.
+    pub(crate) fn last_word(&self) -> &'static str {
+        self.name.rsplit_once('|').map_or(self.name, |(_, word)| word)
+    }
+}
+
+/// The default metadata.
+pub(crate) const ABOUT: About = About {
+    flags: &[],
+    categories: &[],
+    keys: &[],
+    since: "1.0.0",
+    group: "",
+    complexity: "O(1)",
+    arguments: &[],
+    subcommands: &[],
+    secrets: None,
+    cluster_version: COMMANDS,
+    options_version: None,
+};
+
+pub(crate) const KEY: Argument = argument("key", Kind::Key);
+
+/// A positional argument.
+pub(crate) const fn argument(name: &'static str, kind: Kind) -> Argument {
+    Argument { name, kind, token: None, optional: false, multiple: false }
+}
+
+/// An argument preceded by a keyword.
+pub(crate) const fn token(word: &'static str, name: &'static str, kind: Kind) -> Argument {
+    Argument { token: Some(word), ..argument(name, kind) }
+}
+
+/// Makes an argument optional.
+pub(crate) const fn optional(argument: Argument) -> Argument {
+    Argument { optional: true, ..argument }
+}
+
+/// Makes an argument repeatable.
+pub(crate) const fn many(argument: Argument) -> Argument {
+    Argument { multiple: true, ..argument }
+}

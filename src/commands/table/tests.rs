@@ -1,0 +1,111 @@
+//! What holds for every row of the table, also for those to come.
+
+use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS};
+use kvorum_protocol::limits::Limits;
+use kvorum_protocol::resp::{Decoded, Decoder};
+
+use super::flag::Flag;
+use super::*;
+
+fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
+    rows().flat_map(|row| std::iter::once(row).chain(row.about.subcommands))
+}
+
+fn with_args<R>(words: &[&[u8]], then: impl FnOnce(Arguments<'_>) -> R) -> R {
+    let mut input = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        input.extend(format!("${}\r\n", word.len()).bytes());
+        input.extend_from_slice(word);
+        input.extend_from_slice(b"\r\n");
+    }
+    let mut args = Args::new();
+    let decoded = Decoder::default().decode(&input, &Limits::default(), &mut args);
+    assert_eq!(decoded, Ok(Decoded::Command { consumed: input.len() }));
+    then(args.of(&input))
+}
+
+#[test]
+fn every_row_is_found_by_its_name_in_any_case() {
+    for row in with_subcommands() {
+        assert_eq!(row.name, row.name.to_ascii_lowercase());
+        for name in [row.name.to_owned(), row.name.to_ascii_uppercase()] {
+            let found = find(name.as_bytes(), NEWEST).expect(row.name);
+            assert!(std::ptr::eq(found, row), "{name} is {} too", found.name);
+        }
+    }
+    assert_eq!(rows().count(), COUNT);
+    for nobody in [&b""[..], b"ge", b"gets", b"client|", b"client|nope", b"|", b"get|get", &[0; 99]]
+    {
+        assert!(find(nobody, NEWEST).is_none(), "{}", nobody.escape_ascii());
+    }
+}
+
+/// A subcommand is two words, also for whoever has read COMMAND DOCS.
+#[test]
+fn the_full_name_of_a_subcommand_is_no_command() {
+    with_args(&[b"client|id", b"x"], |args| assert!(resolve(args).is_err()));
+}
+
+#[test]
+fn subcommands_are_named_after_their_command_and_have_none() {
+    for row in rows() {
+        for sub in row.about.subcommands {
+            assert_eq!(sub.name, format!("{}|{}", row.name, sub.last_word()));
+            assert!(sub.about.subcommands.is_empty(), "{}", sub.name);
+        }
+        let is_empty = matches!(row.run, Handler::Subcommand) && row.about.subcommands.is_empty();
+        assert!(!is_empty, "{} does nothing", row.name);
+    }
+}
+
+/// The highest cluster version of any release. `released.txt` is that release's `COMMAND LIST`.
+const RELEASED_VERSION: u16 = COUNTED_LOOPS;
+
+/// New members would apply such a command, and old members would reject it.
+#[test]
+fn no_new_row_claims_a_released_cluster_version() {
+    let released: Vec<&str> = include_str!("released.txt").lines().collect();
+    let claimed: Vec<&str> = all_in(RELEASED_VERSION).map(|row| row.name).collect();
+    for name in &claimed {
+        assert!(released.contains(name), "no release has {name}: set its About::cluster_version");
+    }
+    assert_eq!(claimed, released, "released commands keep their version and their order");
+    for row in with_subcommands() {
+        assert!(row.exists_in(NEWEST), "{} needs a version that does not exist", row.name);
+    }
+}
+
+#[test]
+fn a_row_is_unknown_before_its_cluster_version() {
+    for row in with_subcommands() {
+        let words: Vec<&[u8]> = row.name.split('|').map(str::as_bytes).collect();
+        let mut bytes = Vec::new();
+        Call::encode(0, words.iter().copied(), &mut bytes);
+        let needed = cluster_version_of(&Op::Call(Call::written(&bytes)));
+        assert_eq!(needed, row.about.cluster_version, "{}", row.name);
+        for version in COMMANDS..=NEWEST {
+            let is_known = with_args(&words, |args| named(args, version).is_ok());
+            assert_eq!(is_known, version >= needed, "{} under version {version}", row.name);
+        }
+    }
+}
+
+/// Rows inherit flags from the constants of their family, so a wrong one is easily overlooked.
+#[test]
+fn internal_flags_are_on_the_commands_that_need_them() {
+    let scripts = "eval evalsha eval_ro evalsha_ro fcall fcall_ro";
+    let for_subscribers = "ping quit reset subscribe unsubscribe psubscribe punsubscribe \
+                           ssubscribe sunsubscribe";
+    for (flag, expected) in [
+        (Flag::RunsScript, scripts),
+        (Flag::NotQueued, "quit reset multi exec discard watch"),
+        (Flag::ForSubscribers, for_subscribers),
+        (Flag::OneChannel, "publish spublish"),
+        (Flag::Channels, "subscribe ssubscribe"),
+        (Flag::ChannelPatterns, "psubscribe"),
+        (Flag::KeyPrefix, "list"),
+    ] {
+        let flagged = all_in(RELEASED_VERSION).filter(|row| row.has(flag)).map(|row| row.name);
+        assert_eq!(flagged.collect::<Vec<_>>().join(" "), expected, "{flag:?}");
+    }
+}

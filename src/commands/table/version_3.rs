@@ -1,0 +1,53 @@
+//! Key specifications and summaries as they were up to cluster version 3, where they differed.
+//! Entries of those versions must replay unchanged, and a script can observe the difference.
+
+use kvorum_protocol::cluster_version::HARDENED;
+
+use super::flag::Flag;
+use super::key_spec::{KeySpec, KeyUse};
+use super::spec::CommandSpec;
+
+impl CommandSpec {
+    /// Returns the key specifications that `COMMAND` reports under a cluster version.
+    pub(crate) fn reported_keys(&self, cluster_version: u16) -> &'static [KeySpec] {
+        if cluster_version >= HARDENED {
+            return self.about.keys;
+        }
+        match self.name {
+            "set" | "setnx" | "setex" | "psetex" | "getdel" | "bitfield" => {
+                const { &[KeySpec::one(1, KeyUse::ReadUpdate)] }
+            }
+            "msetnx" => const { &[KeySpec::range(1, -1, 2, KeyUse::Overwrite)] },
+            "bitop" => const { &[KeySpec::range(2, -1, 1, KeyUse::ReadUpdate)] },
+            "copy" => const { &[KeySpec::range(1, 2, 1, KeyUse::Overwrite)] },
+            "rename" | "renamenx" => const { &[KeySpec::range(1, 2, 1, KeyUse::ReadDelete)] },
+            "move" => const { &[KeySpec::one(1, KeyUse::ReadDelete)] },
+            _ if self.has(Flag::MovableKeys) => &[],
+            _ => self.about.keys,
+        }
+    }
+
+    /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
+    pub(crate) fn reported_summary(&self, cluster_version: u16) -> &'static str {
+        match self.name {
+            _ if cluster_version >= HARDENED => self.summary,
+            "client|no-touch" => "Does nothing: reads leave no trace at a key.",
+            "config|set" => {
+                "Changes settings of this node until it starts again; all of them or none."
+            }
+            "function|kill" => {
+                "Always an error: no function runs for long, and nothing else runs meanwhile."
+            }
+            "object|freq" => "Always an error for a key that exists: uses are not counted.",
+            "script|kill" => {
+                "Always an error: no script runs for long, and nothing else runs meanwhile."
+            }
+            _ => self.summary,
+        }
+    }
+
+    /// Whether the command needs read permission under a cluster version, although it only writes.
+    pub(crate) fn needed_read_permission_in(&self, cluster_version: u16) -> bool {
+        cluster_version < HARDENED && matches!(self.name, "setnx" | "setex" | "psetex")
+    }
+}

@@ -1,0 +1,140 @@
+//! A node without a log, which executes each request immediately on the model.
+
+use kvorum_commands::keyspace::{Keyspace, KeyspaceMut};
+use kvorum_commands::{
+    Action, ConnectionState, dispatch, execute, look, look_at_all, run, run_transaction,
+};
+use kvorum_protocol::command::Op;
+use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, encode};
+use kvorum_protocol::{Command, Limits, LogTimeMs, Read, Request, Response, ValueListBuilder};
+
+use crate::model::Model;
+use crate::resp_support::facts;
+
+pub struct Node {
+    model: Model,
+    session: ConnectionState,
+}
+
+impl Node {
+    pub fn new() -> Node {
+        Node { model: Model::new(), session: ConnectionState::default() }
+    }
+
+    /// Answers a command, sent at this time.
+    pub fn ask(&mut self, time_ms: u64, command: &[Vec<u8>]) -> Vec<u8> {
+        self.model.time = LogTimeMs(time_ms);
+        self.model.version = self.model.version.next();
+        let (input, mut args) = (encoded(command), Args::new());
+        let decoded = Decoder::default().decode(&input, &Limits::MAX, &mut args);
+        assert_eq!(decoded, Ok(Decoded::Command { consumed: input.len() }));
+        let (args, mut scratch, mut out) = (args.of(&input), Vec::new(), Vec::new());
+        match dispatch(&mut self.session, args, None, &Limits::MAX, &mut scratch, &mut out) {
+            Action::Reply => {}
+            Action::Barrier => {
+                let _ = execute(&mut self.session, args, &facts(), &mut out);
+            }
+            Action::Request { request, shape } => {
+                let version = self.session.version();
+                if shape == Shape::Watch {
+                    self.session.watch(args);
+                }
+                let mut room = Vec::new();
+                let response = carry_out(&mut self.model, &request, &mut room);
+                match shape {
+                    Shape::Watch => assert!(self.session.watched(&response)),
+                    Shape::Exec => {
+                        self.session.end_transaction();
+                        self.session.transaction_answered(&response);
+                    }
+                    _ => {}
+                }
+                let response = if shape == Shape::Watch { Response::Ok } else { response };
+                encode(&mut out, version, shape, &response);
+            }
+            action @ (Action::Wait { .. } | Action::Later) => panic!("{action:?}"),
+        }
+        out
+    }
+}
+
+/// A command as an array of bulk strings.
+pub fn encoded(command: &[Vec<u8>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", command.len()).into_bytes();
+    for word in command {
+        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
+    }
+    bytes
+}
+
+fn carry_out<'a>(
+    model: &'a mut Model,
+    request: &Request<'_>,
+    room: &'a mut Vec<u8>,
+) -> Response<'a> {
+    let (version, mut args) = (model.version, Args::new());
+    // Commands that are no calls are about database 0.
+    model.select(0);
+    match *request {
+        Request::Write(Command { op, .. }) => match op {
+            Op::Set { key, value } => model.set(key, value, None),
+            Op::SetMany(pairs) => pairs.iter().for_each(|(key, value)| model.set(key, value, None)),
+            Op::Delete { key } => {
+                let count = u32::from(model.remove(key));
+                return Response::Deleted { version, count };
+            }
+            Op::DeleteMany(keys) => {
+                let removed = keys.iter().filter(|key| model.remove(key)).count();
+                return Response::Deleted { version, count: u32::try_from(removed).unwrap() };
+            }
+            Op::Call(call) => {
+                model.select(call.database());
+                run(model, call, &mut args, room);
+                return Response::Reply { version, reply: room };
+            }
+            Op::Transaction(transaction) => {
+                run_transaction(model, transaction, &mut args, room);
+                return Response::Reply { version, reply: room };
+            }
+            op => panic!("no client asks for {op:?}"),
+        },
+        Request::Read(read) => return answer(model, &read, room),
+        Request::Snapshot => return Response::Number(version.0),
+        request => panic!("no command asks for {request:?}"),
+    }
+    Response::Written { version }
+}
+
+fn answer<'a>(model: &'a Model, read: &Read<'_>, room: &'a mut Vec<u8>) -> Response<'a> {
+    let (version, mut args) = (model.version, Args::new());
+    match *read {
+        Read::Get(key) => match model.find(key) {
+            Some(found) => Response::Value { version: found.version, value: found.value },
+            None => Response::NotFound,
+        },
+        Read::GetMany(keys) => {
+            let mut values = ValueListBuilder::new(u32::try_from(keys.len()).unwrap(), room);
+            for key in keys.iter() {
+                let found = model.find(key);
+                values.push(found.map(|found| (found.version, found.value))).unwrap();
+            }
+            Response::Values(kvorum_protocol::ValueList::decode(room).unwrap())
+        }
+        Read::Exists(keys) => {
+            Response::Number(keys.iter().filter(|key| model.find(key).is_some()).count() as u64)
+        }
+        Read::Length(key) => {
+            Response::Number(model.find(key).map_or(0, |found| found.value.len()) as u64)
+        }
+        Read::Call(call) => {
+            look(&*model.of(call.database()), call, &mut args, room);
+            Response::Reply { version, reply: room }
+        }
+        Read::Transaction(transaction) => {
+            look_at_all(model, transaction, &mut args, room);
+            Response::Reply { version, reply: room }
+        }
+    }
+}

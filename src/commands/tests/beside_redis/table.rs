@@ -1,0 +1,144 @@
+//! Compares the command table with Redis's: key specifications and unsupported commands.
+
+use kvorum_commands::acl::{User, check_command};
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::resp::Args;
+
+use crate::acl::words;
+use crate::node::Node;
+use crate::redis::Redis;
+use crate::resp_support::{Value, read_reply};
+
+fn array(value: Value) -> Vec<Value> {
+    match value {
+        Value::Array(items) => items,
+        other => panic!("expected an array: {other:?}"),
+    }
+}
+
+fn parsed(reply: &[u8]) -> Vec<Value> {
+    array(read_reply(reply).expect("a whole reply").0)
+}
+
+fn text(value: Value) -> String {
+    match value {
+        Value::Bulk(text) => String::from_utf8(text).unwrap(),
+        other => panic!("expected a string: {other:?}"),
+    }
+}
+
+/// Returns the names in a reply to `COMMAND LIST` or `ACL CAT`.
+pub fn names(reply: &[u8]) -> Vec<String> {
+    parsed(reply).into_iter().map(text).collect()
+}
+
+/// Returns first key, last key, step and key specifications from a reply to `COMMAND INFO`.
+fn keys(reply: &[u8]) -> Vec<Value> {
+    let mut entry = array(parsed(reply).remove(0));
+    let specs = array(entry.remove(8)).into_iter().map(|spec| {
+        // Some of Redis's begin with a field `notes`, for people.
+        let mut fields = array(spec);
+        Value::Array(fields.split_off(fields.len() - 6))
+    });
+    entry.drain(3..6).chain(specs).collect()
+}
+
+/// Returns a call of a command with plausible arguments: `1` is valid as a number of keys.
+fn call_of(redis: &mut Redis, name: &str, options: &str) -> String {
+    let entry = array(parsed(&redis.ask(&words(&format!("COMMAND INFO {name}")))).remove(0));
+    let Value::Integer(arity) = entry[1] else { panic!("{name} has no arity") };
+    let missing = usize::try_from(arity.abs()).unwrap() - name.split('|').count();
+    let options = if arity < 0 { options } else { "" };
+    format!("{}{}{options}", name.replace('|', " "), " 1".repeat(missing))
+}
+
+#[test]
+fn key_specifications_are_those_of_redis() {
+    let (mut redis, mut node) = (Redis::start(), Node::new());
+    let ours = names(&node.ask(0, &words("COMMAND LIST")));
+    let mut common = names(&redis.ask(&words("COMMAND LIST")));
+    common.retain(|name| ours.contains(name));
+    assert!(common.len() > 150, "{common:?}");
+    for name in common {
+        let info = words(&format!("COMMAND INFO {name}"));
+        let specs = keys(&redis.ask(&info));
+        assert_eq!(keys(&node.ask(0, &info)), specs, "{name}");
+        // Shard channels have specifications, but Redis does not return them as keys.
+        if specs.len() == 3 || ["spublish", "ssubscribe", "sunsubscribe"].contains(&&*name) {
+            continue;
+        }
+        let options: &[&str] = match &*name {
+            "set" => &["", " GET"],
+            "bitfield" => &[" GET u8 0", " SET u8 0 1", " GET u8 0 INCRBY u8 0 1"],
+            _ => &[" a b"],
+        };
+        for options in options {
+            let call = call_of(&mut redis, &name, options);
+            let command = words(&format!("COMMAND GETKEYSANDFLAGS {call}"));
+            let [ours, theirs] = [node.ask(0, &command), redis.ask(&command)];
+            assert_eq!(parsed(&ours), parsed(&theirs), "{call}");
+        }
+    }
+}
+
+#[test]
+fn rules_may_name_every_command_of_redis() {
+    let (mut redis, mut node) = (Redis::start(), Node::new());
+    for name in names(&redis.ask(&words("COMMAND LIST"))) {
+        for rule in
+            [format!("+{name}"), format!("-{name}"), format!("+{name}|x"), format!("-{name}q")]
+        {
+            let command = words(&format!("ACL SETUSER ada reset {rule}"));
+            let [ours, theirs] = [node.ask(0, &command), redis.ask(&command)];
+            assert_eq!(ours.escape_ascii().to_string(), theirs.escape_ascii().to_string());
+        }
+    }
+    node.ask(0, &words("ACL SETUSER ada reset +@all -shutdown +cluster|info"));
+    let listed = names(&node.ask(0, &words("ACL LIST")));
+    assert_eq!(listed[0], "user ada off resetchannels +@all -shutdown +cluster|info");
+}
+
+/// Returns what `redis.acl_check_cmd` answers under a cluster version.
+pub fn check(rules: &str, call: &str, cluster_version: u16) -> Option<bool> {
+    let mut args = Args::new();
+    call.split(' ').for_each(|word| args.add(word.as_bytes()));
+    check_command(Some(&User::parse(rules.as_bytes())), args.of(&[]), cluster_version)
+}
+
+#[test]
+fn scripts_are_told_what_their_user_may_do_as_in_redis() {
+    let mut redis = Redis::start();
+    let mut calls = ["get", "set b", "publish", "config", "config nosuch", "cluster nosuch", "x"]
+        .map(String::from)
+        .to_vec();
+    for name in names(&redis.ask(&words("COMMAND LIST"))) {
+        // Their keys follow keywords, which kvorum does not know for commands that it lacks.
+        if !["migrate", "xread", "xreadgroup"].contains(&&*name) {
+            let options = if name == "bitfield" { " GET u8 0" } else { " 1 1" };
+            calls.push(call_of(&mut redis, &name, options));
+        }
+    }
+    for rules in [
+        "~* &* +@all",
+        "~a +@all",
+        "%R~1 &1 +@all",
+        "%W~1 +@all",
+        "~* +@read +get +cluster|info",
+        "~* +@hash +@list +@stream -hset",
+        "~* +@all -@dangerous -xinfo",
+    ] {
+        // The script runs as `default`, who must remain able to change itself.
+        let rules = format!("on nopass {rules} +eval +acl");
+        let reply = redis.ask(&words(&format!("ACL SETUSER default reset {rules}")));
+        assert_eq!(reply, b"+OK\r\n");
+        for call in &calls {
+            let script = "return(redis.acl_check_cmd(unpack(ARGV)))";
+            let theirs = match &redis.ask(&words(&format!("EVAL {script} 0 {call}")))[..] {
+                b":1\r\n" => Some(true),
+                b"$-1\r\n" => Some(false),
+                _ => None,
+            };
+            assert_eq!(check(&rules, call, NEWEST), theirs, "{rules}: {call}");
+        }
+    }
+}
