@@ -76,8 +76,14 @@ fn resp(group: &mut BenchmarkGroup<'_, WallTime>) {
                 let decoded = decoder.decode(input, &limits, &mut args);
                 assert!(matches!(decoded, Ok(Decoded::Command { .. })));
                 let args = args.of(input);
-                let action =
-                    resp::dispatch(&mut session, args, None, &limits, &mut lists, &mut reply);
+                let action = kvorum_commands::dispatch(
+                    &mut session,
+                    args,
+                    None,
+                    &limits,
+                    &mut lists,
+                    &mut reply,
+                );
                 matches!(black_box(action), Action::Request { .. })
             });
         });

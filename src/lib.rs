@@ -1,17 +1,16 @@
 //! The kvorum server and its tools: durable before acknowledged, linearizable by default.
+//!
+//! Programs that only need the Rust client can depend on `kvorum-client`, which is [`client`].
 
 pub mod allocator;
-pub mod bench;
 pub mod cli;
-pub mod client;
 pub mod config;
-pub mod core;
-pub mod crash;
-pub mod disk;
 pub mod server;
-pub mod snapshot;
-pub mod storage;
-pub mod tls;
-pub mod wal;
 pub mod watch;
-pub mod zero_copy;
+
+pub use kvorum_bench as bench;
+pub use kvorum_client as client;
+pub use kvorum_core as core;
+pub use kvorum_crash as crash;
+pub use kvorum_storage::{self as storage, disk, snapshot, wal};
+pub use kvorum_tls as tls;

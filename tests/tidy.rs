@@ -4,48 +4,26 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which modules of the root package each module may name. The pure core names only `zero_copy`,
-/// which is a part of freeing memory, and `crash`, from which it reads nothing. A module that is
-/// not listed here is in no layer yet.
-const LAYERS: [(&str, &[&str]); 15] = [
-    ("allocator", &[]),
-    ("zero_copy", &[]),
-    ("crash", &[]),
-    ("core", &["crash", "zero_copy"]),
-    ("config", &[]),
-    ("disk", &[]),
-    ("snapshot", &["core", "disk"]),
-    ("wal", &["core", "disk"]),
-    ("storage", &["config", "core", "disk", "snapshot", "wal"]),
-    ("watch", &["core"]),
-    ("tls", &[]),
-    ("client", &["tls"]),
-    (
-        "server",
-        &[
-            "allocator",
-            "config",
-            "core",
-            "crash",
-            "disk",
-            "zero_copy",
-            "snapshot",
-            "storage",
-            "tls",
-            "wal",
-            "watch",
-        ],
-    ),
-    ("bench", &["client", "tls"]),
-    (
-        "cli",
-        &["bench", "client", "config", "core", "crash", "disk", "server", "snapshot", "tls", "wal"],
-    ),
+/// Where no I/O, clock, thread or global randomness may be: time and seeds are arguments.
+const PURE: [&str; 6] = [
+    "protocol/src/",
+    "src/client/pipeline/plan/",
+    "src/client/route/",
+    "src/commands/",
+    "src/core/",
+    "src/scripting/",
 ];
 
-/// Where no I/O, clock, thread or global randomness may be: time and seeds are arguments.
-const PURE: [&str; 4] =
-    ["src/client/pipeline/plan/", "src/client/route/", "src/core/", "protocol/src/"];
+/// Files in those directories that the rules do not apply to: code that runs at build time or in a
+/// test, the reference count of shared values, and the modules that access files and own threads.
+const EXEMPT: [&str; 6] = [
+    "src/commands/table/catalog.rs",
+    "src/core/zero_copy.rs",
+    "src/scripting/build.rs",
+    "src/storage/disk/",
+    "src/storage/snapshot/",
+    "src/storage/wal/",
+];
 
 /// What the pure layers may not name.
 const IMPURE: [&str; 17] = [
@@ -96,20 +74,21 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 13] = [
+const UNSAFE: [&str; 14] = [
     "src/allocator.rs",
-    "src/core/state/scripts/lua/api.rs",
-    "src/core/state/scripts/lua/arena.rs",
-    "src/core/state/scripts/lua/libc.rs",
-    "src/core/state/scripts/lua/mod.rs",
-    "src/core/state/scripts/lua/places.rs",
-    "src/core/state/scripts/lua/poison.rs",
     "src/core/state/store/item.rs",
-    "src/crash/mod.rs",
+    "src/core/zero_copy.rs",
+    "src/crash/lib.rs",
     "src/crash/signals.rs",
-    "src/disk/map.rs",
-    "src/zero_copy.rs",
-    "tests/support/counting.rs",
+    "src/scripting/build.rs",
+    "src/scripting/lua/api.rs",
+    "src/scripting/lua/arena.rs",
+    "src/scripting/lua/libc.rs",
+    "src/scripting/lua/mod.rs",
+    "src/scripting/lua/places.rs",
+    "src/scripting/lua/poison.rs",
+    "src/storage/disk/map.rs",
+    "tests/allocations/counting.rs",
 ];
 
 /// A file is one concept. Lower it when the longest file allows.
@@ -147,13 +126,6 @@ impl Source {
             .take_while(move |(_, line)| !is_test && !line.starts_with("#[cfg(test)]"))
             .map(|(number, line)| (number, line.split("//").next().unwrap_or_default()))
     }
-
-    /// The module of the root package that this file belongs to.
-    fn module(&self) -> Option<&str> {
-        let path = self.path.strip_prefix("src/")?;
-        let module = path.split('/').next()?.trim_end_matches(".rs");
-        (!["lib", "main"].contains(&module)).then_some(module)
-    }
 }
 
 fn sources() -> Vec<Source> {
@@ -186,34 +158,12 @@ fn report(rule: &str, breaches: &[String]) {
     assert!(breaches.is_empty(), "{rule}:\n{}", breaches.join("\n"));
 }
 
-#[test]
-fn a_layer_imports_only_from_below() {
-    let mut breaches = Vec::new();
-    for source in sources() {
-        let Some(module) = source.module() else { continue };
-        let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
-            breaches.push(format!("{}: module {module} is in no layer", source.path));
-            continue;
-        };
-        for (number, line) in source.code() {
-            for named in line.split("crate::").skip(1) {
-                let end = named.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-                let named = &named[..end.unwrap_or(named.len())];
-                let is_module = LAYERS.iter().any(|(name, _)| *name == named);
-                if is_module && named != module && !allowed.contains(&named) {
-                    breaches.push(format!("{}:{number}: {module} names {named}", source.path));
-                }
-            }
-        }
-    }
-    report("a layer imports only from below", &breaches);
-}
-
 /// Lines of code in these folders that name something banned.
 fn naming(folders: &[&str], banned: &[&str]) -> Vec<String> {
     let mut breaches = Vec::new();
     for source in sources() {
-        if !folders.iter().any(|folder| source.path.starts_with(folder)) {
+        let is_in = |paths: &[&str]| paths.iter().any(|path| source.path.starts_with(path));
+        if !is_in(folders) || is_in(&EXEMPT) {
             continue;
         }
         for (number, line) in source.code() {
@@ -286,7 +236,7 @@ const WAITS_FOR_TIME: [&str; 8] = [
     "src/client/watch/mod.rs",
     "src/server/startup/data/join.rs",
     "src/server/startup/ports.rs",
-    "tests/support/mod.rs",
+    "tests/support/lib.rs",
 ];
 
 /// Benchmarks may: other people's servers do not tell when they are ready.

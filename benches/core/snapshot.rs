@@ -8,11 +8,10 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-use kvorum::core::raft::log::LogEnd;
 use kvorum::core::state::State;
 use kvorum::core::state::outcome::{Applied, Outcome};
 use kvorum::core::state::sessions::Sessions;
-use kvorum::core::{SessionBounds, SnapshotHead};
+use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::disk::FileDisk;
 use kvorum::snapshot::{self, SnapshotInfo, SnapshotWriter};
 use kvorum_protocol::limits::{SESSION_SLOTS_MAX, SESSIONS_MAX};

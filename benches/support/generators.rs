@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use kvorum::bench::cpu::{CpuTimes, CpuUse};
+use kvorum::bench::{CpuTimes, CpuUse};
 use serde_json::Value;
 
 use super::options::Common;

@@ -7,7 +7,5 @@ pub mod bare;
 pub mod generators;
 pub mod options;
 pub mod process;
-#[path = "../../tests/support/resources.rs"]
-pub mod resources;
 pub mod servers;
 pub mod stats;

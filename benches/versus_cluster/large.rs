@@ -15,8 +15,8 @@ use crate::kvorum_cluster::Cluster;
 use crate::support::bare::{Bare, Exchange, Writer, overwriting};
 use crate::support::generators::{Data, Load, Sample, Target, kvorum_bench, measure};
 use crate::support::options::{Common, Interrupt};
-use crate::support::resources::resident_bytes_max;
 use crate::support::stats::{Ratio, median};
+use kvorum_test_support::resources::resident_bytes_max;
 
 const CONNECTIONS: u32 = 50;
 

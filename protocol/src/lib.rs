@@ -14,6 +14,7 @@ pub mod command;
 pub mod error;
 pub mod event;
 pub mod facts;
+pub mod hash;
 pub mod limits;
 pub mod members_line;
 pub mod membership;

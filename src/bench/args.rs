@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::ArgPredicate;
+use kvorum_client::Options;
 use kvorum_protocol::Quorum;
 
 use super::sizes::ValueSizes;
-use crate::client::Options;
 
 /// Measure a server: closed loop, or open loop at a fixed rate.
 ///

@@ -9,14 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_client as client;
+use kvorum_client::Reply;
+use kvorum_client::greeting::Home;
 use kvorum_protocol::Request;
 use kvorum_protocol::binary::RequestHead;
 
 use super::connection::Connection;
 use super::workload::Part;
 use super::{BenchError, Protocol};
-use crate::client::greeting::Home;
-use crate::client::{self, Reply};
 
 /// The interval between STATUS requests to a server.
 const WATCH_INTERVAL: Duration = Duration::from_millis(10);

@@ -6,8 +6,11 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::ops::Range;
 use std::time::Duration;
 
+use kvorum_client as client;
+use kvorum_client::greeting::Home;
 use kvorum_protocol::MembersLine;
 use kvorum_protocol::binary::PrefaceError;
+use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
 use super::cluster::Place;
@@ -16,9 +19,6 @@ use super::replies::Failure;
 use super::requests::Requests;
 use super::workload::{Kind, Part};
 use super::{BenchError, Protocol};
-use crate::client;
-use crate::client::greeting::Home;
-use crate::tls::Stream;
 
 /// The most bytes of one reply. The limit of the servers is far below.
 const REPLY_BYTES_MAX: usize = 256 << 20;

@@ -4,11 +4,12 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use kvorum_client::greeting::Home;
+
 use super::cluster::{Cluster, Place};
 use super::connection::{self, Connection};
 use super::workload::{Mix, Part};
 use super::{Args, BenchError, Protocol};
-use crate::client::greeting::Home;
 
 /// How long a connection, and then its greeting, may take at the start.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,12 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use kvorum_protocol::binary;
-use kvorum_protocol::{ErrorCode, Limits, LogIndex, Op, Request, Response};
+use kvorum_client::greeting::{Home, MEMBERS_ID};
+use kvorum_protocol::{ErrorCode, Limits, LogIndex, Op, Request, Response, binary};
 
 use super::workload::Kind;
 use super::*;
-use crate::client::greeting::greet;
 
 /// How the server answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +85,15 @@ enum Asked {
     Set(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
     Wait,
+}
+
+/// Answers the handshake of the binary protocol.
+fn greet(stream: &mut TcpStream) {
+    stream.read_exact(&mut Home::default().opening()).unwrap();
+    let mut reply = binary::PREFACE.to_vec();
+    let members = Response::Members("id=1 member=1=a:1/ cluster=1");
+    binary::encode_response(&mut reply, MEMBERS_ID, &members);
+    stream.write_all(&reply).unwrap();
 }
 
 fn serve(mut stream: TcpStream, protocol: Protocol, manner: Manner, store: &Store) {

@@ -203,11 +203,11 @@ pub(super) fn expire(flags: &ExpireFlags) -> Result<(), Error> {
 pub(super) fn ttl(flags: &TtlFlags) -> Result<(), Error> {
     let ttl = flags.client.connect()?.calls().ttl(flags.key.as_bytes());
     match ttl.map_err(ClientError::Call)? {
-        Ttl::Absent => Err(Error::NotFound),
         Ttl::Unlimited => Ok(writeln!(io::stdout(), "none")?),
         Ttl::Left(left) => {
             Ok(writeln!(io::stdout(), "{}.{:03}", left.as_secs(), left.subsec_millis())?)
         }
+        _ => Err(Error::NotFound),
     }
 }
 

@@ -79,7 +79,7 @@ impl<'a> Change<'a> {
             WatchEvent::Expired { key, version } => (ChangeKind::Expired, key, &[][..], version),
             WatchEvent::Evicted { key, version } => (ChangeKind::Evicted, key, &[][..], version),
             WatchEvent::Reset => return Some(Change::Reset),
-            WatchEvent::Progress { .. } => return None,
+            _ => return None,
         };
         Some(Change::Key(KeyChange { version: *version, kind, key, value, is_last: true }))
     }

@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use kvorum_tls::{ClientConfig, ClientFiles, FileStamp, Identity, Session, stamps};
+
 use super::error::{Cause, Error, ErrorKind};
 use super::failure::Failure;
 use super::options::Options;
-use crate::tls::{ClientConfig, ClientFiles, FileStamp, Identity, Session, stamps};
 
 /// How long a rejected login is not retried at the same server. A retry would most likely fail, and
 /// servers throttle password guessing.
@@ -20,7 +21,7 @@ const LOGIN_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// certificate:
 ///
 /// ```
-/// # use kvorum::client::{Options, Tls};
+/// # use kvorum_client::{Options, Tls};
 /// let tls = Tls { authority: Some("ca.crt".into()), ..Tls::default() };
 /// let options = Options { tls: Some(tls), ..Options::default() };
 /// ```
@@ -56,7 +57,8 @@ impl Login {
         &self.user
     }
 
-    pub(crate) fn password(&self) -> &str {
+    #[doc(hidden)]
+    pub fn password(&self) -> &str {
         &self.password
     }
 }

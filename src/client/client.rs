@@ -71,7 +71,8 @@ impl Client {
 
     /// Sets the session window to 1 for a sequential caller, so that the cluster caches only one
     /// reply. Must be called before the first write.
-    pub(crate) fn one_at_a_time(self) -> Client {
+    #[doc(hidden)]
+    pub fn one_at_a_time(self) -> Client {
         self.cluster.session.narrow(1);
         self
     }
@@ -114,7 +115,8 @@ impl Client {
     /// Connects to all servers in parallel. After the first reply, waits briefly to check that the
     /// others belong to the same cluster. Used by the CLI, where a user may mix servers of two
     /// clusters.
-    pub(crate) fn connect_to_all<S: AsRef<str>>(
+    #[doc(hidden)]
+    pub fn connect_to_all<S: AsRef<str>>(
         servers: impl IntoIterator<Item = S>,
         options: Options,
     ) -> Result<Client, Error> {

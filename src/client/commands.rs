@@ -18,7 +18,7 @@ use super::value::Value;
 /// The TTL and condition of a write:
 ///
 /// ```
-/// # use kvorum::client::SetOptions;
+/// # use kvorum_client::SetOptions;
 /// # use std::time::Duration;
 /// let once_a_minute = SetOptions::default().ttl(Duration::from_secs(60)).if_absent();
 /// ```
@@ -265,7 +265,8 @@ impl<'a> Calls<'a> {
 
     /// Runs writes, which may be in different databases, as one entry of the log. Returns whether
     /// all of them succeeded.
-    pub(crate) fn write_all(&self, writes: &TransactionBuilder) -> Result<bool, Error> {
+    #[doc(hidden)]
+    pub fn write_all(&self, writes: &TransactionBuilder) -> Result<bool, Error> {
         let mut encoded = Vec::new();
         writes.encode(&mut encoded);
         let written = self.write(Op::Transaction(Transaction::decode(&encoded)?))?;
@@ -279,7 +280,8 @@ impl<'a> Calls<'a> {
     }
 
     /// Like `run`, in the given database, as after `SELECT`.
-    pub(crate) fn run_in<W: AsRef<[u8]>>(
+    #[doc(hidden)]
+    pub fn run_in<W: AsRef<[u8]>>(
         &self,
         database: u8,
         words: &[W],

@@ -122,7 +122,8 @@ impl Connection {
 
     /// Like `open`, but the server must belong to `home`'s cluster. On failure, no request was
     /// sent.
-    pub(crate) fn open_at_home(
+    #[doc(hidden)]
+    pub fn open_at_home(
         address: &str,
         home: &Home,
         deadline: Instant,

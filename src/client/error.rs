@@ -109,7 +109,8 @@ impl Error {
     }
 
     /// Converts a command's error reply, whose first word is the error code.
-    pub(crate) fn failed(words: &str) -> Error {
+    #[doc(hidden)]
+    pub fn failed(words: &str) -> Error {
         let (code, rest) = words.split_once(' ').unwrap_or((words, ""));
         let (kind, cause, message) = match code {
             "REPLYGONE" => (ErrorKind::OutcomeUnknown, Cause::ReplyGone, rest),
@@ -169,7 +170,8 @@ impl Error {
     }
 
     /// Whether the remaining servers all reject this client, so that retrying cannot help.
-    pub(crate) fn is_lasting(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_lasting(&self) -> bool {
         match &self.0.cause {
             Cause::NoServer(failure) => failure.is_lasting(),
             cause => matches!(cause, Cause::Denied | Cause::LoginRequired),
@@ -177,7 +179,8 @@ impl Error {
     }
 
     /// Whether the only servers that were left belong to another cluster than the client's.
-    pub(crate) fn is_of_another_cluster(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_of_another_cluster(&self) -> bool {
         matches!(&self.0.cause, Cause::NoServer(failure) if failure.is_of_another_cluster())
     }
 

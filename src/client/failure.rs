@@ -1,12 +1,10 @@
 //! Connection failures.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::binary::{FrameError, PrefaceError};
-
-use crate::tls;
+use kvorum_tls as tls;
 
 /// A server may reject a request as too large only above this size.
 pub(super) const REQUEST_BYTES_SURE: u64 = 1 << 20;
@@ -61,7 +59,8 @@ impl Failure {
 
     /// Whether the failure is permanent until something is reconfigured: a different cluster,
     /// failed authentication or a TLS error.
-    pub(crate) fn is_lasting(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_lasting(&self) -> bool {
         self.is_of_another_cluster() || self.is_of_login() || matches!(self, Failure::Tls(_))
     }
 
@@ -71,7 +70,8 @@ impl Failure {
     }
 
     /// Returns the code and message if authentication failed or is required.
-    pub(crate) fn refused_login(&self) -> Option<(ErrorCode, String)> {
+    #[doc(hidden)]
+    pub fn refused_login(&self) -> Option<(ErrorCode, String)> {
         match self {
             Failure::Refused { code: Some(code), message } if is_of_login(*code) => {
                 Some((*code, message.clone()))

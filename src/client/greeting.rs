@@ -12,25 +12,25 @@ use kvorum_protocol::binary::{
     decode_response, encode_request,
 };
 use kvorum_protocol::{ClusterMark, ErrorCode, Kinship, Password, Request, Response};
+use kvorum_tls::Session;
 
 use super::access::{Access, Login};
 use super::error::Error;
 use super::failure::Failure;
 use super::input::Input;
 use super::options::Options;
-use crate::tls::Session;
 
 /// Maximum length of the text line with which a server at capacity rejects a connection.
 const REFUSAL_BYTES_MAX: usize = 512;
 
 /// The request ids of the handshake.
-const MEMBERS_ID: u32 = 0;
+pub const MEMBERS_ID: u32 = 0;
 const LOGIN_ID: u32 = 1;
 
 /// The client's cluster identity, taken from the first server that answered, and its TLS settings
 /// and credentials. Clones share the state.
 #[derive(Clone, Debug)]
-pub(crate) struct Home {
+pub struct Home {
     /// `None` disables the cluster identity check.
     begun: Option<Arc<Mutex<Option<Begun>>>>,
     access: Arc<Access>,
@@ -57,7 +57,7 @@ impl Home {
     ///
     /// # Errors
     /// The TLS files are unusable, which is wrong usage.
-    pub(crate) fn new(options: &Options) -> Result<Home, Error> {
+    pub fn new(options: &Options) -> Result<Home, Error> {
         Ok(Home::with(Arc::new(Access::new(options)?)))
     }
 
@@ -71,7 +71,7 @@ impl Home {
     }
 
     /// Returns a copy with other credentials.
-    pub(crate) fn as_user(&self, login: Login) -> Home {
+    pub fn as_user(&self, login: Login) -> Home {
         Home { begun: self.begun.clone(), access: Arc::new(self.access.as_user(login)) }
     }
 
@@ -84,24 +84,24 @@ impl Home {
     ///
     /// # Errors
     /// The server recently rejected the login.
-    pub(crate) fn session(&self, address: &str) -> Result<Option<Session>, Failure> {
+    pub fn session(&self, address: &str) -> Result<Option<Session>, Failure> {
         self.access.check(address)?;
         self.access.session(address)
     }
 
     /// Returns the credentials.
-    pub(crate) fn login(&self) -> Option<&Login> {
+    pub fn login(&self) -> Option<&Login> {
         self.access.login.as_ref()
     }
 
     /// Records that the server `HOST:PORT` will be contacted by IP address. Its certificate must
     /// still match the host name.
-    pub(crate) fn found(&self, name: &str, address: SocketAddr) {
+    pub fn found(&self, name: &str, address: SocketAddr) {
         self.access.found(name, address);
     }
 
     /// The first bytes of a connection.
-    pub(crate) fn opening(&self) -> Vec<u8> {
+    pub fn opening(&self) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         let mut ask = |id, request: &Request<'_>| {
             encode_request(&mut bytes, &RequestHead { id, ..RequestHead::default() }, request);
@@ -121,10 +121,7 @@ impl Home {
     ///
     /// # Errors
     /// The server uses another protocol, is at capacity or rejects the user.
-    pub(crate) fn introduction(
-        &self,
-        said: &[u8],
-    ) -> Result<Option<(Introduction, usize)>, Failure> {
+    pub fn introduction(&self, said: &[u8]) -> Result<Option<(Introduction, usize)>, Failure> {
         let Some(mut length) = preface(said)? else { return Ok(None) };
         if let Some(login) = &self.access.login {
             let Some((response, bytes)) = answer_to(LOGIN_ID, &said[length..])? else {
@@ -182,7 +179,7 @@ impl Home {
     ///
     /// # Errors
     /// The server belongs to another cluster, or its cluster is unknown.
-    pub(crate) fn admit(&self, address: &str, line: &str) -> Result<(), Failure> {
+    pub fn admit(&self, address: &str, line: &str) -> Result<(), Failure> {
         let Some(begun) = &self.begun else { return Ok(()) };
         let theirs = ClusterMark::parse(line).map_err(|_| Failure::NotIntroduced)?;
         // Ignore poisoning: every update leaves the mark consistent.

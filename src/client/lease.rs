@@ -25,8 +25,8 @@ fn at_the_end() -> CallOptions {
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # fn main() -> Result<(), kvorum::client::Error> {
-/// # let client = kvorum::client::Client::connect(["10.0.0.1:6379"], Default::default())?;
+/// # fn main() -> Result<(), kvorum_client::Error> {
+/// # let client = kvorum_client::Client::connect(["10.0.0.1:6379"], Default::default())?;
 /// let lease = client.lease(Duration::from_secs(10))?;
 /// lease.set("service:mail:17", "10.0.0.8:25")?;
 /// # Ok(())
@@ -53,7 +53,8 @@ impl Client {
     }
 
     /// Revokes all leases of this client, for a program that exits without dropping them.
-    pub(crate) fn end_leases(&self) {
+    #[doc(hidden)]
+    pub fn end_leases(&self) {
         for id in self.cluster.keeper.let_all_go() {
             // On failure, the lease expires later by itself.
             let _ = self.with(at_the_end()).command(&["LEASE", "REVOKE", &id.to_string()]);

@@ -149,8 +149,8 @@ impl<'a> Calls<'a> {
     /// Iterates over the keys that start with `prefix`, in byte order, with their values:
     ///
     /// ```no_run
-    /// # fn main() -> Result<(), kvorum::client::Error> {
-    /// # let client = kvorum::client::Client::connect(["127.0.0.1:6379"], Default::default())?;
+    /// # fn main() -> Result<(), kvorum_client::Error> {
+    /// # let client = kvorum_client::Client::connect(["127.0.0.1:6379"], Default::default())?;
     /// for found in client.list("config/") {
     ///     let (key, found) = found?;
     ///     println!("{} has {} bytes", key.escape_ascii(), found.value.len());

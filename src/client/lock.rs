@@ -25,7 +25,7 @@ const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// Options for acquiring a lock:
 ///
 /// ```
-/// # use kvorum::client::LockOptions;
+/// # use kvorum_client::LockOptions;
 /// # use std::time::Duration;
 /// let soon = LockOptions::default().wait(Duration::from_secs(3)).value("worker 7");
 /// ```
@@ -70,9 +70,9 @@ impl LockOptions {
 /// rejects.
 ///
 /// ```no_run
-/// # use kvorum::client::Command;
-/// # fn main() -> Result<(), kvorum::client::Error> {
-/// # let client = kvorum::client::Client::connect(["10.0.0.1:6379"], Default::default())?;
+/// # use kvorum_client::Command;
+/// # fn main() -> Result<(), kvorum_client::Error> {
+/// # let client = kvorum_client::Client::connect(["10.0.0.1:6379"], Default::default())?;
 /// let lock = client.lock("reports")?;
 /// if lock.write(&[Command::set("report", "done")])?.is_none() {
 ///     println!("somebody else makes the report by now");

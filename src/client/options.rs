@@ -13,7 +13,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 /// Options for all calls of a client. Override the defaults as needed:
 ///
 /// ```
-/// # use kvorum::client::{Options, ReadFrom};
+/// # use kvorum_client::{Options, ReadFrom};
 /// # use std::time::Duration;
 /// let options = Options {
 ///     timeout: Duration::from_secs(2),

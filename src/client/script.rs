@@ -13,8 +13,8 @@ use super::value::Value;
 /// A Lua script. It is loaded into the cluster once, and then called by its SHA-1 digest.
 ///
 /// ```no_run
-/// # fn main() -> Result<(), kvorum::client::Error> {
-/// # let client = kvorum::client::Client::connect(["10.0.0.1:6379"], Default::default())?;
+/// # fn main() -> Result<(), kvorum_client::Error> {
+/// # let client = kvorum_client::Client::connect(["10.0.0.1:6379"], Default::default())?;
 /// let take = client.script(
 ///     "local left = tonumber(redis.call('GET', KEYS[1]) or 0)
 ///      if left < tonumber(ARGV[1]) then return false end

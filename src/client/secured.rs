@@ -4,11 +4,12 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use kvorum_tls::Session;
+
 use super::failure::Failure;
 use super::greeting::Home;
 use super::input::Input;
 use super::socket::{receive_now, send_now};
-use crate::tls::Session;
 
 /// The maximum payload of a TLS record. A partly received record yields no data.
 const RECORD_BYTES_MAX: usize = 16 << 10;
@@ -126,15 +127,15 @@ impl Secured {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::net::TcpListener;
-    use std::thread;
     use std::time::{Duration, Instant};
+    use std::{fs, thread};
+
+    use kvorum_tls::{Authority, Identity, ServerFiles, Subject, days_from_now};
 
     use super::*;
-    use crate::client::socket::Socket;
-    use crate::client::{Options, Tls};
-    use crate::tls::{Authority, Identity, ServerFiles, Subject, days_from_now};
+    use crate::socket::Socket;
+    use crate::{Options, Tls};
 
     /// One thread sends and another receives at the same time, more than the sockets hold.
     #[test]

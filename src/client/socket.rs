@@ -318,7 +318,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::client::greeting;
+    use crate::greeting;
 
     /// One address takes connections and says nothing, at another nobody is.
     #[test]

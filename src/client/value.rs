@@ -52,7 +52,8 @@ impl Value {
     }
 
     /// Decodes exactly one reply. Returns `None` if it is malformed or bytes remain.
-    pub(crate) fn decode(mut reply: &[u8]) -> Option<Value> {
+    #[doc(hidden)]
+    pub fn decode(mut reply: &[u8]) -> Option<Value> {
         let value = take(&mut reply, DEPTH_MAX)?;
         reply.is_empty().then_some(value)
     }

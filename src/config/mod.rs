@@ -9,7 +9,6 @@ mod raw;
 mod relaxed;
 mod value;
 
-use std::fmt;
 use std::path::PathBuf;
 
 use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MAX;
@@ -18,6 +17,7 @@ use log::LevelFilter;
 
 pub use cgroup::CgroupLimits;
 pub use error::{ConfigError, Origin};
+pub use kvorum_storage::Fsync;
 pub use raw::{RawConfig, ServeFlags};
 pub use relaxed::Relaxed;
 pub use value::is_wildcard;
@@ -210,27 +210,6 @@ pub enum TlsMode {
     Optional,
     /// TLS only.
     Required,
-}
-
-/// When a write counts as durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fsync {
-    /// After fdatasync.
-    Always,
-    /// Once it is written; fdatasync follows at this interval in milliseconds, at least 1.
-    EveryMs(u64),
-    /// Once it is written; the operating system decides when it reaches the disk.
-    Never,
-}
-
-impl fmt::Display for Fsync {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fsync::Always => f.write_str("always"),
-            Fsync::EveryMs(ms) => write!(f, "{ms}"),
-            Fsync::Never => f.write_str("never"),
-        }
-    }
 }
 
 impl Config {

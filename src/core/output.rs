@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::core::raft::log::LogEnd;
-use crate::core::values::{Values, value_response};
+use crate::raft::log::LogEnd;
+use crate::values::{Values, value_response};
 use kvorum_commands::CommandNumber;
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{

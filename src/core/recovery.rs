@@ -5,19 +5,20 @@ use std::fmt;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use kvorum_crash as crash;
+use kvorum_crash::Suspect;
 use kvorum_protocol::{
     Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term, batch,
 };
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::raft::log::{EntryId, LogEnd, LogStart};
-use crate::core::raft::terms::Terms;
-use crate::core::state::State;
-use crate::core::state::apply::{apply, for_each_entry};
-use crate::core::state::sessions::SessionBounds;
-use crate::core::state::snapshot::SnapshotHead;
-use crate::core::state::store::HashSecret;
-use crate::crash::{self, Suspect};
+use crate::injected_bugs::inject_bug;
+use crate::raft::log::{EntryId, LogEnd, LogStart};
+use crate::raft::terms::Terms;
+use crate::state::State;
+use crate::state::apply::{apply, for_each_entry};
+use crate::state::sessions::SessionBounds;
+use crate::state::snapshot::SnapshotHead;
+use crate::state::store::HashSecret;
 
 /// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are
 /// consistent with each other.
@@ -50,7 +51,7 @@ pub struct Recovery {
     pub(super) skipped: BTreeMap<LogIndex, Option<String>>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::core::injected_bugs::Bug>,
+    pub bug: Option<crate::injected_bugs::Bug>,
 }
 
 /// An intact record that this version cannot replay.
@@ -420,7 +421,7 @@ mod tests {
     use kvorum_protocol::{BatchBuilder, Command, LogTimeMs};
 
     use super::*;
-    use crate::core::state::metadata::StateMetadata;
+    use crate::state::metadata::StateMetadata;
 
     /// A log of one SET a batch, all of the term that `term_of` tells.
     fn log(length: u64, term_of: impl Fn(u64) -> u64) -> Vec<Batch> {

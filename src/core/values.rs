@@ -2,8 +2,8 @@
 
 use kvorum_protocol::Response;
 
-use crate::core::output::Answer;
-use crate::core::state::store::{Item, SharedItem};
+use crate::output::Answer;
+use crate::state::store::{Item, SharedItem};
 
 /// The values that [`Answer`]s refer to.
 #[derive(Debug, Default)]

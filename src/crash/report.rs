@@ -118,7 +118,7 @@ mod tests {
     use kvorum_protocol::{Command, LogIndex};
 
     use super::*;
-    use crate::crash::set_user;
+    use crate::set_user;
 
     fn line(words: &[&[u8]], connection: Option<u64>, is_json: bool) -> String {
         let mut call = Vec::new();

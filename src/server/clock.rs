@@ -3,15 +3,15 @@
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use crate::core;
 use crate::core::Now;
-use crate::core::time;
 
 /// The origin of the monotonic clock: its first reading in this process.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Reads the monotonic clock.
-pub fn monotonic() -> time::Instant {
-    time::Instant::default().after(START.elapsed())
+pub fn monotonic() -> core::Instant {
+    core::Instant::default().after(START.elapsed())
 }
 
 /// Reads the monotonic and the wall clock. Called once per turn.

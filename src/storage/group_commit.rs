@@ -14,8 +14,9 @@
 
 use std::time::Duration;
 
+use kvorum_core::{Instant, Writers};
+
 use super::Backoff;
-use crate::core::{Instant, Writers};
 
 /// The longest wait after the last reply, however slow the disk is.
 const PATIENCE_MAX: Duration = Duration::from_millis(1);

@@ -6,11 +6,11 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_core::{NextSegment, Record};
 use kvorum_protocol::{LogIndex, Lsn};
 
 use super::Group;
-use crate::config::Fsync;
-use crate::core::{NextSegment, Record};
+use crate::Fsync;
 use crate::wal::{WalError, Writer};
 
 /// The status of the log.

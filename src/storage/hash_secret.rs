@@ -4,7 +4,8 @@
 
 use std::io;
 
-use crate::core::state::store::HashSecret;
+use kvorum_core::state::store::HashSecret;
+
 use crate::disk::Disk;
 
 const NAME: &str = "hash-secret";

@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use kvorum_core::{Instant, Node, Now, Output, Record};
 use kvorum_protocol::{LogIndex, Lsn, Term};
 
 use super::LogNews;
-use crate::core::{Instant, Node, Now, Output, Record};
 
 /// How long a batch may grow while the disk is busy and other members wait for it. Several sync
 /// times of a good disk, so that batches are not split needlessly, but well below a heartbeat.
@@ -182,10 +182,10 @@ fn end_of(record: &Record) -> Option<LogIndex> {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_core::LogEnd;
     use kvorum_protocol::{Batch, BatchBuilder, Command, LogTimeMs, Op};
 
     use super::*;
-    use crate::core::raft::log::LogEnd;
 
     const KIB: usize = 1 << 10;
 

@@ -4,14 +4,14 @@
 use std::io;
 use std::sync::Arc;
 
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::snapshot::SnapshotHead;
+use kvorum_core::state::store::HashSecret;
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
 use super::hash_secret;
-use crate::core::SessionBounds;
-use crate::core::state::State;
-use crate::core::state::snapshot::SnapshotHead;
-use crate::core::state::store::HashSecret;
 use crate::disk::Disk;
 use crate::snapshot::{self, Arrivals, SnapshotError, SnapshotInfo, SnapshotWriter};
 

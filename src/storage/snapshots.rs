@@ -10,6 +10,7 @@ mod loading;
 
 use std::time::Duration;
 
+use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{
     LOG_BYTES_BETWEEN_SNAPSHOTS_MAX, LOG_BYTES_BETWEEN_SNAPSHOTS_MIN,
@@ -19,7 +20,6 @@ use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use super::{SnapshotDone, SnapshotJob};
-use crate::core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use crate::snapshot::SnapshotInfo;
 use loading::Loading;
 

@@ -160,7 +160,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::tls::{Authority, Subject};
+    use crate::{Authority, Subject};
 
     #[test]
     fn a_certificate_names_a_user() {

@@ -108,7 +108,7 @@ fn paths<'a>(
 
 impl ClientFiles {
     /// All the files, as with [`ServerFiles::paths`].
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
         paths(self.identity.as_ref(), self.authority.as_ref())
     }
 

@@ -9,9 +9,6 @@
 //! loop mounts) are skipped, and each line shows the number skipped. `KVORUM_CHAOS_SECONDS=600
 //! cargo test --test chaos` repeats each scenario for ten minutes.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod anything;
 mod crashes;
 mod cuts;
@@ -26,3 +23,5 @@ mod traffic;
 mod trial;
 mod verdict;
 mod watches;
+
+use kvorum_test_support as support;

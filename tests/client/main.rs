@@ -1,9 +1,6 @@
 //! Tests of the client library and the programs built on it: the command line, the prompt, the load
 //! generator and the demo.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod access;
 mod bench;
 mod cli;
@@ -15,3 +12,5 @@ mod login;
 mod pipeline;
 mod prompt;
 mod watch;
+
+use kvorum_test_support as support;

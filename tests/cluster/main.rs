@@ -1,8 +1,5 @@
 //! Multi-node tests: client and operator behaviour, membership and fault tolerance.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod clients;
 mod examples;
 mod kills;
@@ -19,3 +16,5 @@ mod peer_tls;
 mod scripts;
 mod settings;
 mod windows;
+
+use kvorum_test_support as support;

@@ -1,9 +1,6 @@
 //! Tests of the deterministic core: scripted, randomized and against another Raft implementation.
 //! Also the linearizability tests.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod features;
 mod golden;
 mod leases;
@@ -13,3 +10,5 @@ mod model;
 mod one_state;
 mod raft_rs;
 mod scripts;
+
+use kvorum_test_support as support;

@@ -12,10 +12,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum::core::raft::RaftRole;
 use kvorum::core::{
-    Asker, Instant, NextSegment, Node, NodeConfig, Now, Options, Output, ReadOutcome, Record,
-    Recovery, Refusal, ReplyTo, WriteOutcome,
+    Asker, Instant, NextSegment, Node, NodeConfig, Now, Options, Output, RaftRole, ReadOutcome,
+    Record, Recovery, Refusal, ReplyTo, WriteOutcome,
 };
 use kvorum::wal::LogState;
 use kvorum_protocol::{

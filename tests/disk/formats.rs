@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum::core::raft::log::{EntryId, LogEnd};
-use kvorum::core::{Record, ReplayError};
+use kvorum::core::{EntryId, LogEnd, Record, ReplayError};
 use kvorum::disk::{BLOCK_BYTES, Disk, FileDisk};
 use kvorum::snapshot;
 use kvorum::wal::{self, Identity, LogState, RecordView, RecoverySink, WalConfig};

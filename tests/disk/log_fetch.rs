@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use kvorum::core::raft::log::LogEnd;
-use kvorum::core::{Fetch, Record, Recovery};
+use kvorum::core::{Fetch, LogEnd, Record, Recovery};
 use kvorum::disk::{Disk, FileDisk};
 use kvorum::wal::{self, Fault, Fetcher, Identity, WalConfig, WalError, Writer};
 use kvorum_protocol::{

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::core::raft::log::LogEnd;
-use kvorum::core::{Record, ReplayError};
+use kvorum::core::{LogEnd, Record, ReplayError};
 use kvorum::disk::{DiskError, FileDisk};
 use kvorum::wal::{
     self, Identity, RecordView, Recovered, RecoverySink, WalConfig, WalError, Writer, footprint,

@@ -1,8 +1,5 @@
 //! Tests of the log, snapshots and backups, with and without disk faults.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod backup;
 mod compaction;
 mod crash_images;
@@ -13,3 +10,5 @@ mod log_files;
 mod repair;
 mod restore;
 mod snapshot_files;
+
+use kvorum_test_support as support;

@@ -4,11 +4,10 @@
 //! The `sh` blocks of each page run in order, in their own directory and network. A block that
 //! cannot run gives the reason in its fence: `sh shown: reason`.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod monitoring;
 mod reference;
+
+use kvorum_test_support as support;
 
 use std::fmt::Write as _;
 use std::fs;

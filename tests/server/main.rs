@@ -1,8 +1,5 @@
 //! Black-box tests of a single server process, including faults and malicious clients.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod cache;
 mod contract_text;
 mod crowds;
@@ -24,3 +21,5 @@ mod shared_values;
 mod tls;
 mod users;
 mod watches;
+
+use kvorum_test_support as support;

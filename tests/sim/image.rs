@@ -1,7 +1,6 @@
 //! The contents of a log, reconstructed from its records.
 
-use kvorum::core::raft::log::{EntryId, LogEnd};
-use kvorum::core::{Record, Recovery, ReplayError};
+use kvorum::core::{EntryId, LogEnd, Record, Recovery, ReplayError};
 use kvorum::storage::LogTail;
 use kvorum::wal::{LogState, RecordView, RecoverySink};
 use kvorum_protocol::{Batch, BatchHeader, LogIndex, Lsn, MemberList, NodeId, Op, Term};

@@ -23,19 +23,6 @@
 //! [`seeded_bugs`] injects known bugs into the core, one at a time, and checks that each is found.
 //! `KVORUM_SIM_BUG=VotesTwice` enables that bug in any of the runs above.
 
-// Parts of these are for other tests.
-#[allow(dead_code)]
-#[path = "../support/history.rs"]
-mod history;
-#[allow(dead_code)]
-#[path = "../support/linearizable.rs"]
-mod linearizable;
-#[path = "../support/memory_disk.rs"]
-mod memory_disk;
-#[allow(dead_code)]
-#[path = "../support/register.rs"]
-mod register;
-
 mod chance;
 mod clients;
 mod clock;
@@ -62,6 +49,8 @@ mod turn;
 mod watchers;
 mod wire;
 mod world;
+
+use kvorum_test_support::{history, linearizable, memory_disk, register};
 
 use std::ops::Range;
 

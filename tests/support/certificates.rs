@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use kvorum::tls::{Authority, Certified, Subject, days_from_now};
+use kvorum_tls::{Authority, Certified, Subject, days_from_now};
 
 /// A directory with `ca`, the authority; `node`, a node on the loopback interface; and `ada`, a
 /// user: a `.crt` and a `.key` each.

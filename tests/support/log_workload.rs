@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvorum::core::raft::log::LogEnd;
-use kvorum::core::{Record, ReplayError};
-use kvorum::wal::{
-    self, Identity, LogState, RecordView, Recovered, RecoverySink, WalConfig, WalError, Writer,
-};
+use kvorum_core::{LogEnd, Record, ReplayError};
 use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term,
+};
+use kvorum_storage::wal::{
+    self, Identity, LogState, RecordView, Recovered, RecoverySink, WalConfig, WalError, Writer,
 };
 
 use super::memory_disk::MemoryDisk;

@@ -21,7 +21,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use kvorum::disk::{BLOCK_BYTES, Contents, Disk, DiskFile, ReadFile};
+use kvorum_storage::disk::{BLOCK_BYTES, Contents, Disk, DiskFile, ReadFile};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

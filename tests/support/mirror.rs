@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use kvorum::client::{Client, LogIndex, Options, SetOptions, Value, Watch, WatchEvent, WatchFrom};
+use kvorum_client::{Client, LogIndex, Options, SetOptions, Value, Watch, WatchEvent, WatchFrom};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -2,9 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::apply::{apply, for_each_entry};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, Term};

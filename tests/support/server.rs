@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::{self, JoinHandle};
 
-use kvorum::client::Connection;
+use kvorum_client::Connection;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child::{end_of, try_end_of};
@@ -18,7 +18,10 @@ use super::{PATIENCE, deadline, until};
 
 /// The binary under test, with none of this environment's settings.
 pub fn kvorum() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
+    // Cargo puts the tests into `deps/`, and the binaries into the directory above it.
+    let test = std::env::current_exe().expect("the test binary has a path");
+    let profile = test.ancestors().nth(2).expect("the test binary is in a target directory");
+    let mut command = Command::new(profile.join("kvorum"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("KVORUM_") {
             command.env_remove(name);

@@ -5,15 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvorum::core::raft::log::LogEnd;
-use kvorum::core::state::State;
-use kvorum::core::state::outcome::{Applied, Outcome};
-use kvorum::core::state::sessions::Session;
-use kvorum::core::state::store::EncodedItem;
-use kvorum::core::{SessionBounds, SnapshotHead};
-use kvorum::disk::Disk;
-use kvorum::snapshot::{self, SnapshotError, SnapshotInfo, SnapshotWriter};
+use kvorum_core::state::State;
+use kvorum_core::state::outcome::{Applied, Outcome};
+use kvorum_core::state::sessions::Session;
+use kvorum_core::state::store::EncodedItem;
+use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList, NodeId, SessionSequence, Term};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo, SnapshotWriter};
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 

@@ -7,8 +7,8 @@ use mio::{Interest, Token};
 
 use super::super::cluster::Cluster;
 use super::{Engine, Run, nanoseconds};
-use crate::bench::BenchError;
-use crate::bench::connection::{Connection, State};
+use crate::BenchError;
+use crate::connection::{Connection, State};
 
 /// The interval between checks of the connections against the cluster view.
 pub(super) const FOLLOW_INTERVAL: Duration = Duration::from_millis(5);

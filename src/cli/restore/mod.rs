@@ -9,16 +9,15 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::{ClusterId, LogIndex, Lsn, Member, MemberList, NodeId, Role};
 
 use super::Error;
 use super::progress::Progress;
 use super::snapshot::FileOfDisk;
 use crate::config::LISTEN_DEFAULT;
-use crate::core::raft::log::LogEnd;
-use crate::core::state::digest::mix;
 use crate::core::state::store::VERSION_END;
-use crate::core::{Record, SnapshotHead};
+use crate::core::{LogEnd, Record, SnapshotHead};
 use crate::disk::{Disk, DiskError, advice};
 use crate::snapshot::{self, Reader, SnapshotError, SnapshotInfo};
 use crate::wal::{self, Identity, WalConfig, WalError};

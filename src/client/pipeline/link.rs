@@ -9,10 +9,10 @@ use kvorum_protocol::binary::{RequestHead, ResponseFrame, encode_request};
 use mio::{Registry, Token};
 
 use super::plan::Taken;
-use crate::client::failure::Failure;
-use crate::client::greeting::Home;
-use crate::client::input::Input;
-use crate::client::socket::{OPEN_TIMEOUT, Socket, part, resolve};
+use crate::failure::Failure;
+use crate::greeting::Home;
+use crate::input::Input;
+use crate::socket::{OPEN_TIMEOUT, Socket, part, resolve};
 
 /// One read receives a whole window of replies, up to this size.
 const ROOM_BYTES_MIN: usize = 128 << 10;
@@ -210,8 +210,8 @@ impl Link {
 }
 
 /// Converts a local I/O error that no server caused.
-pub(super) fn no_server(error: io::Error) -> crate::client::Error {
-    use crate::client::{Cause, Error, ErrorKind};
+pub(super) fn no_server(error: io::Error) -> crate::Error {
+    use crate::{Cause, Error, ErrorKind};
     Error::new(ErrorKind::NotApplied, Cause::NoServer(error.into()))
 }
 

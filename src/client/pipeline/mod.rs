@@ -1,8 +1,8 @@
 //! Pipelining: thousands of requests in flight from one thread.
 //!
 //! ```no_run
-//! # use kvorum::client::{Client, Options, Outcome, PipelineOptions};
-//! # fn main() -> Result<(), kvorum::client::Error> {
+//! # use kvorum_client::{Client, Options, Outcome, PipelineOptions};
+//! # fn main() -> Result<(), kvorum_client::Error> {
 //! let client = Client::connect(["127.0.0.1:6381", "127.0.0.1:6382"], Options::default())?;
 //! let mut pipeline = client.pipeline(PipelineOptions::default())?;
 //! for n in 0..100_000_u32 {
@@ -27,14 +27,14 @@
 //! allocates nothing.
 //!
 //! # Guarantees
-//! Each request has the guarantees of a single [`Client`](crate::client::Client) call:
+//! Each request has the guarantees of a single [`Client`](crate::Client) call:
 //!
 //! - Writes go to the leader, and reads follow [`Options::read_from`]. If a server fails, the
 //!   request is retried on another until its deadline. Its timeout starts when it can first be
 //!   sent, not when it is queued.
 //! - Writes are numbered in the pipeline's own session ([`Options::exactly_once`]), so a retried
 //!   write is applied once. Without a session, a write whose reply is lost fails with
-//!   [`OutcomeUnknown`](crate::client::ErrorKind::OutcomeUnknown).
+//!   [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown).
 //! - Concurrent requests have no guaranteed order; to order two, wait for the first. In practice,
 //!   writes and leader reads are applied in queue order, even across a leader change, unless a
 //!   server rejects one and accepts the next.

@@ -4,8 +4,8 @@ use kvorum_protocol::DecodeError;
 use kvorum_protocol::limits::SESSION_WINDOW_MAX;
 
 use super::plan::Terms;
-use crate::client::check::{check_read_quorum, check_write_quorum};
-use crate::client::options::{CallOptions, Options};
+use crate::check::{check_read_quorum, check_write_quorum};
+use crate::options::{CallOptions, Options};
 
 /// Options for a [`Pipeline`](super::Pipeline).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

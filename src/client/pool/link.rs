@@ -13,11 +13,11 @@ use kvorum_protocol::binary::{RequestHead, encode_request};
 use kvorum_protocol::{ErrorCode, Request};
 
 use super::waiting::{Delivered, Ended, Waiting, Wanted};
-use crate::client::failure::Failure;
-use crate::client::greeting::Home;
-use crate::client::input::Input;
-use crate::client::reply::Reply;
-use crate::client::socket::{OPEN_TIMEOUT, Ready, Socket, TICK};
+use crate::failure::Failure;
+use crate::greeting::Home;
+use crate::input::Input;
+use crate::reply::Reply;
+use crate::socket::{OPEN_TIMEOUT, Ready, Socket, TICK};
 
 /// A server that owes a reply and is silent for this long is sent a PING.
 const PING_AFTER: Duration = TICK;
@@ -537,7 +537,7 @@ mod tests {
         let (opened, is_opened) = std::sync::mpsc::channel();
         let server = thread::spawn(move || {
             let mut stream = listener.accept().unwrap().0;
-            crate::client::greeting::greet(&mut stream);
+            crate::greeting::greet(&mut stream);
             is_opened.recv().unwrap();
             let mut bytes = Vec::new();
             encode_response(&mut bytes, 0, &Response::Ok);

@@ -11,7 +11,7 @@ use kvorum_protocol::binary::{
 use kvorum_protocol::{Command, ErrorCode, Limits, LogIndex, Op, Read, Request, Response};
 
 use super::*;
-use crate::client::reply::Reply;
+use crate::reply::Reply;
 
 /// Far above what anything takes.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ struct Peer {
 
 impl Peer {
     fn greet(&mut self) {
-        crate::client::greeting::greet(&mut self.stream);
+        crate::greeting::greet(&mut self.stream);
     }
 
     /// The next request; `None` when the client has closed the connection.

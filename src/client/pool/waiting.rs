@@ -4,8 +4,8 @@ use std::thread::{self, Thread};
 
 use kvorum_protocol::binary::CONNECTION_ID;
 
-use crate::client::failure::REQUEST_BYTES_SURE;
-use crate::client::reply::Reply;
+use crate::failure::REQUEST_BYTES_SURE;
+use crate::reply::Reply;
 
 /// The maximum number of abandoned requests without a reply.
 const ABANDONED_MAX: usize = 256;

@@ -11,12 +11,12 @@ use kvorum_protocol::binary::{RequestHead, encode_request};
 use kvorum_protocol::{KeyList, Limits, LogIndex, MembersLine, Read, Request, Response, Watch};
 
 use super::{WatchEvent, event};
-use crate::client::error::Error;
-use crate::client::failure::Failure;
-use crate::client::greeting::Home;
-use crate::client::input::Input;
-use crate::client::route::{End, EndReason, NodeIndex};
-use crate::client::socket::{OPEN_TIMEOUT, Ready, Socket};
+use crate::error::Error;
+use crate::failure::Failure;
+use crate::greeting::Home;
+use crate::input::Input;
+use crate::route::{End, EndReason, NodeIndex};
+use crate::socket::{OPEN_TIMEOUT, Ready, Socket};
 
 /// The silence after which a probe is sent, and the timeout of the probe.
 const QUIET: Duration = Duration::from_secs(2);

@@ -151,8 +151,8 @@ impl Client {
     /// Watches the keys that start with `prefix`, from now on:
     ///
     /// ```no_run
-    /// # use kvorum::client::{Client, WatchEvent};
-    /// # fn main() -> Result<(), kvorum::client::Error> {
+    /// # use kvorum_client::{Client, WatchEvent};
+    /// # fn main() -> Result<(), kvorum_client::Error> {
     /// # let client = Client::connect(["127.0.0.1:6379"], Default::default())?;
     /// for event in client.watch("config/")? {
     ///     if let WatchEvent::Set { key, value, .. } = event? {

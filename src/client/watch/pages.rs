@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use kvorum_protocol::LogIndex;
 
 use super::WatchEvent;
-use crate::client::calls::{Calls, Versioned};
-use crate::client::error::Error;
-use crate::client::list;
+use crate::calls::{Calls, Versioned};
+use crate::error::Error;
+use crate::list;
 
 /// The position of the listing.
 #[derive(Debug, Default)]

@@ -3,12 +3,12 @@
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Lsn, NodeId};
 
-use crate::core::Node;
-use crate::core::injected_bugs::{Bug, ODD_NODE};
-use crate::core::raft::RaftRole;
-use crate::core::raft::leading::Leading;
-use crate::core::state::State;
-use crate::core::state::history::Position;
+use crate::Node;
+use crate::injected_bugs::{Bug, ODD_NODE};
+use crate::raft::RaftRole;
+use crate::raft::leading::Leading;
+use crate::state::State;
+use crate::state::history::Position;
 
 impl Node {
     /// Switches a bug on.
@@ -23,7 +23,7 @@ impl Node {
     }
 
     /// Injects the bug into a newly created state.
-    pub(in crate::core) fn seed_state(&mut self) {
+    pub(crate) fn seed_state(&mut self) {
         let has_it = |bug: &Bug| !bug.is_of_one_node() || self.config.id == ODD_NODE;
         self.state.bug = self.bug.filter(has_it);
     }
@@ -34,12 +34,12 @@ impl Node {
     }
 
     /// Expires keys by this node's clock.
-    pub(in crate::core) fn end_keys_by(&mut self, wall_ms: u64) {
+    pub(crate) fn end_keys_by(&mut self, wall_ms: u64) {
         self.state.store.advance(self.log.applied(), LogTimeMs(wall_ms));
     }
 
     /// Returns the LSN that a message waits for if votes do not wait for durability.
-    pub(in crate::core) fn early_gate(&self, message: &Message) -> Lsn {
+    pub(crate) fn early_gate(&self, message: &Message) -> Lsn {
         match message {
             Message::VoteReply { .. } => Lsn(0),
             _ => self.raft.vote_lsn(),
@@ -47,12 +47,12 @@ impl Node {
     }
 
     /// Whether this node is a candidate.
-    pub(in crate::core) fn is_candidate(&self) -> bool {
+    pub(crate) fn is_candidate(&self) -> bool {
         self.raft.role() == RaftRole::Candidate
     }
 
     /// Makes a follower forget the outcome of a session write.
-    pub(in crate::core) fn forget_outcome(&mut self, command: &Command<'_>) {
+    pub(crate) fn forget_outcome(&mut self, command: &Command<'_>) {
         if let Some(name) = command.session
             && !self.raft.is_leader()
         {
@@ -61,7 +61,7 @@ impl Node {
     }
 
     /// Truncates the entries after an Append, even if they match the leader's log.
-    pub(in crate::core) fn cut_behind(&mut self, matched: LogIndex, batches: &[Batch]) {
+    pub(crate) fn cut_behind(&mut self, matched: LogIndex, batches: &[Batch]) {
         let last = batches.last().map_or(matched, |batch| batch.header().last_index());
         let first = last.max(self.log.committed()).next();
         if self.log.batch_with(first).is_some_and(|batch| batch.header().first_index == first) {
@@ -73,33 +73,33 @@ impl Node {
     }
 
     /// Counts an acknowledgement regardless of its term.
-    pub(in crate::core) fn count_ack(&mut self, from: NodeId, message: &Message) {
+    pub(crate) fn count_ack(&mut self, from: NodeId, message: &Message) {
         if let Message::Ack { round, matched, durable, .. } = *message {
             let _ = self.on_ack(from, round, matched, durable);
         }
     }
 
     /// Keeps the pending reads when leadership is lost.
-    pub(in crate::core) fn keep_rounds(&mut self) {
+    pub(crate) fn keep_rounds(&mut self) {
         if let Some(leading) = &mut self.leading {
             self.kept_rounds = std::mem::take(&mut leading.rounds);
         }
     }
 
     /// Passes the kept reads to the next leadership.
-    pub(in crate::core) fn with_kept_rounds(&mut self, mut leading: Leading) -> Leading {
+    pub(crate) fn with_kept_rounds(&mut self, mut leading: Leading) -> Leading {
         leading.rounds = std::mem::take(&mut self.kept_rounds);
         leading
     }
 
     /// Keeps the old history despite the gap.
-    pub(in crate::core) fn with_history_of(&mut self, mut former: State) -> State {
+    pub(crate) fn with_history_of(&mut self, mut former: State) -> State {
         self.state.history = std::mem::take(&mut former.history);
         former
     }
 
     /// Returns the first position at or after `told` that the history still has.
-    pub(in crate::core) fn position_from(&self, told: LogIndex) -> Option<Position> {
+    pub(crate) fn position_from(&self, told: LogIndex) -> Option<Position> {
         let mut behind = (told.0..=self.applied().max(told).0).map(LogIndex);
         behind.find_map(|told| self.state.history.position(told, self.applied()))
     }

@@ -22,7 +22,7 @@ pub use bugs::{Bug, ODD_NODE};
 macro_rules! inject_bug {
     ($owner:expr, $bug:ident $(&& $condition:expr)?, $value:ident = $wrong:expr) => {
         #[cfg(feature = "seeded-bugs")]
-        let $value = if $owner.bug == Some($crate::core::injected_bugs::Bug::$bug)
+        let $value = if $owner.bug == Some($crate::injected_bugs::Bug::$bug)
             $(&& $condition)?
         {
             $wrong
@@ -32,7 +32,7 @@ macro_rules! inject_bug {
     };
     ($owner:expr, $bug:ident $(&& $condition:expr)?, $deed:expr) => {
         #[cfg(feature = "seeded-bugs")]
-        if $owner.bug == Some($crate::core::injected_bugs::Bug::$bug) $(&& $condition)? {
+        if $owner.bug == Some($crate::injected_bugs::Bug::$bug) $(&& $condition)? {
             $deed;
         }
     };
@@ -47,4 +47,4 @@ macro_rules! inject_bug {
         $deed;
     };
 }
-pub(in crate::core) use inject_bug;
+pub(crate) use inject_bug;

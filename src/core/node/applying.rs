@@ -8,17 +8,18 @@
 use std::ops::ControlFlow;
 
 use kvorum_commands::command_of;
+use kvorum_crash as crash;
+use kvorum_crash::Suspect;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::{Batch, LogIndex, Request};
 
 use super::Node;
-use crate::core::injected_bugs::inject_bug;
-use crate::core::output::{Answer, Output, Reply};
-use crate::core::sampling::Stopwatch;
-use crate::core::state::apply::{apply, for_each_entry};
-use crate::core::state::outcome::Outcome;
-use crate::core::time::Instant;
-use crate::crash::{self, Suspect};
+use crate::injected_bugs::inject_bug;
+use crate::output::{Answer, Output, Reply};
+use crate::sampling::Stopwatch;
+use crate::state::apply::{apply, for_each_entry};
+use crate::state::outcome::Outcome;
+use crate::time::Instant;
 
 /// Cost of an entry in script steps, excluding its scripts.
 const ENTRY_STEPS: u64 = 25;
@@ -31,7 +32,7 @@ const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 
 /// The reasons why the applied index may lag the commit index.
 #[derive(Default)]
-pub(in crate::core) struct Applying {
+pub(crate) struct Applying {
     /// The current slice is used up. Nothing is applied until the next tick.
     pub is_paused: bool,
     /// A snapshot is due, and can only start once all committed entries are applied.
@@ -43,13 +44,13 @@ pub(in crate::core) struct Applying {
 impl Node {
     /// Whether the state has to catch up before the log takes further entries.
     #[inline]
-    pub(in crate::core) fn is_backlogged(&self) -> bool {
+    pub(crate) fn is_backlogged(&self) -> bool {
         self.log.unapplied_bytes() > if self.applying.awaits_cut { 0 } else { UNAPPLIED_BYTES_MAX }
     }
 
     /// Whether committed entries are waiting for the next slice.
     #[inline]
-    pub(in crate::core) fn is_between_slices(&self) -> bool {
+    pub(crate) fn is_between_slices(&self) -> bool {
         inject_bug!(self, ReadsBetweenSlices, return false);
         self.is_midway() || self.applying.is_paused && self.log.unapplied_bytes() > 0
     }
@@ -63,14 +64,14 @@ impl Node {
 
     /// Returns the lowest index at which a read can still be served.
     #[inline]
-    pub(in crate::core) fn first_readable(&self) -> LogIndex {
+    pub(crate) fn first_readable(&self) -> LogIndex {
         inject_bug!(self, ReadsWithinEntry, return self.log.applied());
         if self.is_midway() { self.log.applied().next() } else { self.log.applied() }
     }
 
     /// A count that grows with the time spent on entries and scripts.
     #[inline]
-    pub(in crate::core) fn steps(&self) -> u64 {
+    pub(crate) fn steps(&self) -> u64 {
         let keys = self.log.applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
         keys + self.state.script_steps()
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum_protocol::{MemberList, NodeId, Quorum};
 
-use crate::core::pending::eviction::Evict;
+use crate::pending::eviction::Evict;
 
 /// See [`NodeConfig::promotion_lag_max`]. Under load, even a healthy member lags by a few thousand
 /// entries.

@@ -13,29 +13,29 @@ use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::output::{Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch};
-use crate::core::pending::eviction::Evictor;
-use crate::core::pending::forwards::Forwards;
-use crate::core::pending::lease_clock::LeaseClock;
-use crate::core::pending::read_index::Asks;
-use crate::core::pending::read_queue::PendingReads;
-use crate::core::pending::replica_wait::Waits;
-use crate::core::pending::write_queue::PendingWrites;
-use crate::core::raft::Raft;
-use crate::core::raft::capacity::{LogCapacity, NextSegment, RECORD_OVERHEAD_BYTES};
-use crate::core::raft::clock::Clocks;
-use crate::core::raft::following::Following;
-use crate::core::raft::hash_check::{Checkpoints, Disagreement};
-use crate::core::raft::leading::Leading;
-use crate::core::raft::log::Log;
-use crate::core::raft::membership::Membership;
-use crate::core::raft::quorum::majority;
-use crate::core::raft::versions::Versions;
-use crate::core::recovery::Recovery;
-use crate::core::sampling::Stopwatch;
-use crate::core::state::State;
-use crate::core::time::{Instant, Now};
+use crate::injected_bugs::inject_bug;
+use crate::output::{Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch};
+use crate::pending::eviction::Evictor;
+use crate::pending::forwards::Forwards;
+use crate::pending::lease_clock::LeaseClock;
+use crate::pending::read_index::Asks;
+use crate::pending::read_queue::PendingReads;
+use crate::pending::replica_wait::Waits;
+use crate::pending::write_queue::PendingWrites;
+use crate::raft::Raft;
+use crate::raft::capacity::{LogCapacity, NextSegment, RECORD_OVERHEAD_BYTES};
+use crate::raft::clock::Clocks;
+use crate::raft::following::Following;
+use crate::raft::hash_check::{Checkpoints, Disagreement};
+use crate::raft::leading::Leading;
+use crate::raft::log::Log;
+use crate::raft::membership::Membership;
+use crate::raft::quorum::majority;
+use crate::raft::versions::Versions;
+use crate::recovery::Recovery;
+use crate::sampling::Stopwatch;
+use crate::state::State;
+use crate::time::{Instant, Now};
 
 use applying::Applying;
 pub use config::NodeConfig;
@@ -146,10 +146,10 @@ pub struct Node {
     pub(super) reads_missed: u64,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub(super) bug: Option<crate::core::injected_bugs::Bug>,
+    pub(super) bug: Option<crate::injected_bugs::Bug>,
     /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
-    pub(super) kept_rounds: crate::core::pending::read_rounds::Rounds,
+    pub(super) kept_rounds: crate::pending::read_rounds::Rounds,
 }
 
 impl Node {
@@ -219,7 +219,7 @@ impl Node {
             #[cfg(feature = "seeded-bugs")]
             bug: None,
             #[cfg(feature = "seeded-bugs")]
-            kept_rounds: crate::core::pending::read_rounds::Rounds::default(),
+            kept_rounds: crate::pending::read_rounds::Rounds::default(),
             rng,
             membership,
             config,

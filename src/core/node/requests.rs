@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Response};
 
-use crate::core::output::{Refusal, ReplyTo};
-use crate::core::state::store::{Item, KeyHash};
+use crate::output::{Refusal, ReplyTo};
+use crate::state::store::{Item, KeyHash};
 
 /// Per-request options. `None` selects the node's default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Asker {
 #[derive(Clone, Copy, Debug)]
 pub enum WriteOutcome {
     /// Appended at this index, which later reads on the connection wait for. The reply arrives in
-    /// [`Output::replies`](crate::core::Output::replies) once the entry is durable on W voters.
+    /// [`Output::replies`](crate::Output::replies) once the entry is durable on W voters.
     Waiting(LogIndex),
     /// Forwarded to the leader. The reply arrives in the same way.
     Forwarded,
@@ -48,7 +48,7 @@ pub enum WriteOutcome {
 pub enum ReadOutcome<'a> {
     /// The response and, for a GET, the item that holds its value.
     Ready(Response<'a>, Option<&'a Item>),
-    /// The reply arrives in [`Output::replies`](crate::core::Output::replies).
+    /// The reply arrives in [`Output::replies`](crate::Output::replies).
     Waiting {
         /// Current size of the reply's values. Writes in flight may change it.
         value_bytes: usize,

@@ -2,12 +2,12 @@
 
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::core::node::{Node, NodeConfig};
-use crate::core::raft::RaftRole;
-use crate::core::state::State;
-use crate::core::state::sessions::Sessions;
-use crate::core::state::store::Store;
-use crate::core::time::Instant;
+use crate::node::{Node, NodeConfig};
+use crate::raft::RaftRole;
+use crate::state::State;
+use crate::state::sessions::Sessions;
+use crate::state::store::Store;
+use crate::time::Instant;
 
 /// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

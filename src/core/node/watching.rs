@@ -4,9 +4,9 @@
 use kvorum_protocol::{LogIndex, Notices};
 
 use super::Node;
-use crate::core::injected_bugs::inject_bug;
-use crate::core::state::history::{Position, Step, Told};
-use crate::core::state::settings;
+use crate::injected_bugs::inject_bug;
+use crate::state::history::{Position, Step, Told};
+use crate::state::settings;
 
 impl Node {
     /// Returns the history position after entry `told`, or `None` if later entries have been

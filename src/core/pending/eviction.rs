@@ -12,10 +12,10 @@ use kvorum_protocol::limits::REPORTED_READS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Op};
 
-use crate::core::node::Node;
-use crate::core::pending::memory::margin;
-use crate::core::state::store::{Item, Measure, Store};
-use crate::core::time::Instant;
+use crate::node::Node;
+use crate::pending::memory::margin;
+use crate::state::store::{Item, Measure, Store};
+use crate::time::Instant;
 
 /// The most keys that one entry evicts, and the most when writers are about to wait for it.
 const VICTIMS_MAX: usize = 1024;
@@ -70,14 +70,14 @@ impl Node {
     }
 
     /// Returns whether the next tick has keys to evict, so that it is due at once.
-    pub(in crate::core) fn is_eviction_due(&self) -> bool {
+    pub(crate) fn is_eviction_due(&self) -> bool {
         self.exceeded_limit().is_some()
             && self.evictor.exhausted_until.is_none()
             && self.evictor.searched_at != self.log.applied()
     }
 
     /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
-    pub(in crate::core) fn evict(&mut self) {
+    pub(crate) fn evict(&mut self) {
         self.track_usage();
         if self.evictor.exhausted_until.is_some() && self.can_evict() {
             self.evictor.exhausted_until = None;

@@ -10,12 +10,12 @@ use std::time::Duration;
 use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::Node;
-use crate::core::raft::RaftRole;
-use crate::core::state::store::leases::id_of;
-use crate::core::state::store::{Item, KeyHash};
-use crate::core::time::{Instant, Now};
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::raft::RaftRole;
+use crate::state::store::leases::id_of;
+use crate::state::store::{Item, KeyHash};
+use crate::time::{Instant, Now};
 
 /// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
 /// clients are served between entries. The number of TTLs set since the last entry is added, so
@@ -41,7 +41,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 impl Node {
     /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
     /// previous removal entry is in flight.
-    pub(in crate::core) fn ends_at(&self) -> Instant {
+    pub(crate) fn ends_at(&self) -> Instant {
         let first = self.state.store.first_end().filter(|_| self.may_remove(self.removal));
         let look = self.lease_clock_at();
         let Some(first) = first else { return look };
@@ -51,12 +51,12 @@ impl Node {
     }
 
     /// Whether this node may append a removal entry, given the previous one at `last`.
-    pub(in crate::core) fn may_remove(&self, last: LogIndex) -> bool {
+    pub(crate) fn may_remove(&self, last: LogIndex) -> bool {
         self.is_ready() && !self.is_transferring() && last <= self.log.applied()
     }
 
     /// Appends an entry that removes expired keys and leases.
-    pub(in crate::core) fn end_due_keys(&mut self, now: &Now) {
+    pub(crate) fn end_due_keys(&mut self, now: &Now) {
         self.ticked_at = now.monotonic;
         let time = self.state.read_time;
         let leases_until = self.tick_lease_clock();
@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
-    pub(in crate::core) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
+    pub(crate) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
         let bytes = self.log.open_bytes() + command.encoded_len();
         self.capacity.holds(bytes).then(|| self.log.push(command))
     }
@@ -115,11 +115,7 @@ impl Node {
     /// if it need not wait, and `None` if the log currently has no capacity for the entry. `hash`
     /// is the hash of its key, if known.
     #[inline]
-    pub(in crate::core) fn time_for(
-        &mut self,
-        read: &Read<'_>,
-        hash: Option<KeyHash>,
-    ) -> Option<LogIndex> {
+    pub(crate) fn time_for(&mut self, read: &Read<'_>, hash: Option<KeyHash>) -> Option<LogIndex> {
         let (store, time) = (&self.state.store, self.state.read_time);
         let sees_due = match read {
             _ if !store.has_deadlines() => false,
@@ -134,7 +130,7 @@ impl Node {
     }
 
     /// Like `time_for`, for reads on followers, which may access any key.
-    pub(in crate::core) fn time_for_any(&mut self) -> Option<LogIndex> {
+    pub(crate) fn time_for_any(&mut self) -> Option<LogIndex> {
         self.time_behind(self.state.store.ends_by(self.state.read_time))
     }
 

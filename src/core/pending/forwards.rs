@@ -12,9 +12,9 @@ use kvorum_protocol::limits::{FORWARDED_BYTES_MAX, Limits};
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 
-use crate::core::node::{Node, Options, Violation, WriteOutcome};
-use crate::core::output::{Answer, Output, Refusal, Reply, ReplyTo};
-use crate::core::time::{Instant, Now};
+use crate::node::{Node, Options, Violation, WriteOutcome};
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::time::{Instant, Now};
 
 /// Maximum number of pending forwarded requests.
 const FORWARDS_MAX: usize = 4096;
@@ -54,7 +54,7 @@ impl Node {
     /// Forwards a command to the leader. Returns `None` if the command cannot be forwarded, or no
     /// known leader supports it.
     #[cold]
-    pub(in crate::core) fn forward(
+    pub(crate) fn forward(
         &mut self,
         now: &Now,
         to: ReplyTo,
@@ -83,7 +83,7 @@ impl Node {
     }
 
     /// Handles a request forwarded by a follower.
-    pub(in crate::core) fn on_publish_request(
+    pub(crate) fn on_publish_request(
         &mut self,
         now: &Now,
         from: NodeId,
@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Handles the leader's reply to a forwarded request. `index` is 0 if it was rejected.
-    pub(in crate::core) fn on_publish_reply(&mut self, id: u64, index: LogIndex) {
+    pub(crate) fn on_publish_reply(&mut self, id: u64, index: LogIndex) {
         let waiting = &mut self.forwards.waiting;
         let Ok(at) = waiting.binary_search_by_key(&id, |forward| forward.id) else { return };
         if index > LogIndex(0) {
@@ -118,7 +118,7 @@ impl Node {
     }
 
     /// Replies to the forwarded requests that have been applied or lost.
-    pub(in crate::core) fn answer_forwards(&mut self, out: &mut Output) {
+    pub(crate) fn answer_forwards(&mut self, out: &mut Output) {
         if self.forwards.waiting.is_empty() {
             return;
         }

@@ -10,8 +10,8 @@ use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
 
-use crate::core::node::Node;
-use crate::core::time::Instant;
+use crate::node::Node;
+use crate::time::Instant;
 
 /// How often a leader ticks at least while there are leases.
 const TICK: Duration = Duration::from_millis(50);
@@ -28,7 +28,7 @@ const MARK_IDLE_PART: u64 = 8;
 
 /// The leader's lease timing state.
 #[derive(Debug, Default)]
-pub(in crate::core) struct LeaseClock {
+pub(crate) struct LeaseClock {
     /// The log time up to which renewals were served or a pause is recorded; `None` before the
     /// first tick of a term.
     served_until: Option<LogTimeMs>,
@@ -40,7 +40,7 @@ pub(in crate::core) struct LeaseClock {
 
 impl Node {
     /// Returns when the leader has to tick next for the sake of leases.
-    pub(in crate::core) fn lease_clock_at(&self) -> Instant {
+    pub(crate) fn lease_clock_at(&self) -> Instant {
         match self.state.store.counts_leases() {
             true => self.ticked_at.after(TICK),
             false => Instant::NEVER,
@@ -50,7 +50,7 @@ impl Node {
     /// Records a pause or the passing of time if needed. Returns the log time up to which leases
     /// may expire now, if any may. That is the time of the previous tick, because a renewal that
     /// arrived since then may still be unread.
-    pub(in crate::core) fn tick_lease_clock(&mut self) -> Option<LogTimeMs> {
+    pub(crate) fn tick_lease_clock(&mut self) -> Option<LogTimeMs> {
         if !self.raft.is_leader() {
             self.lease_clock = LeaseClock::default();
             return None;

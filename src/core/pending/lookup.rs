@@ -6,10 +6,10 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
 
-use crate::core::output::{Answer, Refusal};
-use crate::core::state::State;
-use crate::core::state::store::KeyHash;
-use crate::core::values::Values;
+use crate::output::{Answer, Refusal};
+use crate::state::State;
+use crate::state::store::KeyHash;
+use crate::values::Values;
 
 /// Looks up each key as a GET would.
 fn get_each<'a>(

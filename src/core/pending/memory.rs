@@ -12,10 +12,10 @@ use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::HARDENED;
 
-use crate::core::node::{Node, WriteOutcome};
-use crate::core::output::{Refusal, ReplyTo};
-use crate::core::pending::eviction::Evict;
-use crate::core::pending::forwards::NOBODY;
+use crate::node::{Node, WriteOutcome};
+use crate::output::{Refusal, ReplyTo};
+use crate::pending::eviction::Evict;
+use crate::pending::forwards::NOBODY;
 
 /// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
 const MARGIN_PART: u64 = 16;
@@ -79,7 +79,7 @@ impl Node {
 
     /// Returns the limit for the batch that is sealed next. It is in terms of the data size that
     /// all nodes agree on: the present size plus the leader's headroom.
-    pub(in crate::core) fn batch_memory_limit(&self) -> MemoryLimit {
+    pub(crate) fn batch_memory_limit(&self) -> MemoryLimit {
         let Some(max) = self.config.memory_max.filter(|_| self.records_memory_limit()) else {
             return MemoryLimit::default();
         };

@@ -14,15 +14,15 @@
 
 pub mod eviction;
 mod expiry;
-pub(in crate::core) mod forwards;
-pub(in crate::core) mod lease_clock;
+pub(crate) mod forwards;
+pub(crate) mod lease_clock;
 mod lookup;
 mod memory;
-pub(in crate::core) mod read_index;
-pub(in crate::core) mod read_queue;
-pub(in crate::core) mod read_rounds;
+pub(crate) mod read_index;
+pub(crate) mod read_queue;
+pub(crate) mod read_rounds;
 mod reads;
 pub mod replica_wait;
 mod version_upgrade;
-pub(in crate::core) mod write_queue;
+pub(crate) mod write_queue;
 mod writes;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kvorum_protocol::{LogIndex, NodeId, Read, Term};
 
-use crate::core::output::ReplyTo;
-use crate::core::pending::read_queue::{LOOK_INTERVAL, OwnedRead};
-use crate::core::time::Instant;
+use crate::output::ReplyTo;
+use crate::pending::read_queue::{LOOK_INTERVAL, OwnedRead};
+use crate::time::Instant;
 
 /// Maximum number of queries in flight. Further reads accumulate in the next query.
 const UNDER_WAY_MAX: usize = 64;

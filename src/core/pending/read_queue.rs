@@ -6,9 +6,9 @@ use std::time::Duration;
 use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
 
-use crate::core::output::ReplyTo;
-use crate::core::pending::read_rounds::Condition;
-use crate::core::time::Instant;
+use crate::output::ReplyTo;
+use crate::pending::read_rounds::Condition;
+use crate::time::Instant;
 
 /// A read that may be answered once its index is applied, from exactly that state.
 #[derive(Debug)]

@@ -10,10 +10,10 @@ use std::collections::VecDeque;
 
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::core::output::{Answer, Output, Refusal, Reply, ReplyTo};
-use crate::core::pending::read_queue::LOOK_INTERVAL;
-use crate::core::time::Instant;
-use crate::core::values::Values;
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::read_queue::LOOK_INTERVAL;
+use crate::time::Instant;
+use crate::values::Values;
 
 /// The confirmation that a read needs: a number of voters, in this round or a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

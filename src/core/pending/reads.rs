@@ -7,20 +7,20 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Asker, Node, POLL_VALUES_BYTES_SOFT, ReadOutcome};
-use crate::core::output::{Answer, Output, Refusal, Reply};
-use crate::core::pending::lookup::{look_up, look_up_into, value_bytes};
-use crate::core::pending::read_index::Kind;
-use crate::core::pending::read_queue::{OwnedRead, PendingRead};
-use crate::core::pending::read_rounds::{Asked, Condition, Needed};
-use crate::core::raft::RaftRole;
-use crate::core::raft::log::EntryId;
-use crate::core::raft::progress::Progress;
-use crate::core::raft::quorum::{majority, reached_by};
-use crate::core::state::State;
-use crate::core::time::{Instant, Now};
-use crate::core::values::value_response;
+use crate::injected_bugs::inject_bug;
+use crate::node::{Asker, Node, POLL_VALUES_BYTES_SOFT, ReadOutcome};
+use crate::output::{Answer, Output, Refusal, Reply};
+use crate::pending::lookup::{look_up, look_up_into, value_bytes};
+use crate::pending::read_index::Kind;
+use crate::pending::read_queue::{OwnedRead, PendingRead};
+use crate::pending::read_rounds::{Asked, Condition, Needed};
+use crate::raft::RaftRole;
+use crate::raft::log::EntryId;
+use crate::raft::progress::Progress;
+use crate::raft::quorum::{majority, reached_by};
+use crate::state::State;
+use crate::time::{Instant, Now};
+use crate::values::value_response;
 
 /// Maximum number of pending reads across all connections.
 const WAITING_READS_MAX: usize = 1 << 18;
@@ -247,7 +247,7 @@ impl Node {
     // The leader's rounds
 
     /// Starts a heartbeat round if reads are waiting for one.
-    pub(in crate::core) fn begin_round(&mut self) {
+    pub(crate) fn begin_round(&mut self) {
         let leading = self.leading.as_mut().expect("a leader leads");
         if leading.rounds.begin().is_some() {
             self.send_heartbeats();
@@ -266,7 +266,7 @@ impl Node {
     }
 
     /// Releases the confirmed reads. Returns true if `out` fills up first.
-    pub(in crate::core) fn release_reads(&mut self, out: &mut Output) -> bool {
+    pub(crate) fn release_reads(&mut self, out: &mut Output) -> bool {
         let Some(mut leading) = self.leading.take_if(|leading| !leading.rounds.is_empty()) else {
             return false;
         };
@@ -291,7 +291,7 @@ impl Node {
         more
     }
 
-    pub(in crate::core) fn on_read_index_request(&mut self, from: NodeId, id: u64) {
+    pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64) {
         let RaftRole::Leader { first_index } = self.raft.role() else { return };
         // All entries committed by earlier leaders precede the no-op.
         let index = self.log.committed().max(first_index);
@@ -306,7 +306,7 @@ impl Node {
 
     /// Answers the reads that have waited for the applied index; true when `out` is full first, or
     /// [`steps`](Node::steps) reach `steps_end`.
-    pub(in crate::core) fn answer_reads(&mut self, steps_end: u64, out: &mut Output) -> bool {
+    pub(crate) fn answer_reads(&mut self, steps_end: u64, out: &mut Output) -> bool {
         while self.steps() < steps_end
             && let Some(waiting) = self.reads.take(self.log.applied())
         {
@@ -332,12 +332,12 @@ impl Node {
     // Read index queries on followers
 
     /// Returns the initial retry timeout of a query.
-    pub(in crate::core) fn ask_patience(&self) -> Duration {
+    pub(crate) fn ask_patience(&self) -> Duration {
         self.config.heartbeat * 3
     }
 
     /// Sends the queries of this turn.
-    pub(in crate::core) fn ask(&mut self) {
+    pub(crate) fn ask(&mut self) {
         let (patience, term, leader) = (self.ask_patience(), self.raft.term(), self.raft.leader());
         let mut sent = Vec::new();
         self.asks.send(self.now, patience, |kind, id| {
@@ -365,7 +365,7 @@ impl Node {
     }
 
     /// Moves the reads of completed queries to the queue of reads that wait for an index.
-    pub(in crate::core) fn settle_asks(&mut self) {
+    pub(crate) fn settle_asks(&mut self) {
         loop {
             let applied = self.log.applied();
             let applied_term = self.log.terms().term_at(applied).expect("it is in the log");

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{Copies, LogIndex};
 
-use crate::core::output::ReplyTo;
-use crate::core::time::Instant;
+use crate::output::ReplyTo;
+use crate::time::Instant;
 
 /// The replication level that a request waits for.
 #[derive(Clone, Copy, Debug)]

@@ -2,8 +2,8 @@
 
 use kvorum_protocol::{Command, LogIndex, Op, Term, cluster_version};
 
-use crate::core::node::Node;
-use crate::core::output::Refusal;
+use crate::node::Node;
+use crate::output::Refusal;
 
 impl Node {
     /// Ensures that the cluster runs at least `version`, and fails while a member may not support
@@ -13,10 +13,7 @@ impl Node {
     /// # Errors
     /// [`Refusal::OldMembers`].
     #[inline]
-    pub(in crate::core) fn need_version(
-        &mut self,
-        version: impl FnOnce() -> u16,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn need_version(&mut self, version: impl FnOnce() -> u16) -> Result<(), Refusal> {
         let in_force = self.state.metadata.version.max(self.raised);
         // Finding the version of a command takes a lookup, which the usual case skips.
         if in_force == cluster_version::NEWEST {
@@ -65,7 +62,7 @@ impl Node {
     /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
     /// cluster version. A new cluster starts at the highest version that all members are known to
     /// support, and at least at `COMMANDS` unless a member is known to be older.
-    pub(in crate::core) fn push_first_entry(&mut self) -> LogIndex {
+    pub(crate) fn push_first_entry(&mut self) -> LogIndex {
         self.raised = 0;
         // Entries from an earlier leadership may have been truncated and never be applied.
         (self.removal, self.eviction) = (LogIndex(0), LogIndex(0));

@@ -10,10 +10,10 @@ use std::collections::VecDeque;
 
 use kvorum_protocol::LogIndex;
 
-use crate::core::output::{Answer, ReplyTo};
-use crate::core::pending::read_queue::Look;
-use crate::core::pending::read_rounds::Needed;
-use crate::core::time::Instant;
+use crate::output::{Answer, ReplyTo};
+use crate::pending::read_queue::Look;
+use crate::pending::read_rounds::Needed;
+use crate::time::Instant;
 
 /// The W of a write that waits for all voters, whatever their number is by then.
 pub const ALL_VOTERS: usize = usize::MAX;

@@ -8,14 +8,14 @@
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, COMMAND_BYTES_MAX};
 use kvorum_protocol::{Command, Copies, LogIndex, Quorum};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Node, Options, WriteOutcome};
-use crate::core::output::{Answer, Output, Refusal, Reply, ReplyTo};
-use crate::core::pending::read_rounds::Needed;
-use crate::core::pending::replica_wait::Wait;
-use crate::core::pending::write_queue::ALL_VOTERS;
-use crate::core::raft::quorum::majority;
-use crate::core::time::{Instant, Now};
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Options, WriteOutcome};
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::read_rounds::Needed;
+use crate::pending::replica_wait::Wait;
+use crate::pending::write_queue::ALL_VOTERS;
+use crate::raft::quorum::majority;
+use crate::time::{Instant, Now};
 
 /// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
 /// backpressure while reads continue.
@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// Answers the writes whose W is not a majority.
-    pub(in crate::core) fn answer_other_writes(&mut self, out: &mut Output) {
+    pub(crate) fn answer_other_writes(&mut self, out: &mut Output) {
         if !self.writes.has_others() || self.leading.is_none() {
             self.kept_replies.clear();
             return;
@@ -163,7 +163,7 @@ impl Node {
     }
 
     /// Answers the waits that are satisfied or have timed out at `now`.
-    pub(in crate::core) fn answer_waits(&mut self, now: Option<Instant>) {
+    pub(crate) fn answer_waits(&mut self, now: Option<Instant>) {
         if self.waits.count() == 0 {
             return;
         }
@@ -184,7 +184,7 @@ impl Node {
     }
 
     #[cold]
-    pub(in crate::core) fn not_leader(&self) -> Refusal {
+    pub(crate) fn not_leader(&self) -> Refusal {
         match self.raft.leader().or(self.successor) {
             Some(leader) => Refusal::NotLeader { leader },
             None => Refusal::NoLeader,

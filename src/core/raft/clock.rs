@@ -23,10 +23,10 @@ use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogTimeMs, NodeId};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::Node;
-use crate::core::raft::quorum::{majority, reached_by};
-use crate::core::time::{Instant, Now};
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::raft::quorum::{majority, reached_by};
+use crate::time::{Instant, Now};
 
 /// The cluster version from which members exchange clocks.
 const SINCE_CLUSTER_VERSION: u16 = 2;
@@ -174,7 +174,7 @@ impl Clocks {
     }
 
     /// Guarantees that the next batch has at least this log time, whatever clock readings arrive.
-    pub(in crate::core) fn promise(&mut self, time: LogTimeMs) {
+    pub(crate) fn promise(&mut self, time: LogTimeMs) {
         self.promised = self.promised.max(time);
     }
 
@@ -213,7 +213,7 @@ impl Node {
     }
 
     /// Returns the log time for the batch being sealed, and records it as assigned.
-    pub(in crate::core) fn take_log_time(&mut self, now: &Now) -> LogTimeMs {
+    pub(crate) fn take_log_time(&mut self, now: &Now) -> LogTimeMs {
         let promised = std::mem::take(&mut self.clocks.promised);
         let time = self.log_time_now(now).max(promised);
         self.clocks.give(time, now.monotonic);
@@ -221,7 +221,7 @@ impl Node {
     }
 
     /// Updates the time that reads observe.
-    pub(in crate::core) fn look_at_log_time(&mut self, now: &Now) {
+    pub(crate) fn look_at_log_time(&mut self, now: &Now) {
         self.state.read_time = self.log_time_now(now);
     }
 
@@ -241,7 +241,7 @@ impl Node {
     }
 
     /// Checks whether the local wall clock has jumped.
-    pub(in crate::core) fn look_at_clock(&mut self, now: &Now) {
+    pub(crate) fn look_at_clock(&mut self, now: &Now) {
         let jump = self.clocks.look(now, self.log.end().time);
         if self.raft.is_voter() && self.raft.voters().len() <= OWN_CLOCK_VOTERS_MAX {
             self.clocks.jump = jump.or(self.clocks.jump);
@@ -262,20 +262,20 @@ impl Node {
     }
 
     /// Sends this node's clock to `to`, unless it was sent recently.
-    pub(in crate::core) fn tell_clock(&mut self, to: &[NodeId]) {
+    pub(crate) fn tell_clock(&mut self, to: &[NodeId]) {
         if self.clocks.begin_telling(self.now, self.config.heartbeat) {
             to.iter().for_each(|member| self.tell_clock_now(*member));
         }
     }
 
     /// Sends this node's clock to a member whose version supports it.
-    pub(in crate::core) fn tell_clock_now(&mut self, to: NodeId) {
+    pub(crate) fn tell_clock_now(&mut self, to: NodeId) {
         let Some(own) = self.clocks.own.filter(|_| self.wants_clocks(to)) else { return };
         let (term, wall_ms) = (self.raft.term(), own.carried_to(self.now));
         self.send(to, Message::Clock { term, wall_ms });
     }
 
-    pub(in crate::core) fn on_clock(&mut self, from: NodeId, wall_ms: u64) {
+    pub(crate) fn on_clock(&mut self, from: NodeId, wall_ms: u64) {
         self.clocks.hear(from, wall_ms, self.now);
         if self.clocks.others.len() > usize::from(VOTERS_MAX) {
             let voters = self.raft.voters();

@@ -6,14 +6,14 @@ use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 use rand::RngExt;
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Node, Violation, refuse};
-use crate::core::output::{Record, Refusal};
-use crate::core::raft::RaftRole;
-use crate::core::raft::following::Following;
-use crate::core::raft::leading::Leading;
-use crate::core::raft::log::EntryId;
-use crate::core::time::{Instant, Now};
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Violation, refuse};
+use crate::output::{Record, Refusal};
+use crate::raft::RaftRole;
+use crate::raft::following::Following;
+use crate::raft::leading::Leading;
+use crate::raft::log::EntryId;
+use crate::time::{Instant, Now};
 
 /// Maximum random delay before an election when the leader's process is known to be dead. Long
 /// enough to avoid split votes, and short enough for clients not to notice.
@@ -46,7 +46,7 @@ impl Node {
         }
     }
 
-    pub(in crate::core) fn on_leader_contact(&mut self) {
+    pub(crate) fn on_leader_contact(&mut self) {
         self.following.heard_at = Some(self.now);
         self.postpone_election();
     }
@@ -63,7 +63,7 @@ impl Node {
         self.election_deadline = Some(self.now.after(wait));
     }
 
-    pub(in crate::core) fn tick_election(&mut self) {
+    pub(crate) fn tick_election(&mut self) {
         if self.is_retired {
             self.election_deadline = Some(Instant::NEVER);
             return;
@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    pub(in crate::core) fn is_lone_voter(&self) -> bool {
+    pub(crate) fn is_lone_voter(&self) -> bool {
         self.raft.voters() == [self.config.id]
     }
 
@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// Enters the next term as a candidate.
-    pub(in crate::core) fn stand(&mut self, is_transfer: bool) {
+    pub(crate) fn stand(&mut self, is_transfer: bool) {
         self.postpone_election();
         let vote_lsn = self.log.take_lsn();
         self.raft.become_candidate(vote_lsn);
@@ -135,7 +135,7 @@ impl Node {
         self.asks.repeat();
     }
 
-    pub(in crate::core) fn write_vote(&mut self) {
+    pub(crate) fn write_vote(&mut self) {
         let (term, voted_for) = (self.raft.term(), self.raft.voted_for());
         let record = Record::TermVote { term, voted_for };
         self.records.push((self.raft.vote_lsn(), record));
@@ -151,7 +151,7 @@ impl Node {
 
     /// Advances from pre-candidate to candidate, or from candidate to leader, once a majority
     /// agrees.
-    pub(in crate::core) fn win_election(&mut self) {
+    pub(crate) fn win_election(&mut self) {
         if self.raft.role() == RaftRole::PreCandidate && self.raft.is_granted() {
             self.stand(false);
         }
@@ -180,7 +180,7 @@ impl Node {
     }
 
     /// Enters a higher term that another node has begun.
-    pub(in crate::core) fn enter_term(&mut self, term: Term) {
+    pub(crate) fn enter_term(&mut self, term: Term) {
         self.step_down();
         inject_bug!(
             self,
@@ -193,7 +193,7 @@ impl Node {
     }
 
     /// Steps down in the current term, if this node is the leader.
-    pub(in crate::core) fn step_down(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         inject_bug!(self, ReadsSurviveLeadership, self.keep_rounds());
         let Some(leading) = self.leading.take() else { return };
         if !self.raft.is_voter() {
@@ -219,7 +219,7 @@ impl Node {
 
     /// Whether the leader was in contact too recently to allow an election (Raft thesis, section
     /// 4.2.3).
-    pub(in crate::core) fn has_live_leader(&self) -> bool {
+    pub(crate) fn has_live_leader(&self) -> bool {
         if self.raft.is_leader() {
             return true;
         }
@@ -241,7 +241,7 @@ impl Node {
         EntryId { term: last_term, index: last } >= own
     }
 
-    pub(in crate::core) fn on_pre_vote_request(
+    pub(crate) fn on_pre_vote_request(
         &mut self,
         from: NodeId,
         term: Term,
@@ -255,7 +255,7 @@ impl Node {
         self.send(from, Message::PreVoteReply { term, granted });
     }
 
-    pub(in crate::core) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term) {
+    pub(crate) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term) {
         let is_asked = self.raft.role() == RaftRole::PreCandidate;
         if is_asked && term == Term(self.raft.term().0 + 1) {
             self.raft.grant(from);
@@ -263,12 +263,7 @@ impl Node {
     }
 
     /// Handles a vote request of the current term.
-    pub(in crate::core) fn on_vote_request(
-        &mut self,
-        from: NodeId,
-        last: LogIndex,
-        last_term: Term,
-    ) {
+    pub(crate) fn on_vote_request(&mut self, from: NodeId, last: LogIndex, last_term: Term) {
         let is_free = match self.raft.voted_for() {
             None => self.raft.leader().is_none(),
             Some(voted_for) => voted_for == from,
@@ -290,7 +285,7 @@ impl Node {
     }
 
     /// Handles a vote reply of the current term.
-    pub(in crate::core) fn on_vote_reply(&mut self, from: NodeId, granted: bool) {
+    pub(crate) fn on_vote_reply(&mut self, from: NodeId, granted: bool) {
         if self.raft.role() != RaftRole::Candidate {
             return;
         }
@@ -308,7 +303,7 @@ impl Node {
 
     /// Starts an election for a leadership transfer. It skips the pre-vote, and voters take part
     /// even though they have a live leader.
-    pub(in crate::core) fn on_timeout_now(&mut self, from: NodeId) {
+    pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
         if self.raft.leader() == Some(from) && self.raft.is_voter() && self.may_stand() {
             self.stand(true);
         }
@@ -316,7 +311,7 @@ impl Node {
 
     /// Accepts `leader` as the leader of the current term. A term has at most one leader (Raft
     /// paper, figure 3).
-    pub(in crate::core) fn follow(&mut self, leader: NodeId) -> Result<(), Violation> {
+    pub(crate) fn follow(&mut self, leader: NodeId) -> Result<(), Violation> {
         match self.raft.leader() {
             Some(known) if known == leader => {}
             Some(_) => return Err(Violation("its term has another leader")),

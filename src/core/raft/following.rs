@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Node, Violation};
-use crate::core::raft::membership::list_in;
-use crate::core::time::Instant;
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Violation};
+use crate::raft::membership::list_in;
+use crate::time::Instant;
 
 /// Larger than the leader's window of bytes in flight.
 const PARKED_BYTES_MAX: usize = 32 << 20;
@@ -76,11 +76,7 @@ pub struct Following {
 }
 
 impl Node {
-    pub(in crate::core) fn on_append(
-        &mut self,
-        from: NodeId,
-        append: Append,
-    ) -> Result<(), Violation> {
+    pub(crate) fn on_append(&mut self, from: NodeId, append: Append) -> Result<(), Violation> {
         let Append { prev, prev_term, commit, batches, term } = append;
         if batches.iter().any(|batch| batch.header().term > term) {
             return Err(Violation("it brings entries of a later term"));
@@ -165,7 +161,7 @@ impl Node {
     }
 
     /// Appends parked batches while the log has capacity.
-    pub(in crate::core) fn take_parked(&mut self) {
+    pub(crate) fn take_parked(&mut self) {
         while let Some(bytes) = self.following.parked.first().map(|batch| batch.bytes().len())
             && self.has_room_for(bytes)
         {
@@ -193,14 +189,14 @@ impl Node {
         Ok(())
     }
 
-    pub(in crate::core) fn on_heartbeat(&mut self, commit: LogIndex, round: u64) {
+    pub(crate) fn on_heartbeat(&mut self, commit: LogIndex, round: u64) {
         self.following.owes_ack = true;
         self.following.round = self.following.round.max(round);
         self.commit_up_to(commit);
     }
 
     /// Advances the commit index to the leader's, as far as the logs are known to match.
-    pub(in crate::core) fn commit_up_to(&mut self, commit: LogIndex) {
+    pub(crate) fn commit_up_to(&mut self, commit: LogIndex) {
         let matched = self.following.matched;
         inject_bug!(self, CommitsUnmatched, matched = self.log.end().index);
         // `matched` is the end of a batch, and so is what a leader commits.
@@ -212,7 +208,7 @@ impl Node {
     }
 
     /// Sends an acknowledgement if the leader expects one or more entries are durable.
-    pub(in crate::core) fn acknowledge(&mut self) {
+    pub(crate) fn acknowledge(&mut self) {
         let Some(leader) = self.raft.leader() else { return };
         let matched = self.following.matched;
         let durable = self.log.durable().min(matched);

@@ -15,9 +15,9 @@ use std::time::Duration;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::core::node::{Node, Violation};
-use crate::core::raft::quorum::majority;
-use crate::core::time::Instant;
+use crate::node::{Node, Violation};
+use crate::raft::quorum::majority;
+use crate::time::Instant;
 
 /// Number of checkpoints kept, which limits how far a node may be ahead of a hash request.
 const CHECKPOINTS_KEPT: usize = 16;
@@ -247,7 +247,7 @@ impl Node {
     // The leader
 
     /// Periodically requests all members' hashes at the last checkpoint.
-    pub(in crate::core) fn ask_for_hashes(&mut self) {
+    pub(crate) fn ask_for_hashes(&mut self) {
         let Some((index, own_hash)) = self.checkpoints.last() else { return };
         let (now, own) = (self.now, self.config.id);
         let Some(leading) = &mut self.leading else { return };
@@ -266,12 +266,7 @@ impl Node {
         }
     }
 
-    pub(in crate::core) fn on_state_hash_reply(
-        &mut self,
-        from: NodeId,
-        index: LogIndex,
-        hash: u64,
-    ) {
+    pub(crate) fn on_state_hash_reply(&mut self, from: NodeId, index: LogIndex, hash: u64) {
         let Some(leading) = &mut self.leading else { return };
         let Some(question) = leading.hash_check.answer(from, index, hash) else { return };
         match question.verdict(self.raft.voters()) {
@@ -322,12 +317,12 @@ impl Node {
 
     /// A lagging member keeps the first request and ignores later ones. Otherwise it would never
     /// reply until it had caught up.
-    pub(in crate::core) fn on_state_hash_request(&mut self, index: LogIndex) {
+    pub(crate) fn on_state_hash_request(&mut self, index: LogIndex) {
         self.following.asked_hash_at.get_or_insert(index);
     }
 
     /// Replies to the leader's hash request once the checkpoint has been applied.
-    pub(in crate::core) fn tell_hash(&mut self) {
+    pub(crate) fn tell_hash(&mut self) {
         let applied = self.log.applied();
         let Some(index) = self.following.asked_hash_at.take_if(|index| *index <= applied) else {
             return;
@@ -340,7 +335,7 @@ impl Node {
         self.send(leader, Message::StateHashReply { term, index, hash });
     }
 
-    pub(in crate::core) fn on_state_differs(
+    pub(crate) fn on_state_differs(
         &mut self,
         index: LogIndex,
         hash: u64,

@@ -10,18 +10,18 @@
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Node, Violation};
-use crate::core::output::{Record, SnapshotFetch, SnapshotPart};
-use crate::core::raft::RaftRole;
-use crate::core::raft::following::Parked;
-use crate::core::raft::log::LogEnd;
-use crate::core::raft::terms::Terms;
-use crate::core::state::State;
-use crate::core::state::sessions::{SessionBounds, SessionSlice};
-use crate::core::state::snapshot::SnapshotHead;
-use crate::core::state::store::WalkSlice;
-use crate::core::time::Now;
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Violation};
+use crate::output::{Record, SnapshotFetch, SnapshotPart};
+use crate::raft::RaftRole;
+use crate::raft::following::Parked;
+use crate::raft::log::LogEnd;
+use crate::raft::terms::Terms;
+use crate::state::State;
+use crate::state::sessions::{SessionBounds, SessionSlice};
+use crate::state::snapshot::SnapshotHead;
+use crate::state::store::WalkSlice;
+use crate::time::Now;
 
 /// A member that has responded within this many election timeouts counts as reachable, and the log
 /// is retained for it.
@@ -132,7 +132,7 @@ impl Node {
     // The leader's side of an install
 
     /// Requests the next snapshot chunk for a member, if one is due.
-    pub(in crate::core) fn fetch_snapshot_for(&mut self, at: usize) {
+    pub(crate) fn fetch_snapshot_for(&mut self, at: usize) {
         let member = &mut self.leading.as_mut().expect("a leader sends").members[at];
         let id = member.id;
         if self.fetching_snapshot.contains(&id) {
@@ -164,7 +164,7 @@ impl Node {
         }
     }
 
-    pub(in crate::core) fn on_snapshot_ack(
+    pub(crate) fn on_snapshot_ack(
         &mut self,
         from: NodeId,
         index: LogIndex,
@@ -180,7 +180,7 @@ impl Node {
 
     // The member's side
 
-    pub(in crate::core) fn on_snapshot_chunk(
+    pub(crate) fn on_snapshot_chunk(
         &mut self,
         from: NodeId,
         chunk: SnapshotChunk,
@@ -280,7 +280,7 @@ impl Node {
     }
 
     /// Continues the log after the startup snapshot, which the log does not reach.
-    pub(in crate::core) fn go_on_behind_snapshot(&mut self, end: LogEnd) {
+    pub(crate) fn go_on_behind_snapshot(&mut self, end: LogEnd) {
         if self.raft.term() < end.term {
             // The term was entered before the crash but not yet durable, so no vote was sent in it.
             let vote_lsn = self.log.take_lsn();

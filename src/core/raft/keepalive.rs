@@ -6,9 +6,9 @@ use std::time::Duration;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::Node;
-use crate::core::time::Now;
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::time::Now;
 
 /// A message that may be sent any number of times while the node executes commands: a leader's
 /// heartbeat, or a follower's acknowledgement.

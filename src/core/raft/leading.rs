@@ -6,16 +6,16 @@ use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Node, Violation};
-use crate::core::output::Fetch;
-use crate::core::pending::read_rounds::Rounds;
-use crate::core::raft::hash_check::HashCheck;
-use crate::core::raft::member_changes::is_voter;
-use crate::core::raft::progress::Progress;
-use crate::core::raft::quorum::{majority, reached_by};
-use crate::core::raft::transfer::Transfer;
-use crate::core::time::{Instant, Now};
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Violation};
+use crate::output::Fetch;
+use crate::pending::read_rounds::Rounds;
+use crate::raft::hash_check::HashCheck;
+use crate::raft::member_changes::is_voter;
+use crate::raft::progress::Progress;
+use crate::raft::quorum::{majority, reached_by};
+use crate::raft::transfer::Transfer;
+use crate::time::{Instant, Now};
 
 /// Maximum delay before followers are notified of a commit when no further Append follows.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
@@ -113,7 +113,7 @@ impl Leading {
 }
 
 impl Node {
-    pub(in crate::core) fn tick_leader(&mut self) {
+    pub(crate) fn tick_leader(&mut self) {
         let (now, timeout) = (self.now, self.config.election_timeout);
         let resend_timeout = self.config.resend_timeout;
         let leading = self.leading.as_mut().expect("a leader leads");
@@ -144,13 +144,13 @@ impl Node {
 
     /// Returns this node's weight in quorums. A removed leader commits its removal without counting
     /// itself (Raft thesis, section 4.2.2).
-    pub(in crate::core) fn own_votes(&self) -> usize {
+    pub(crate) fn own_votes(&self) -> usize {
         inject_bug!(self, RemovedLeaderCounts, return 1);
         usize::from(self.raft.is_voter())
     }
 
     /// Sends a heartbeat with the commit index and the current read round to all members.
-    pub(in crate::core) fn send_heartbeats(&mut self) {
+    pub(crate) fn send_heartbeats(&mut self) {
         let (term, commit) = (self.raft.term(), self.log.committed());
         let leading = self.leading.as_mut().expect("a leader leads");
         leading.heartbeat_at = self.now.after(self.config.heartbeat);
@@ -188,7 +188,7 @@ impl Node {
         }
     }
 
-    pub(in crate::core) fn on_ack(
+    pub(crate) fn on_ack(
         &mut self,
         from: NodeId,
         round: u64,
@@ -209,13 +209,13 @@ impl Node {
 
     /// Handles a member's report that it lost acknowledged entries, which no longer count. Entries
     /// already committed remain safe, because the member still votes as if it had them.
-    pub(in crate::core) fn on_repaired(&mut self, from: NodeId) {
+    pub(crate) fn on_repaired(&mut self, from: NodeId) {
         if let Some(member) = self.leading.as_mut().and_then(|leading| leading.member_mut(from)) {
             member.forget_durable();
         }
     }
 
-    pub(in crate::core) fn on_append_reject(
+    pub(crate) fn on_append_reject(
         &mut self,
         from: NodeId,
         prev: LogIndex,
@@ -282,7 +282,7 @@ impl Node {
     }
 
     /// Sends each member the entries that its window allows.
-    pub(in crate::core) fn replicate(&mut self) {
+    pub(crate) fn replicate(&mut self) {
         let Some(leading) = &self.leading else { return };
         for at in 0..leading.members.len() {
             self.replicate_to(at);
@@ -348,7 +348,7 @@ impl Node {
 
     /// Returns the last index that is durable on at least `voters` voters, according to their
     /// acknowledgements and the local disk.
-    pub(in crate::core) fn held_by(&self, voters: usize) -> LogIndex {
+    pub(crate) fn held_by(&self, voters: usize) -> LogIndex {
         let Some(leading) = &self.leading else { return LogIndex(0) };
         let own = self.log.durable();
         inject_bug!(self, CountsOwnUnsynced, own = self.log.end().index);
@@ -361,7 +361,7 @@ impl Node {
 
     /// Commits the entries that are durable on a majority. Replicas are counted only for entries of
     /// the leader's own term (Raft paper, section 5.4.2).
-    pub(in crate::core) fn advance_commit(&mut self) {
+    pub(crate) fn advance_commit(&mut self) {
         if !self.raft.is_leader() {
             return;
         }

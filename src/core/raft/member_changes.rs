@@ -7,14 +7,14 @@ use kvorum_protocol::{
     Change, ChangeError, Command, ErrorCode, LogIndex, MemberList, NodeId, Op, Role,
 };
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::node::{Node, refuse};
-use crate::core::output::{Refusal, ReplyTo};
-use crate::core::pending::read_rounds::Needed;
-use crate::core::raft::RaftRole;
-use crate::core::raft::progress::Progress;
-use crate::core::raft::quorum::majority;
-use crate::core::time::Now;
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, refuse};
+use crate::output::{Refusal, ReplyTo};
+use crate::pending::read_rounds::Needed;
+use crate::raft::RaftRole;
+use crate::raft::progress::Progress;
+use crate::raft::quorum::majority;
+use crate::time::Now;
 
 /// The reason why a membership change was rejected. The change is not in the log and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl std::error::Error for ChangeRefusal {}
 
 impl Node {
     /// Appends a membership change in a batch of its own. It takes effect immediately. The reply,
-    /// with the index of the new list, arrives in [`Output::replies`](crate::core::Output::replies)
+    /// with the index of the new list, arrives in [`Output::replies`](crate::Output::replies)
     /// once it is committed. If `base` is given, it must be the index of the current list.
     ///
     /// # Errors
@@ -272,7 +272,7 @@ impl Node {
 
     /// Appends a member list in a batch of its own. Log readers look for lists only in such
     /// batches.
-    pub(in crate::core) fn append_members(
+    pub(crate) fn append_members(
         &mut self,
         now: &Now,
         command: &Command<'_>,
@@ -288,7 +288,7 @@ impl Node {
     }
 
     /// Updates quorums and replication for the current member list.
-    pub(in crate::core) fn follow_members(&mut self) {
+    pub(crate) fn follow_members(&mut self) {
         let list = self.membership.list();
         let voters: Vec<NodeId> = list.voters().map(|member| member.id).collect();
         self.writes.set_majority(majority(voters.len()));
@@ -305,14 +305,14 @@ impl Node {
     }
 
     /// Reverts the member list if a truncation removed its entry.
-    pub(in crate::core) fn take_back_members(&mut self) {
+    pub(crate) fn take_back_members(&mut self) {
         if self.membership.truncate(self.log.end().index) {
             self.follow_members();
         }
     }
 
     /// Updates the membership after the commit index has advanced.
-    pub(in crate::core) fn settle_members(&mut self) {
+    pub(crate) fn settle_members(&mut self) {
         if self.membership.commit(self.log.committed()) {
             self.follow_members();
         }
@@ -328,7 +328,7 @@ impl Node {
     /// Makes a leader that is no longer a voter step down once that change and all admitted writes
     /// are committed (Raft thesis, section 4.2.2). It transfers leadership to the most up-to-date
     /// voter to avoid an election timeout.
-    pub(in crate::core) fn leave_as_nonvoter(&mut self) {
+    pub(crate) fn leave_as_nonvoter(&mut self) {
         let is_over = self.raft.is_leader()
             && !self.raft.is_voter()
             && self.membership.is_settled()
@@ -393,6 +393,6 @@ impl Node {
 }
 
 /// Whether a member votes.
-pub(in crate::core) fn is_voter(role: Role) -> bool {
+pub(crate) fn is_voter(role: Role) -> bool {
     role == Role::Voter
 }

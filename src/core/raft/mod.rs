@@ -1,4 +1,4 @@
-//! Raft. Most submodules add methods to [`Node`](crate::core::Node) and define the state that those
+//! Raft. Most submodules add methods to [`Node`](crate::Node) and define the state that those
 //! methods use.
 //!
 //! - [`log`]: the in-memory log tail, with its [`terms`] and its disk capacity (`capacity`).
@@ -14,23 +14,23 @@
 //! This file holds the election state: term, vote and role (Raft paper, section 5.2), with pre-vote
 //! (thesis, section 9.6).
 
-pub(in crate::core) mod capacity;
-pub(in crate::core) mod clock;
+pub(crate) mod capacity;
+pub(crate) mod clock;
 mod election;
-pub(in crate::core) mod following;
+pub(crate) mod following;
 pub mod hash_check;
 mod install;
-pub(in crate::core) mod keepalive;
-pub(in crate::core) mod leading;
+pub(crate) mod keepalive;
+pub(crate) mod leading;
 pub mod log;
-pub(in crate::core) mod member_changes;
-pub(in crate::core) mod membership;
-pub(in crate::core) mod progress;
+pub(crate) mod member_changes;
+pub(crate) mod membership;
+pub(crate) mod progress;
 pub mod quorum;
 mod receive;
 pub mod terms;
 mod transfer;
-pub(in crate::core) mod versions;
+pub(crate) mod versions;
 
 use kvorum_protocol::facts::NodeRole;
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
@@ -180,12 +180,12 @@ impl Raft {
                 || !self.refused.contains(voter) && !self.lost.contains(voter)
         };
         let left = self.voters.iter().filter(is_left).count();
-        left < crate::core::raft::quorum::majority(self.voters.len())
+        left < crate::raft::quorum::majority(self.voters.len())
     }
 
     /// Whether a majority has granted its vote.
     pub fn is_granted(&self) -> bool {
-        self.granted.len() >= crate::core::raft::quorum::majority(self.voters.len())
+        self.granted.len() >= crate::raft::quorum::majority(self.voters.len())
     }
 
     /// Becomes the leader. `first_index` is the no-op that the caller appends.

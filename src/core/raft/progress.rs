@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::core::output::SnapshotPart;
-use crate::core::time::Instant;
+use crate::output::SnapshotPart;
+use crate::time::Instant;
 
 /// Maximum bytes of entries sent to one member and not yet durable there.
 const WINDOW_BYTES: usize = 16 << 20;

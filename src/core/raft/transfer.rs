@@ -5,9 +5,9 @@ use std::time::Duration;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
-use crate::core::node::{Node, TransferError};
-use crate::core::raft::progress::Progress;
-use crate::core::time::{Instant, Now};
+use crate::node::{Node, TransferError};
+use crate::raft::progress::Progress;
+use crate::time::{Instant, Now};
 
 /// A leader whose disk makes no progress for this long transfers leadership.
 const STALL_MAX: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// Starts a leadership transfer to the most up-to-date voter.
-    pub(in crate::core) fn transfer_to_best(&mut self) -> Result<(), TransferError> {
+    pub(crate) fn transfer_to_best(&mut self) -> Result<(), TransferError> {
         let best = self.live_voters().max_by_key(|member| member.matched);
         let to = best.ok_or(TransferError::AllSilent)?.id;
         self.begin_transfer(to);
@@ -75,12 +75,12 @@ impl Node {
 
     /// Whether a transfer is in progress, so that writes must wait.
     #[inline]
-    pub(in crate::core) fn is_transferring(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.transfer.is_some())
     }
 
     /// Sends `TimeoutNow` to the target once it has the whole log.
-    pub(in crate::core) fn go_on_transferring(&mut self) {
+    pub(crate) fn go_on_transferring(&mut self) {
         let last = self.log.end().index;
         // A leader that is no longer a voter first commits its remaining writes.
         let may_wait = !self.raft.is_voter() && self.log.committed() < last;
@@ -98,7 +98,7 @@ impl Node {
     }
 
     /// Aborts a transfer that has timed out, and starts one if the local disk has stalled.
-    pub(in crate::core) fn tick_transfer(&mut self) {
+    pub(crate) fn tick_transfer(&mut self) {
         let (now, durable) = (self.now, self.log.durable_lsn());
         let is_idle = self.log.staged_bytes() == 0;
         let leading = self.leading.as_mut().expect("a leader leads");

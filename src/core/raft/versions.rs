@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::HARDENED;
 
-use crate::core::node::Node;
-use crate::core::state::scripts;
+use crate::node::Node;
+use crate::state::settings;
 
 /// The versions that members have reported since this process started.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Node {
     #[must_use]
     pub fn script_steps_max(&self) -> i64 {
         let version = if self.supports(HARDENED) { HARDENED } else { self.state.metadata.version };
-        scripts::steps_max(version, &self.state.store)
+        kvorum_scripting::steps_max(version, || settings::script_steps_max(&self.state.store))
     }
 
     /// Returns the other voters and learners that are not known to support `version`, in ID order.
@@ -62,7 +62,7 @@ mod tests {
     use kvorum_protocol::{Member, MemberList, Role};
 
     use super::*;
-    use crate::core::{NodeConfig, Recovery};
+    use crate::{NodeConfig, Recovery};
 
     #[test]
     fn members_are_old_until_they_are_met_and_say_otherwise() {

@@ -13,17 +13,17 @@ use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, SessionSequence, What};
+use kvorum_scripting::Scripts;
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::state::State;
-use crate::core::state::history::History;
-use crate::core::state::keyspace::KeyspaceWriter;
-use crate::core::state::metadata::StateMetadata;
-use crate::core::state::outcome::{Applied, Outcome};
-use crate::core::state::replies::Replies;
-use crate::core::state::scripts::Scripts;
-use crate::core::state::sessions::Sessions;
-use crate::core::state::store::{HashSecret, Store};
+use crate::injected_bugs::inject_bug;
+use crate::state::State;
+use crate::state::history::History;
+use crate::state::keyspace::KeyspaceWriter;
+use crate::state::metadata::StateMetadata;
+use crate::state::outcome::{Applied, Outcome};
+use crate::state::replies::Replies;
+use crate::state::sessions::Sessions;
+use crate::state::store::{HashSecret, Store};
 
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};

@@ -1,7 +1,7 @@
 //! The state hash: a 64-bit digest that is equal on all nodes with the same applied index. Nodes
 //! compare it ([`hash_check`]), and snapshots store it.
 //!
-//! [`hash_check`]: crate::core::raft::hash_check
+//! [`hash_check`]: crate::raft::hash_check
 //!
 //! It is a multiset hash: the sum of one term per element of the state. A change subtracts the old
 //! term and adds the new one. Updates therefore take constant time, order does not matter, and the
@@ -36,11 +36,12 @@
 //!
 //! The hash values are part of the snapshot format and the peer protocol, and must never change.
 
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::{LogIndex, SessionSequence};
 
-use crate::core::state::outcome::{Applied, Outcome};
-use crate::core::state::sessions::Session;
-use crate::core::state::store::Fields;
+use crate::state::outcome::{Applied, Outcome};
+use crate::state::sessions::Session;
+use crate::state::store::Fields;
 
 /// Number of leading bytes of a value that are hashed. A lookup has already cached them.
 const SAMPLE_BYTES: usize = 16;
@@ -171,20 +172,6 @@ pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
     };
     let what = mix(outcome.version.0 ^ PI[3], did ^ PI[2]);
     mix(mix(name.session ^ PI[1], name.sequence ^ PI[0]), what)
-}
-
-/// Multiplies and folds the product, as wyhash does, so that every input bit affects every output
-/// bit.
-#[inline]
-pub fn mix(one: u64, other: u64) -> u64 {
-    let product = u128::from(one) * u128::from(other);
-    low(product) ^ low(product >> 64)
-}
-
-#[inline]
-#[expect(clippy::cast_possible_truncation, reason = "the lower half is meant")]
-fn low(number: u128) -> u64 {
-    number as u64
 }
 
 #[cfg(test)]

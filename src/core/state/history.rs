@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use kvorum_protocol::{Batch, Class, Command, Event, LogIndex, Notices, Op, What, batch};
 
-use crate::core::state::store::{Item, SharedItem};
+use crate::state::store::{Item, SharedItem};
 
 use notes::{Kind, Note, Queue, Stored};
 

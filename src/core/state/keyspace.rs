@@ -9,12 +9,12 @@ use kvorum_commands::keyspace::{
 };
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
+use kvorum_scripting::Scripts;
 
-use crate::core::state::history::History;
-use crate::core::state::metadata::StateMetadata;
-use crate::core::state::scripts::Scripts;
-use crate::core::state::store::{Item, KeyHash, Store};
-use crate::core::state::{leases, settings};
+use crate::state::history::History;
+use crate::state::metadata::StateMetadata;
+use crate::state::store::{Item, KeyHash, Store};
+use crate::state::{leases, settings};
 
 /// Read-only access to one database.
 #[derive(Clone, Copy)]
@@ -128,7 +128,7 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.limited(self.store).look(script, self, reply);
+        self.scripts.limited(|| settings::script_steps_max(self.store)).look(script, self, reply);
     }
 }
 
@@ -354,15 +354,17 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.limited(self.store).look_in_entry(script, self, reply);
+        self.scripts
+            .limited(|| settings::script_steps_max(self.store))
+            .look_in_entry(script, self, reply);
     }
 
     fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {
-        self.scripts.limited(self.store).library(code, reply)
+        self.scripts.limited(|| settings::script_steps_max(self.store)).library(code, reply)
     }
 
     fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
-        self.scripts.limited(self.store).compiles(source, reply)
+        self.scripts.limited(|| settings::script_steps_max(self.store)).compiles(source, reply)
     }
 }
 
@@ -456,7 +458,8 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
-        let (scripts, version) = (self.scripts.limited(self.store), self.version);
+        let (scripts, version) =
+            (self.scripts.limited(|| settings::script_steps_max(self.store)), self.version);
         scripts.change(script, self, version, reply)
     }
 }

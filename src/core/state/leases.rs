@@ -13,7 +13,7 @@
 //! that was paused, record such an outage in one item, however many leases there are. A lease that
 //! an outage has extended gets its new deadline when the leader names it.
 //!
-//! [`store::leases`]: crate::core::state::store::leases
+//! [`store::leases`]: crate::state::store::leases
 
 mod locks;
 
@@ -24,9 +24,9 @@ use kvorum_protocol::command::Removed;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
-use crate::core::state::keyspace::KeyspaceWriter;
-use crate::core::state::store::leases::{OUTAGES, Outages, Terms, id_of};
-use crate::core::state::store::{Item, Store};
+use crate::state::keyspace::KeyspaceWriter;
+use crate::state::store::leases::{OUTAGES, Outages, Terms, id_of};
+use crate::state::store::{Item, Store};
 
 const CHECKED: &str = "items of leases are checked when they are loaded";
 

@@ -1,9 +1,8 @@
 //! Replicated metadata of the state: the cluster version and the database mapping.
 
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{DecodeError, cluster_version};
-
-use crate::core::state::digest;
 
 /// Encoded size in a snapshot: `u16` version, a `u8` for each database, six zeros.
 pub const METADATA_BYTES: usize = 24;
@@ -50,7 +49,7 @@ impl StateMetadata {
             return contents;
         }
         let order = self.places.iter().fold(0, |order, place| order << 4 | u64::from(*place));
-        digest::mix(contents ^ order, u64::from(self.version) << 32 | 1)
+        mix(contents ^ order, u64::from(self.version) << 32 | 1)
     }
 
     /// Appends the encoded metadata.

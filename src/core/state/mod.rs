@@ -8,12 +8,11 @@
 pub mod apply;
 pub mod digest;
 pub mod history;
-pub mod keyspace;
+pub(crate) mod keyspace;
 pub mod leases;
 pub mod metadata;
 pub mod outcome;
-pub mod replies;
-pub mod scripts;
+pub(crate) mod replies;
 pub mod sessions;
 pub mod settings;
 pub mod snapshot;
@@ -21,19 +20,20 @@ pub mod store;
 
 use std::cell::Cell;
 
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, cluster_version};
+use kvorum_scripting::Scripts;
 
-use crate::core::injected_bugs::inject_bug;
-use crate::core::state::history::{History, Position, Step, Told};
-use crate::core::state::keyspace::KeyspaceReader;
-use crate::core::state::metadata::StateMetadata;
-use crate::core::state::replies::Replies;
-use crate::core::state::scripts::Scripts;
-use crate::core::state::sessions::{SessionBounds, Sessions};
-use crate::core::state::store::{HashSecret, Item, KeyHash, Store};
+use crate::injected_bugs::inject_bug;
+use crate::state::history::{History, Position, Step, Told};
+use crate::state::keyspace::KeyspaceReader;
+use crate::state::metadata::StateMetadata;
+use crate::state::replies::Replies;
+use crate::state::sessions::{SessionBounds, Sessions};
+use crate::state::store::{HashSecret, Item, KeyHash, Store};
 
-/// The state machine. Only [`apply`](crate::core::state::apply::apply) changes its replicated
+/// The state machine. Only [`apply`](crate::state::apply::apply) changes its replicated
 /// parts.
 pub struct State {
     /// The keys and their values.
@@ -62,12 +62,12 @@ pub struct State {
     /// Reusable buffer for command arguments.
     args: Args,
     /// The script interpreter.
-    pub(in crate::core) scripts: Scripts,
+    pub(crate) scripts: Scripts,
     /// State of the random number generator for reads such as `RANDOMKEY`.
     random: Cell<u64>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::core::injected_bugs::Bug>,
+    pub bug: Option<crate::injected_bugs::Bug>,
 }
 
 impl State {
@@ -204,7 +204,7 @@ impl State {
         // A golden-ratio sequence, mixed, so that consecutive reads get different values.
         let random = self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.random.set(random);
-        let random = digest::mix(random, random.rotate_left(32) | 1);
+        let random = mix(random, random.rotate_left(32) | 1);
         let time = self.store.time().max(self.read_time);
         // No other member repeats a read, so its scripts need not wait for the cluster version.
         self.scripts.begin(cluster_version::NEWEST);

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::LogIndex;
 
-use crate::core::output::{Answer, Refusal};
+use crate::output::{Answer, Refusal};
 
 /// The result of a write, and the entry that produced it. A retried write takes effect at its first
 /// applied entry, whose outcome answers all attempts.

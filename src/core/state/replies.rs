@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::resp::parse_integer;
 
-use crate::core::state::outcome::Applied;
+use crate::state::outcome::Applied;
 
 /// A longer reply is not kept.
 const REPLY_BYTES_MAX: usize = 4096;

@@ -5,7 +5,7 @@ use kvorum_protocol::Notices;
 use kvorum_protocol::limits::{SCRIPT_STEPS_DEFAULT, SETTINGS};
 use kvorum_protocol::resp::parse_integer;
 
-use crate::core::state::store::Store;
+use crate::state::store::Store;
 
 fn value<'a>(store: &'a Store, name: &str) -> Option<&'a [u8]> {
     store.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?.map(|it| it.value())

@@ -14,10 +14,10 @@
 
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs, MemberList, Term};
 
-use crate::core::raft::log::LogEnd;
-use crate::core::raft::terms::Terms;
-use crate::core::state::metadata::StateMetadata;
-use crate::core::state::store::VERSION_END;
+use crate::raft::log::LogEnd;
+use crate::raft::terms::Terms;
+use crate::state::metadata::StateMetadata;
+use crate::state::store::VERSION_END;
 
 const FIXED_BYTES: usize = 64;
 const TERM_BYTES: usize = 16;
@@ -107,7 +107,7 @@ impl SnapshotHead {
 ///
 /// # Panics
 /// When `bytes` is too short.
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(*bytes[at..].first_chunk().expect("within the fixed fields"))
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
 ///
 /// # Panics
 /// When `bytes` is too short.
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
+pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("within the fixed fields"))
 }
 

@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use mio::net::TcpStream;
 use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 
-use crate::zero_copy::Lent;
+use crate::core::zero_copy::Lent;
 
 /// The kernel's default limit for unprivileged processes.
 const PIPE_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
 use super::pipe::Pipe;
 use crate::core::state::store::Item;
-use crate::zero_copy::Lent;
+use crate::core::zero_copy::Lent;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const SENT_ALONE_BYTES_MIN: usize = 64 << 10;

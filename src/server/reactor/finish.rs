@@ -10,8 +10,7 @@ use mio::Events;
 
 use super::Reactor;
 use super::connections::{connection_mut, enqueue};
-use crate::core::raft::RaftRole;
-use crate::core::{Disagreement, Now};
+use crate::core::{Disagreement, Now, RaftRole};
 use crate::server::clock;
 use crate::server::connection::Connection;
 use crate::server::startup::signals::FINISH_MAX;

@@ -9,7 +9,7 @@ use kvorum_commands::ExportCommand;
 use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::{
-    Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch, resp,
+    Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch,
 };
 
 use super::backups::{OLD_BACKUP_KEY, SnapshotForm, needs_snapshot};
@@ -336,7 +336,7 @@ impl ClientState {
         &self,
         turn: &mut Turn<'_>,
         tag: u32,
-        wait: &resp::Wait,
+        wait: &kvorum_commands::Wait,
         print: impl FnOnce(&Response<'_>),
     ) -> Outcome {
         let wait = Wait {

@@ -1,11 +1,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kvorum_core::{LogEnd, ReplayError};
 use kvorum_protocol::{Batch, BatchBuilder, Command, LogTimeMs, NodeId, Op, Term};
 
 use super::*;
-use crate::core::ReplayError;
-use crate::core::raft::log::LogEnd;
 use crate::disk::{BLOCK_BYTES, FileDisk};
 use crate::wal::{self, Identity, RecordView, RecoverySink, WalConfig};
 

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use kvorum_core::state::State;
+use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::LogIndex;
 
-use crate::core::state::State;
-use crate::core::{Instant, Node, Now};
+use crate::SnapshotJob;
 use crate::snapshot::{SnapshotError, SnapshotInfo};
-use crate::storage::SnapshotJob;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 

@@ -1,12 +1,11 @@
 //! What comes late of a snapshot that was given up.
 
+use kvorum_core::state::State;
+use kvorum_core::state::metadata::StateMetadata;
+use kvorum_core::{LogEnd, NodeConfig, Recovery, SessionBounds, SnapshotHead};
 use kvorum_protocol::{LogTimeMs, MemberList, Term};
 
 use super::*;
-use crate::core::raft::log::LogEnd;
-use crate::core::state::State;
-use crate::core::state::metadata::StateMetadata;
-use crate::core::{NodeConfig, Recovery, SessionBounds, SnapshotHead};
 use crate::snapshot::SnapshotError;
 
 const FIRST: ReplyTo = ReplyTo::new(1, 0);

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::raft::log::LogEnd;
 use kvorum::core::state::State;
 use kvorum::core::state::leases::look;
 use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
-use kvorum::core::{SessionBounds, SnapshotHead};
+use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export};
 use kvorum_commands::ExportOptions;
 use kvorum_protocol::limits::LEASES;

@@ -7,7 +7,7 @@ use kvorum::core::Options;
 use kvorum::core::injected_bugs::Bug;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{
-    Change, Command, KeyList, Limits, LogIndex, Lsn, NodeId, Op, Quorum, Read, Role, resp,
+    Change, Command, KeyList, Limits, LogIndex, Lsn, NodeId, Op, Quorum, Read, Role,
 };
 
 use super::cluster::Cluster;
@@ -440,7 +440,7 @@ fn ask(cluster: &mut Cluster, id: NodeId, request: &Step) -> Result<String, Box<
         Step::Call { client, words, session } => {
             Call::encode(0, words.iter().map(|word| &word.0[..]), scratch);
             let (call, any) = (Call::written(scratch), Options::default());
-            match resp::is_read(call) {
+            match kvorum_protocol::catalog::is_read(call) {
                 true => machine.read(client.0, &Read::Call(call), LogIndex(0), &any),
                 false => machine.write(client.0, &command(*session, Op::Call(call)), &any),
             }

@@ -8,13 +8,12 @@ pub mod mirror;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::raft::log::LogEnd;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::{Applied, Outcome};
 use kvorum::core::state::snapshot::SnapshotHead;
 use kvorum::core::state::store::{Fields, HashSecret};
+use kvorum::core::{LogEnd, SessionBounds};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::raft::Raft;
-use kvorum::core::raft::quorum::{majority, reached_by};
+use kvorum::core::{Raft, majority, reached_by};
 use kvorum_protocol::{NodeId, Term};
 
 use crate::support::package::package;

@@ -7,8 +7,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use kvorum::core::injected_bugs::Bug;
-use kvorum::core::raft::RaftRole;
-use kvorum::core::{Instant, Now, Output, Record, Recovery};
+use kvorum::core::{Instant, Now, Output, RaftRole, Record, Recovery};
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Member, MemberList, NodeId, Role};
 use rand::rngs::SmallRng;

@@ -41,12 +41,15 @@ fn compare(results: &str) {
 /// Compiles the patched source with the flags of `build.rs`, and runs the script.
 fn build_and_run(compiler: &str, runner: &str) -> String {
     let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/core/scripts");
-    let source = Path::new(env!("LUA_SOURCE_DIR"));
+    let source = Path::new(kvorum_scripting::LUA_SOURCE_DIR);
     let files = source.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("lua");
     let mut build = Command::new(compiler);
-    build.args(env!("LUA_C_FLAGS").split(' ')).args(["-O2", "-static", "-w", "-I"]).arg(source);
+    build
+        .args(kvorum_scripting::LUA_C_FLAGS.split(' '))
+        .args(["-O2", "-static", "-w", "-I"])
+        .arg(source);
     build.arg("-include").arg(source.join("replaced.h")).arg(here.join("machines.c"));
     build.args(files.filter(|file| file.extension().is_some_and(|extension| extension == "c")));
     output_of(build.args(["-lm", "-o"]).arg(&program));

@@ -2,8 +2,7 @@
 
 use std::fmt::Write as _;
 
-use kvorum::core::Record;
-use kvorum::core::raft::log::LogEnd;
+use kvorum::core::{LogEnd, Record};
 use kvorum::wal::{self, WalConfig};
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, NodeId, Op, Term};
 
@@ -40,7 +39,7 @@ fn the_worked_example_is_what_stands_on_the_disk() {
     writer.write().unwrap();
     writer.sync().unwrap();
     let bytes = disk.contents("segment-0000000000000001.log");
-    let document = include_str!("../../../src/wal/FORMAT.md");
+    let document = include_str!("../../../src/storage/wal/FORMAT.md");
     let identity = disk.contents("identity");
     let identity = String::from_utf8(identity).unwrap().replace('\n', "\n    ");
     assert!(document.contains(identity.trim_end()), "FORMAT.md has to show\n    {identity}");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvorum::core::raft::log::EntryId;
+use kvorum::core::EntryId;
 use kvorum::disk::BLOCK_BYTES;
 use kvorum::wal::{self, LogState, Recovered, WalConfig, WalError, diagnose};
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};

@@ -15,8 +15,8 @@ mod memory_disk;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use kvorum::disk::Disk as _;
-use kvorum::wal::WalConfig;
+use kvorum_storage::disk::Disk as _;
+use kvorum_storage::wal::WalConfig;
 use kvorum_fuzz::{bounded, choice};
 use kvorum_protocol::Lsn;
 use libfuzzer_sys::fuzz_target;
@@ -82,7 +82,7 @@ fn moments() -> &'static [(Files, Journal)] {
     MOMENTS.get_or_init(|| live().expect("nothing fails here"))
 }
 
-fn live() -> Result<Vec<(Files, Journal)>, kvorum::wal::WalError> {
+fn live() -> Result<Vec<(Files, Journal)>, kvorum_storage::wal::WalError> {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut moments = Vec::new();

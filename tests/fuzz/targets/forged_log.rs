@@ -5,14 +5,11 @@
 #[path = "../../support/memory_disk.rs"]
 mod memory_disk;
 
-use kvorum::core::raft::log::LogEnd;
-use kvorum::core::{Recovery, ReplayError};
-use kvorum::disk::BLOCK_BYTES;
-use kvorum::wal::{self, Identity, RecordView, RecoverySink, WalConfig};
+use kvorum_core::{LogEnd, Recovery, ReplayError};
+use kvorum_storage::disk::BLOCK_BYTES;
+use kvorum_storage::wal::{Identity, RecordView, RecoverySink, WalConfig, self};
 use kvorum_fuzz::bounded;
-use kvorum_protocol::{
-    BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term,
-};
+use kvorum_protocol::{BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term};
 use libfuzzer_sys::fuzz_target;
 use memory_disk::MemoryDisk;
 
@@ -21,7 +18,7 @@ const IDENTITY: Identity =
 
 const SEGMENT_BYTES: usize = 16 << 10;
 
-// The format, written a second time from `src/wal/FORMAT.md`.
+// The format, written a second time from `src/storage/wal/FORMAT.md`.
 
 const SEGMENT_HEADER_BYTES: usize = 4096;
 const RECORD_ALIGNMENT: usize = 8;

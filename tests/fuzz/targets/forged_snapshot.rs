@@ -7,14 +7,13 @@ mod memory_disk;
 
 use std::collections::BTreeMap;
 
-use kvorum::core::raft::log::LogEnd;
-use kvorum::core::state::State;
-use kvorum::core::state::digest::{self, Sum};
-use kvorum::core::state::metadata::StateMetadata;
-use kvorum::core::state::sessions::Session;
-use kvorum::core::state::store::EncodedItem;
-use kvorum::core::{SessionBounds, SnapshotHead};
-use kvorum::snapshot::{self, Fault, SnapshotError, SnapshotInfo, SnapshotWriter};
+use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
+use kvorum_core::state::State;
+use kvorum_core::state::digest::{Sum, self};
+use kvorum_core::state::metadata::StateMetadata;
+use kvorum_core::state::sessions::Session;
+use kvorum_core::state::store::EncodedItem;
+use kvorum_storage::snapshot::{Fault, SnapshotError, SnapshotInfo, SnapshotWriter, self};
 use kvorum_fuzz::{bounded, choice, decoder_bytes};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList, NodeId, Term};
 use libfuzzer_sys::fuzz_target;
@@ -26,7 +25,7 @@ const CUT: LogIndex = LogIndex(1000);
 /// The empty tables of two states, and the files.
 const MEMORY_BYTES: usize = 8 << 20;
 
-// The format, written a second time from `src/snapshot/FORMAT.md`.
+// The format, written a second time from `src/storage/snapshot/FORMAT.md`.
 
 const BLOCK_BYTES: usize = 4096;
 const KIND_HEAD: u8 = 1;

@@ -17,11 +17,9 @@ mod monotonic;
 mod promises;
 mod watches;
 
-use kvorum::core::raft::RaftRole;
-use kvorum::core::raft::log::LogEnd;
 use kvorum::core::state::State;
 use kvorum::core::state::snapshot::SnapshotHead;
-use kvorum::core::{Fetch, MemberProgress, NodeStatus, Record};
+use kvorum::core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record};
 use kvorum::storage::LogTail;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, LogIndex, Lsn, MemberList, Op, Term};

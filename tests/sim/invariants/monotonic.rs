@@ -1,7 +1,6 @@
 //! Values that never decrease while a process runs.
 
-use kvorum::core::NodeStatus;
-use kvorum::core::raft::RaftRole;
+use kvorum::core::{NodeStatus, RaftRole};
 use kvorum_protocol::{LogIndex, Term};
 
 use super::{Checked, ensure};

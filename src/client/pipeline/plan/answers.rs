@@ -7,8 +7,8 @@ use kvorum_protocol::{ErrorCode, MembersLine, Response};
 use super::lane::Entry;
 use super::slots::{Answer, Asked, SlotIndex, State};
 use super::{Confused, Plan, Taken, Trust};
-use crate::client::failure::REQUEST_BYTES_SURE;
-use crate::client::route::{Advice, End, EndReason, NodeIndex};
+use crate::failure::REQUEST_BYTES_SURE;
+use crate::route::{Advice, End, EndReason, NodeIndex};
 
 impl Plan {
     /// Records that a server is alive.

@@ -4,7 +4,7 @@
 //! [`Plan::next_sending`] yields, and reports replies ([`heard`](Plan::heard)), connection failures
 //! ([`lost`](Plan::lost)) and the passing of time ([`expire`](Plan::expire)).
 //!
-//! The rules are those of a [`RetryState`](crate::client::route::RetryState), with state per server
+//! The rules are those of a [`RetryState`](crate::route::RetryState), with state per server
 //! instead of per request:
 //!
 //! - **The stream** is the requests for the leader, in queue order: writes, and reads with
@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, LogIndex, Op, Quorum, Request};
 
-use crate::client::route::{
+use crate::route::{
     End, Found, NodeIndex, Numbered, ReadFrom, Router, Search, Sequences, Target, Tried,
 };
 use lane::{Entry, Lane, Silence};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use kvorum_protocol::{Command, LogIndex, Op, Read, Request, SessionSequence, binary::RequestHead};
 
-use crate::client::route::{End, EndReason, NodeIndex};
+use crate::route::{End, EndReason, NodeIndex};
 
 /// A buffer that has grown beyond this size is freed when its slot is released.
 const KEPT_BYTES_MAX: usize = 64 << 10;

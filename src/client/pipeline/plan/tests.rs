@@ -3,7 +3,7 @@
 use kvorum_protocol::{ErrorCode, Response, SessionSequence};
 
 use super::*;
-use crate::client::route::EndReason;
+use crate::route::EndReason;
 
 const SERVERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 const TIMEOUT: Duration = Duration::from_secs(5);

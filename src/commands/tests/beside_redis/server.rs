@@ -25,7 +25,9 @@ impl Redis {
         let address = free.expect("a free port");
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
-        command.args(["--save", "", "--appendonly", "no", "--dir", env!("CARGO_TARGET_TMPDIR")]);
+        // The directory of the test binary has no `dump.rdb` that Redis would load.
+        let test = std::env::current_exe().expect("the test binary has a path");
+        command.args(["--save", "", "--appendonly", "no", "--dir"]).arg(test.with_file_name(""));
         let spawned = command.args(options).stdout(Stdio::piped()).spawn();
         let mut process = spawned.expect("redis-server 7.0 is installed, and in PATH");
         let log = BufReader::new(process.stdout.take().expect("it is piped"));

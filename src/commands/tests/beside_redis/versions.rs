@@ -52,7 +52,7 @@ fn in_script(cluster_version: u16, user: Option<&User>, call: &str) -> String {
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = names(alone(COUNTED_LOOPS, "COMMAND LIST").as_bytes());
-    let listed = include_str!("../../src/resp/commands/released.txt");
+    let listed = include_str!("../../table/released.txt");
     assert_eq!(released, listed.lines().collect::<Vec<_>>());
     let mut newer = names(alone(NEWEST, "COMMAND LIST").as_bytes());
     newer.retain(|name| !released.contains(name));

@@ -3,7 +3,7 @@
 use kvorum_protocol::{Member, MemberList, Role, cluster_version};
 
 use super::*;
-use crate::core::{NextSegment, NodeConfig, Options, Output, Record, Recovery, ReplyTo};
+use crate::{NextSegment, NodeConfig, Options, Output, Record, Recovery, ReplyTo};
 
 const DAY_MS: i64 = 86_400_000;
 

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::{Command, LogIndex, Op, batch};
 
-use crate::core::state::store::{KeyHash, Store};
+use crate::state::store::{KeyHash, Store};
 
 /// Number of keys prefetched together: first their table lines, then, one burst later, their items.
 const BURST: usize = 8;
@@ -143,9 +143,9 @@ mod tests {
     use kvorum_protocol::{BatchBuilder, LogTimeMs};
 
     use super::*;
-    use crate::core::state::State;
-    use crate::core::state::apply::apply;
-    use crate::core::state::sessions::SessionBounds;
+    use crate::state::State;
+    use crate::state::apply::apply;
+    use crate::state::sessions::SessionBounds;
 
     /// Entries are looked at ahead, and the hashes of their keys are those of the secret before.
     #[test]

@@ -5,7 +5,7 @@
 //! command. Plain SETs are not compared: the leader has counted their size, and may have
 //! acknowledged them already.
 //!
-//! [`Store::data_bytes`]: crate::core::state::store::Store::data_bytes
+//! [`Store::data_bytes`]: crate::state::store::Store::data_bytes
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Reason, Removed};
 
 use super::{Entry, Parts, remove};
-use crate::core::state::store::Item;
+use crate::state::store::Item;
 
 /// Eviction here passes over all keys, so it frees this fraction of the limit at once.
 const FREED_PART: u64 = 8;

@@ -7,12 +7,12 @@ use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, SessionSequence};
 
 use super::{Entry, Memory, Parts, change, remove};
-use crate::core::injected_bugs::Bug;
-use crate::core::state::State;
-use crate::core::state::outcome::{Applied, Outcome};
-use crate::core::state::sessions::Known;
-use crate::core::state::store::Item;
-use crate::core::state::store::leases::id_of;
+use crate::injected_bugs::Bug;
+use crate::state::State;
+use crate::state::outcome::{Applied, Outcome};
+use crate::state::sessions::Known;
+use crate::state::store::Item;
+use crate::state::store::leases::id_of;
 
 /// Applies an entry with the injected bug. Returns `None`, leaving the state unchanged, if the bug
 /// does not affect it.
@@ -117,7 +117,7 @@ fn apply_again(
 
 impl State {
     /// Whether a key has expired.
-    pub(in crate::core::state) fn is_due(&self, key: &[u8]) -> bool {
+    pub(in crate::state) fn is_due(&self, key: &[u8]) -> bool {
         let deadline = self.store.item(0, key).and_then(Item::deadline);
         deadline.is_some_and(|deadline| deadline <= self.read_time)
     }

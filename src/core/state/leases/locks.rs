@@ -16,8 +16,8 @@ use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use super::terms;
-use crate::core::state::keyspace::KeyspaceWriter;
-use crate::core::state::store::leases::{Lock, Terms, id_of};
+use crate::state::keyspace::KeyspaceWriter;
+use crate::state::store::leases::{Lock, Terms, id_of};
 
 impl KeyspaceWriter<'_> {
     /// Gives a lock to a new lease, or queues the lease. Returns whether it holds the lock.
@@ -79,7 +79,7 @@ impl KeyspaceWriter<'_> {
 
     /// Exchanges the locks of two places that `SWAPDB` exchanges, so that each lock stays under its
     /// database number. A key with the name of a lock in the other database stays too.
-    pub(in crate::core::state) fn keep_locks(&mut self, places: [u8; 2]) {
+    pub(in crate::state) fn keep_locks(&mut self, places: [u8; 2]) {
         if self.cluster_version() < HARDENED || places[0] == places[1] {
             return;
         }

@@ -16,8 +16,8 @@ use std::collections::vec_deque::VecDeque;
 use kvorum_protocol::limits::{SESSION_SLOTS_MAX, SESSION_WINDOW_MAX, SESSIONS_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
-use crate::core::state::outcome::{Applied, Outcome};
-use crate::core::state::sessions::Session;
+use crate::state::outcome::{Applied, Outcome};
+use crate::state::sessions::Session;
 
 const NONE: u8 = 0;
 const NOTHING: u8 = 1;

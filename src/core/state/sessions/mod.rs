@@ -20,8 +20,8 @@ use std::collections::vec_deque::VecDeque;
 use kvorum_protocol::limits::{SESSION_IDLE_MAX_MS, SESSION_SLOTS_MAX, SESSIONS_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs, SessionSequence};
 
-use crate::core::state::digest::{self, Sum};
-use crate::core::state::outcome::{Applied, Outcome};
+use crate::state::digest::{self, Sum};
+use crate::state::outcome::{Applied, Outcome};
 
 use table::{Place, Table};
 use walk::{AtCut, Walk};

@@ -2,18 +2,18 @@
 
 use kvorum_protocol::{LogIndex, SessionSequence};
 
-use crate::core::state::digest;
-use crate::core::state::sessions::Sessions;
-use crate::core::state::sessions::walk::SessionSlice;
+use crate::state::digest;
+use crate::state::sessions::Sessions;
+use crate::state::sessions::walk::SessionSlice;
 
 impl Sessions {
     /// Forgets every session.
-    pub(in crate::core) fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         *self = Sessions::new(self.bounds);
     }
 
     /// Forgets that a write was applied.
-    pub(in crate::core) fn forget(&mut self, name: SessionSequence) {
+    pub(crate) fn forget(&mut self, name: SessionSequence) {
         let Some(place) = self.table.place_of(LogIndex(name.session)) else { return };
         let session = self.table.at_mut(place);
         if let Some(at) = session.place(name, &mut self.sums.digest, None)
@@ -24,13 +24,13 @@ impl Sessions {
     }
 
     /// Ends a snapshot walk without returning any session.
-    pub(in crate::core) fn skip_walk(&mut self) -> SessionSlice {
+    pub(crate) fn skip_walk(&mut self) -> SessionSlice {
         self.walk = None;
         SessionSlice { sessions: 0, is_last: true }
     }
 
     /// Forgets the pre-images of sessions used during a snapshot walk.
-    pub(in crate::core) fn forget_cut(&mut self) {
+    pub(crate) fn forget_cut(&mut self) {
         if let Some(walk) = &mut self.walk {
             walk.used.clear();
         }

@@ -5,7 +5,7 @@ use foldhash::quality::FixedState;
 use hashbrown::HashMap;
 use kvorum_protocol::LogIndex;
 
-use crate::core::state::sessions::Session;
+use crate::state::sessions::Session;
 
 /// The slot of a session. Slots are reused, so a newer session may have a lower one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

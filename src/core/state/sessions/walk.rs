@@ -23,8 +23,8 @@ use foldhash::quality::FixedState;
 use hashbrown::HashMap;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::core::state::sessions::table::{Place, Table};
-use crate::core::state::sessions::{Outcome, Session, Sessions};
+use crate::state::sessions::table::{Place, Table};
+use crate::state::sessions::{Outcome, Session, Sessions};
 
 /// A walk in progress.
 pub(super) struct Walk {

@@ -4,7 +4,7 @@ use kvorum_protocol::LogIndex;
 
 use super::item::Item;
 use super::{Shard, Store};
-use crate::core::state::digest::Sum;
+use crate::state::digest::Sum;
 
 /// What a key and its TTL each count in [`Store::data_bytes`] beyond the name and the value. The
 /// outcome of log entries depends on it, so it can only change with a cluster version.

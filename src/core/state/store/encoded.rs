@@ -16,9 +16,9 @@
 use kvorum_protocol::limits::{LEASES, SETTINGS, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
-use crate::core::state::digest;
-use crate::core::state::store::item::{Fields, Flags, Item};
-use crate::core::state::store::leases::are_sound;
+use crate::state::digest;
+use crate::state::store::item::{Fields, Flags, Item};
+use crate::state::store::leases::are_sound;
 
 const HEADER_BYTES: usize = 12;
 

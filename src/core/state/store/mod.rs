@@ -14,7 +14,7 @@
 use kvorum_protocol::limits::{DATABASES, PLACES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::core::state::digest::{self, Sum};
+use crate::state::digest::{self, Sum};
 
 pub use encoded::EncodedItem;
 pub use hasher::{HashSecret, KeyHash};

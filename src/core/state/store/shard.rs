@@ -242,7 +242,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::state::store::Fields;
+    use crate::state::store::Fields;
 
     fn item(number: u64) -> Item {
         Item::new(LogIndex(number), &Fields::plain(LogIndex(number)), b"", b"")

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::PLACES;
 
-use crate::core::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
+use crate::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
 
 /// Number of buckets prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kvorum_protocol::{LogIndex, MemberList, NodeId};
 
-use crate::core::raft::log::EntryId;
+use crate::core::EntryId;
 use crate::disk::Disk;
 use crate::server::startup::error::ServeError;
 use crate::snapshot::{self, Reader, SnapshotInfo, snapshot_name};

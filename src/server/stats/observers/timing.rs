@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use crate::core::Instant;
-use crate::core::sampling::Sampling;
+use crate::core::{Instant, Sampling};
 
 /// Times some of the requests.
 #[derive(Debug, Default)]

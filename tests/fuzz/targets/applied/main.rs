@@ -13,9 +13,9 @@ mod scripts;
 use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
-use kvorum::core::SessionBounds;
-use kvorum::core::state::State;
-use kvorum::core::state::apply::{apply, for_each_entry};
+use kvorum_core::SessionBounds;
+use kvorum_core::state::State;
+use kvorum_core::state::apply::{apply, for_each_entry};
 use kvorum_fuzz::{bounded, reply};
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{COMMANDS, HARDENED, NEWEST};

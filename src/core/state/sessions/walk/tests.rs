@@ -6,8 +6,8 @@ use kvorum_protocol::SessionSequence;
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::state::outcome::Applied;
-use crate::core::state::sessions::SessionBounds;
+use crate::state::outcome::Applied;
+use crate::state::sessions::SessionBounds;
 
 const BOUNDS: SessionBounds = SessionBounds { sessions: 12, slots: 60, idle_ms: 100 };
 
@@ -95,7 +95,7 @@ impl Walked {
 fn bytes_without_walk(sessions: &Sessions) -> usize {
     let room: usize = sessions.table.iter().map(|(_, one)| one.outcomes.capacity()).sum();
     sessions.table.bytes()
-        + sessions.by_use.capacity() * size_of::<crate::core::state::sessions::Use>()
+        + sessions.by_use.capacity() * size_of::<crate::state::sessions::Use>()
         + room * size_of::<Option<Outcome>>()
 }
 

@@ -146,7 +146,7 @@ pub fn id_of(key: &[u8]) -> Option<LogIndex> {
 }
 
 /// Whether a key and a value form a valid item of the lease database.
-pub(in crate::core::state::store) fn are_sound(key: &[u8], value: &[u8]) -> bool {
+pub(in crate::state::store) fn are_sound(key: &[u8], value: &[u8]) -> bool {
     match key {
         OUTAGES => Outages::decode(value).is_some(),
         key => id_of(key).is_some() && Terms::decode(value).is_some(),

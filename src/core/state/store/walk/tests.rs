@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::state::store::EncodedItem;
+use crate::state::store::EncodedItem;
 
 const SEED: u64 = 7;
 

@@ -1,0 +1,137 @@
+//! The kvorum client library. It is synchronous and thread-safe. Its only background thread renews
+//! leases, and runs only while there are any.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//! use kvorum_client::{
+//!     CallOptions, Client, ErrorKind, Options, Quorum, ReadFrom, SetOptions,
+//! };
+//!
+//! # fn main() -> Result<(), kvorum_client::Error> {
+//! // Some servers of the cluster; the client learns the others, and who leads.
+//! let client = Client::connect(["10.0.0.1:6379", "10.0.0.2:6379"], Options::default())?;
+//!
+//! let version = client.set("user:17", "Ada")?;
+//! if let Some(user) = client.get("user:17")? {
+//!     println!("{} since {}", String::from_utf8_lossy(&user.value), user.version);
+//! }
+//! client.set_many(&[("a", "1"), ("b", "2")])?;
+//! assert_eq!(client.delete_many(&["a", "b", "c"])?.count, 2);
+//!
+//! // Values that end, counters, and whatever else `docs/redis.md` lists.
+//! let for_an_hour = SetOptions::default().ttl(Duration::from_secs(3600));
+//! client.set_with("session:17", "Ada", for_an_hour)?;
+//! println!("visit number {}", client.incr("visits", 1)?);
+//! client.command(&["APPEND", "log", "one more line"])?;
+//!
+//! // A read that any replica may answer from what it has, but not from before our own write.
+//! let nearby = CallOptions {
+//!     read_from: Some(ReadFrom::Nearest),
+//!     read_quorum: Some(Quorum::Count(1)),
+//!     min_version: version,
+//!     timeout: Some(Duration::from_millis(300)),
+//!     ..CallOptions::default()
+//! };
+//! let user = client.with(nearby).get("user:17")?;
+//!
+//! // What a program can do about an error depends on its kind alone.
+//! if let Err(error) = client.set("user:17", "Grace") {
+//!     match error.kind() {
+//!         ErrorKind::NotApplied => println!("later, perhaps: {error}"),
+//!         ErrorKind::OutcomeUnknown => println!("read it to know: {error}"),
+//!         ErrorKind::WrongUsage => println!("never like this: {error}"),
+//!     }
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Guarantees
+//!
+//! - **Calls are bounded.** [`Options::timeout`] covers the whole call, including retries. Only
+//!   name resolution, which uses the system resolver, ignores it.
+//! - **A server failure adds latency, not errors**, if the cluster recovers before the call's
+//!   timeout. Reads fail over to another server, and writes go to the new leader.
+//! - **A write is applied once.** Writes carry sequence numbers in a client session
+//!   ([`Options::exactly_once`]). After a lost reply, the write is retried with the same number and
+//!   the cluster returns the original result, even after a leader change or a restart. A session
+//!   expires after an hour without a write, or earlier if it is the least recently used and there
+//!   are too many. An expired session is replaced silently. A write whose outcome was unknown at
+//!   that point fails with [`Cause::SessionExpired`] and is not executed again. CAVEAT: a write in
+//!   a session waits for a majority, even if its W is lower.
+//! - **Errors are accurate.** [`ErrorKind::NotApplied`] is a guarantee. When in doubt, the kind is
+//!   [`ErrorKind::OutcomeUnknown`].
+//! - **R determines the freshness of reads**, on any server. They are linearizable by default; see
+//!   `docs/consistency.md`. With R = 1 they may be stale, but not older than
+//!   [`CallOptions::min_version`].
+//! - **Requests never reach another cluster.** Before it receives a request, a server must show
+//!   that it belongs to the cluster that the client first connected to, whatever its address. Other
+//!   servers are treated as down ([`Failure::OtherCluster`]), and a call fails immediately if only
+//!   such servers remain. A cluster restored from a backup counts as another cluster, so programs
+//!   must restart.
+//! - **Connections are pooled.** Threads share them ([`pool`]), at most
+//!   [`Options::connections_max`] per server.
+//!
+//! # Internals, bottom up
+//!
+//! - `socket` is a TCP connection, `secured` its TLS layer and `greeting` its handshake.
+//! - [`route`] selects servers and decides on retries, without I/O.
+//! - [`pool`] holds the connections to one server.
+//! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
+//! - [`Calls`] and `commands` are the public API.
+//! - `keeper` renews the leases of `lease` and `lock`, and `watch` uses a dedicated connection.
+
+mod access;
+mod calls;
+mod check;
+#[expect(clippy::module_inception, reason = "it is the handle itself")]
+mod client;
+mod cluster;
+mod commands;
+mod connection;
+mod error;
+mod failure;
+#[doc(hidden)]
+pub mod greeting;
+mod input;
+mod keeper;
+mod lease;
+mod list;
+mod lock;
+mod options;
+pub mod pipeline;
+pub mod pool;
+mod reply;
+pub mod route;
+mod scan;
+mod script;
+mod secured;
+mod session;
+mod socket;
+mod transaction;
+mod value;
+mod watch;
+
+pub use access::{Login, Tls};
+pub use calls::{Calls, Deleted, Versioned};
+pub use client::Client;
+pub use commands::{SetOptions, SetOutcome, Ttl};
+pub use connection::{Connection, ConnectionError, Reason, RequestId};
+pub use error::{Cause, Error, ErrorKind};
+pub use failure::Failure;
+pub use kvorum_protocol::{
+    Change, LogIndex, Member, MemberList, MembersLine, NodeId, Quorum, Role,
+};
+pub use kvorum_tls::Identity;
+pub use lease::Lease;
+pub use list::{List, ListKeys};
+pub use lock::{Lock, LockOptions};
+pub use options::{CallOptions, Options};
+pub use pipeline::{Outcome, Pipeline, PipelineOptions, Ticket};
+pub use reply::Reply;
+pub use route::ReadFrom;
+pub use scan::Scan;
+pub use script::Script;
+pub use transaction::{Check, Command};
+pub use value::Value;
+pub use watch::{Watch, WatchEvent, WatchFrom, WatchStopper};

@@ -1,0 +1,75 @@
+//! The deterministic core of a node, without sockets, files, clocks, threads or global randomness.
+//! The server and the simulator drive the same [`Node`]. The code that drives it and performs its
+//! I/O is called the shell.
+//!
+//! # Modules
+//! - `node`: the [`Node`], its inputs and its [`Output`].
+//! - `raft`: the log, elections, replication, membership and state hash checks.
+//! - `pending`: pending requests, from admission to reply.
+//! - [`state`]: the state machine, which holds the keys and client sessions.
+//! - `recovery`: rebuilds a node from its snapshot and log.
+//!
+//! # The path of a SET
+//! 1. [`Node::write`] (`pending/writes.rs`) admits the command: it assigns an index in the open
+//!    batch of the log and queues the pending write.
+//! 2. Once per turn, [`Node::seal`] closes the batch into a WAL record and sends the same bytes to
+//!    the other members (`raft/leading.rs`).
+//! 3. On each follower, [`Node::receive`] appends the batch to the log (`raft/following.rs`). The
+//!    follower acknowledges it once it is durable.
+//! 4. [`Node::durable`] reports that the local record is synced.
+//! 5. [`Node::poll`] commits the entries that are durable on a majority (`raft::quorum`), applies
+//!    them ([`state::apply`]) and replies. A retried write is found in the
+//!    [`sessions`](state::sessions) and answered without being applied again.
+//!
+//! # The path of a GET
+//! [`Node::read`] (`pending/reads.rs`) replies from the store immediately on a single node or with
+//! R = 1. A cluster's leader also reads immediately, but holds the reply until a heartbeat round
+//! confirms its leadership. A follower requests a read index and waits until it has applied it.
+//!
+//! # Snapshots
+//! A snapshot of the state at one index is written while later entries are applied.
+//! [`state::snapshot`] describes the snapshot point, and [`Store::walk`](state::store::Store::walk)
+//! returns the keys as of that point, one slice at a time.
+//!
+//! # The turn
+//! A turn is one iteration of the event loop. The shell reports durable records and peer messages,
+//! calls `tick` and `poll`, calls `write` and `read` for each new request, then `poll` again in a
+//! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
+//! an action that must still wait.
+
+pub mod injected_bugs;
+mod node;
+mod output;
+mod pending;
+mod raft;
+mod recovery;
+mod salvage;
+mod sampling;
+pub mod state;
+mod time;
+mod values;
+pub mod zero_copy;
+
+pub use node::{
+    Asker, MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadOutcome, TransferError,
+    Violation, WriteOutcome, Writers,
+};
+pub use output::{
+    Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch, SnapshotPart,
+};
+pub use pending::eviction::Evict;
+pub use pending::replica_wait::Wait;
+pub use raft::capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
+pub use raft::clock::ClockJump;
+pub use raft::hash_check::Disagreement;
+pub use raft::keepalive::Keepalive;
+pub use raft::log::{EntryId, LogEnd};
+pub use raft::member_changes::ChangeRefusal;
+pub use raft::quorum::{majority, reached_by};
+pub use raft::{Raft, RaftRole};
+pub use recovery::{Recovery, ReplayError};
+pub use salvage::SalvagedState;
+pub use sampling::Sampling;
+pub use state::sessions::SessionBounds;
+pub use state::snapshot::SnapshotHead;
+pub use time::{Instant, Now};

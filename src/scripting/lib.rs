@@ -1,0 +1,282 @@
+//! Runs Lua scripts, in log entries and in reads.
+//!
+//! All nodes run a script of an entry, and must get the same result. So the script sees nothing
+//! that differs between nodes: it starts with the same memory (`lua`), its clock is log time, and
+//! its limits are counted in steps and bytes. Its writes stay in an `overlay` until it has ended
+//! within these limits.
+
+mod base;
+mod json;
+mod lua;
+mod numbers;
+mod overlay;
+mod pattern;
+mod scan_index;
+mod shebang;
+
+use std::cell::Cell;
+
+use kvorum_commands::keyspace::{Keyspace, KeyspaceMut, Library, Script};
+use kvorum_commands::{ScriptKeys, Writes};
+use kvorum_protocol::LogIndex;
+use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::hash::mix;
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::resp::{Args, OUT_OF_MEMORY};
+use rustix::io::Errno;
+
+use base::Base;
+use lua::{Ended, Machine, Start};
+use overlay::WriteOverlay;
+use shebang::{LibraryHead, Shebang};
+
+/// The directory of the patched Lua source, for the test that compiles it for other machines.
+#[doc(hidden)]
+pub const LUA_SOURCE_DIR: &str = env!("LUA_SOURCE_DIR");
+
+/// The compiler flags of that source.
+#[doc(hidden)]
+pub const LUA_C_FLAGS: &str = env!("LUA_C_FLAGS");
+
+/// The step limit before cluster version 4, which made it a setting.
+const FIXED_STEPS_MAX: i64 = 5_000_000;
+
+const OVER: &[u8] = b"-ERR the script is over the limits of steps and memory; nothing of it is \
+    applied, do it in smaller parts\r\n";
+
+/// Replaces [`OVER`] from cluster version 4 on.
+const OVER_SETTING: &[u8] = b"-ERR the script is over the limits of steps and memory, and nothing \
+    was applied; split it, or raise script-steps-max with CONFIG SET\r\n";
+
+/// Returns how many steps the scripts of one entry, or of one read, may take together. A Lua
+/// instruction is one step. `setting` returns the replicated `script-steps-max`.
+#[must_use]
+pub fn steps_max(cluster_version: u16, setting: impl FnOnce() -> i64) -> i64 {
+    if cluster_version < HARDENED { FIXED_STEPS_MAX } else { setting() }
+}
+
+/// Runs scripts. The interpreter that it caches has no effect on their results.
+#[derive(Default)]
+pub struct Scripts {
+    /// Made by [`reserve`](Scripts::reserve), or else for the first script.
+    machine: Cell<Option<Box<Machine>>>,
+    /// The steps left to the entry or the read; `None` until its first script.
+    steps: Cell<Option<i64>>,
+    /// The length of the replies of its scripts so far.
+    reply_bytes: Cell<usize>,
+    /// The steps of all scripts since the start.
+    steps_total: Cell<u64>,
+    /// The cluster version in force.
+    cluster_version: Cell<u16>,
+}
+
+impl Scripts {
+    /// Resets the limits for the next entry or read.
+    #[inline]
+    pub fn begin(&self, cluster_version: u16) {
+        self.steps.set(None);
+        self.cluster_version.set(cluster_version);
+    }
+
+    /// Maps the interpreter's memory now, so that no script can fail for lack of address space.
+    ///
+    /// # Errors
+    /// When the address space is too small.
+    pub fn reserve(&mut self) -> Result<(), Errno> {
+        self.machine.set(Some(Box::new(Machine::new()?)));
+        Ok(())
+    }
+
+    /// Takes over the interpreter of a state that is being replaced.
+    pub fn inherit(&mut self, former: &mut Scripts) {
+        self.machine.swap(&former.machine);
+    }
+
+    /// Looks up the step limit for the first script of an entry or a read. Other commands do not
+    /// pay for that.
+    pub fn limited(&self, setting: impl FnOnce() -> i64) -> &Scripts {
+        if self.steps.get().is_none() {
+            self.steps.set(Some(steps_max(self.cluster_version.get(), setting)));
+            self.reply_bytes.set(0);
+        }
+        self
+    }
+
+    fn steps_left(&self) -> i64 {
+        self.steps.get().expect("the limit is looked up before a script runs")
+    }
+
+    /// Returns a random seed. It includes the steps left, so that no two scripts get the same.
+    fn seed(&self, random: u64) -> u64 {
+        mix(random ^ PATTERN, self.steps_left().unsigned_abs() | 1)
+    }
+
+    /// Returns the steps of all scripts since the start.
+    #[inline]
+    pub fn steps_total(&self) -> u64 {
+        self.steps_total.get()
+    }
+
+    /// Whether a script compiles. If not, appends the error reply.
+    pub fn compiles(&self, source: &[u8], out: &mut Vec<u8>) -> bool {
+        let arguments = Args::new();
+        let script = Script {
+            name: "",
+            source,
+            arguments: arguments.of(&[]),
+            keys: 0,
+            is_function: false,
+            user: None,
+        };
+        let Some(Shebang { source, .. }) = shebang(&script, out) else { return false };
+        self.run(&script, source, None, 0, &Cell::new(0), out) == Ended::Answered
+    }
+
+    /// Loads a function library and returns its functions. On failure, appends the error reply.
+    pub fn library(&self, code: &[u8], out: &mut Vec<u8>) -> Option<Library> {
+        let read = LibraryHead::read(code).map_err(|why| lua::put_error(out, &[b"ERR ", &why]));
+        let LibraryHead { name, source } = read.ok()?;
+        let arguments = Args::new();
+        let script = Script {
+            name: "",
+            source,
+            arguments: arguments.of(&[]),
+            keys: 0,
+            is_function: true,
+            user: None,
+        };
+        if self.run(&script, source, None, 0, &Cell::new(0), out) != Ended::Answered {
+            return None;
+        }
+        let mut machine = self.machine.take().expect("it has just run");
+        let functions = std::mem::take(&mut machine.functions);
+        self.machine.set(Some(machine));
+        if functions.is_empty() {
+            lua::put_error(out, &[b"ERR No functions registered"]);
+            return None;
+        }
+        Some(Library { name: name.to_owned(), functions })
+    }
+
+    /// Runs a script that may only read.
+    pub fn look(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
+        let Some(Shebang { source, .. }) = shebang(script, out) else { return };
+        let look = ScriptKeys::Look(keys, keys.database());
+        self.run(script, source, Some(look), keys.random(), &Cell::new(0), out);
+    }
+
+    /// Runs a read-only script in a log entry. Unlike a read it must not see the order of this
+    /// node's table, because its steps and its reply affect the rest of the entry.
+    pub fn look_in_entry(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
+        if self.cluster_version.get() < HARDENED {
+            return self.look(script, keys, out);
+        }
+        let Some(Shebang { source, .. }) = shebang(script, out) else { return };
+        let (version, effort) = (keys.version(), Cell::new(0));
+        let mut overlay =
+            WriteOverlay::new(Base::read(keys), version, self.seed(version.0), &effort);
+        let keys = ScriptKeys::Change(&mut overlay, Writes::None);
+        self.run(script, source, Some(keys), version.0, &effort, out);
+    }
+
+    /// Runs a script in the entry `version`. Returns whether it compiled.
+    pub fn change(
+        &self,
+        script: &Script<'_>,
+        keys: &mut dyn KeyspaceMut,
+        version: LogIndex,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Some(head @ Shebang { source, .. }) = shebang(script, out) else { return false };
+        let Some(writes) = head.writes(keys.is_memory_full()) else {
+            lua::put_error(out, &[OUT_OF_MEMORY.as_bytes()]);
+            return false;
+        };
+        let ended = with_overlay(keys, (version, self.seed(version.0)), writes, |keys, effort| {
+            self.run(script, source, Some(keys), version.0, effort, out)
+        });
+        ended != Ended::NotCompiled
+    }
+
+    /// Runs a script, or only compiles it without `keys`. `random` seeds its random numbers.
+    fn run(
+        &self,
+        script: &Script<'_>,
+        source: &[u8],
+        keys: Option<ScriptKeys<'_>>,
+        random: u64,
+        effort: &Cell<usize>,
+        out: &mut Vec<u8>,
+    ) -> Ended {
+        let mut machine = self.machine.take().unwrap_or_else(|| {
+            Box::new(Machine::new().expect("no address space is left for scripts (ulimit -v)"))
+        });
+        let (steps, cluster_version) = (self.steps_left(), self.cluster_version.get());
+        let start = Start { cluster_version, steps, random: self.seed(random) };
+        let (ended, left) =
+            self.bound_reply(out, |out| machine.run(script, source, keys, effort, start, out));
+        self.machine.set(Some(machine));
+        self.steps.set(Some(left));
+        self.steps_total.update(|total| total + steps.abs_diff(left));
+        if ended == Ended::Over {
+            out.extend_from_slice(if cluster_version < HARDENED { OVER } else { OVER_SETTING });
+        }
+        ended
+    }
+
+    /// Runs a script, and ends it if the replies of the entry's scripts exceed their limit. The
+    /// replies of other commands must not count, because a `SCAN` page differs between nodes.
+    fn bound_reply(
+        &self,
+        out: &mut Vec<u8>,
+        run: impl FnOnce(&mut Vec<u8>) -> (Ended, i64),
+    ) -> (Ended, i64) {
+        if self.cluster_version.get() < HARDENED {
+            return run(out);
+        }
+        let (start, mut own) = (out.len(), Vec::new());
+        let (ended, left) = run(if start == 0 { out } else { &mut own });
+        out.append(&mut own);
+        let bytes = self.reply_bytes.get() + out.len() - start;
+        if bytes > REPLY_BYTES_MAX {
+            out.truncate(start);
+            return (Ended::Over, left);
+        }
+        self.reply_bytes.set(bytes);
+        (ended, left)
+    }
+}
+
+/// Runs a script on an overlay, whose writes are applied if the script ends within its limits.
+fn with_overlay(
+    keys: &mut dyn KeyspaceMut,
+    (version, seed): (LogIndex, u64),
+    writes: Writes,
+    run: impl FnOnce(ScriptKeys<'_>, &Cell<usize>) -> Ended,
+) -> Ended {
+    let (database, effort) = (keys.database(), Cell::new(0));
+    let mut overlay = WriteOverlay::new(Base::Write(keys), version, seed, &effort);
+    let ended = run(ScriptKeys::Change(&mut overlay, writes), &effort);
+    if ended == Ended::Answered {
+        overlay.keep();
+    } else {
+        drop(overlay);
+    }
+    keys.select(database);
+    ended
+}
+
+/// Parses a script's shebang line. On failure, appends the error reply.
+fn shebang<'a>(script: &Script<'a>, out: &mut Vec<u8>) -> Option<Shebang<'a>> {
+    if script.is_function {
+        let head = LibraryHead::read(script.source).expect("it was read when it was loaded");
+        // FCALL has checked the function's flags.
+        let when_full = Some(Writes::All);
+        return Some(Shebang { source: head.source, may_write: true, when_full });
+    }
+    let read = Shebang::read(script.source);
+    read.map_err(|why| lua::put_error(out, &[b"ERR ", &why])).ok()
+}
+
+/// The golden ratio, for mixing random seeds.
+const PATTERN: u64 = 0x9e37_79b9_7f4a_7c15;

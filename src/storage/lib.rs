@@ -1,0 +1,34 @@
+//! A node's storage: the write-ahead log ([`wal`]) and the [`snapshot`] files, on the file system
+//! interface of [`disk`].
+//!
+//! The other modules schedule that work, as steps without threads, sockets or clocks. The server
+//! runs the steps on its threads; the simulator runs them in virtual time, on failing disks.
+//!
+//! - [`LogQueue`]: takes records from the core, and groups them.
+//! - [`GroupWriter`]: writes and syncs a group.
+//! - [`GroupCommit`]: group commit, with [`Backoff`] when waiting for writers does not pay.
+//! - [`Snapshots`]: schedules snapshots and log compaction.
+//! - [`SnapshotWork`]: the disk I/O for snapshots.
+//! - [`hash_secret`]: persists the secret that determines the key order.
+
+mod backoff;
+pub mod disk;
+mod fsync;
+mod group_commit;
+mod group_writer;
+pub mod hash_secret;
+mod log_queue;
+pub mod snapshot;
+mod snapshot_jobs;
+mod snapshots;
+pub mod wal;
+
+pub use backoff::Backoff;
+pub use fsync::Fsync;
+pub use group_commit::GroupCommit;
+pub use group_writer::{GroupWriter, LogNews};
+pub use log_queue::{GROUP_BYTES_MAX, Group, LogQueue, LogTail};
+pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
+pub use snapshots::{
+    SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger, log_bytes_min,
+};

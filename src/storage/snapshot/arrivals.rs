@@ -1,0 +1,191 @@
+//! Receives snapshots from leaders: decides which parts to accept, and when a file is complete.
+
+use std::sync::Arc;
+
+use kvorum_core::state::snapshot::SnapshotHead;
+use kvorum_protocol::peer::SnapshotChunk;
+use kvorum_protocol::{ClusterId, LogIndex};
+
+use super::error::SnapshotError;
+use super::incoming::Incoming;
+use super::{Reader, SnapshotInfo, remove, snapshot_name};
+use crate::disk::Disk;
+
+/// Identifies a snapshot file by its last index, length and fingerprint. The sender is not
+/// included, so a new leader can resume a transfer if its file is identical.
+type Name = (LogIndex, u64, u64);
+
+/// Receives snapshots from leaders, one at a time.
+pub struct Arrivals {
+    disk: Arc<dyn Disk>,
+    arriving: Option<(Name, Incoming)>,
+    /// The last snapshot that was received completely.
+    installed: Option<Name>,
+}
+
+impl Arrivals {
+    /// Creates a receiver that stores snapshots on `disk`.
+    #[must_use]
+    pub fn new(disk: Arc<dyn Disk>) -> Arrivals {
+        Arrivals { disk, arriving: None, installed: None }
+    }
+
+    /// Returns whether this part starts a new transfer.
+    #[must_use]
+    pub fn is_beginning(&self, part: &SnapshotChunk) -> bool {
+        part.offset == 0 && !self.has(name(part)) && self.installed != Some(name(part))
+    }
+
+    /// Writes a part if it is the next one. Returns the number of bytes received so far, to report
+    /// to the leader, or `None` for a later part of a transfer that has not started here.
+    ///
+    /// # Errors
+    /// An I/O operation failed. The partial file is removed.
+    pub fn take(&mut self, part: &SnapshotChunk) -> Result<Option<u64>, SnapshotError> {
+        if self.installed == Some(name(part)) {
+            return Ok(Some(part.total_bytes));
+        }
+        let taken = self.take_next(part);
+        if taken.is_err() {
+            self.arriving = None;
+        }
+        taken
+    }
+
+    /// Aborts the transfer and removes the partial file.
+    pub fn give_up(&mut self) {
+        self.arriving = None;
+    }
+
+    fn take_next(&mut self, part: &SnapshotChunk) -> Result<Option<u64>, SnapshotError> {
+        if !self.has(name(part)) {
+            if part.offset > 0 {
+                return Ok(None);
+            }
+            // All transfers share one temporary file name, so abort the previous one.
+            self.give_up();
+            let incoming = Incoming::create(Arc::clone(&self.disk), part.index)?;
+            self.arriving = Some((name(part), incoming));
+        }
+        let (_, incoming) = self.arriving.as_mut().expect("just made");
+        if incoming.offset() == part.offset {
+            incoming.write(part.offset, &part.bytes)?;
+        }
+        Ok(Some(incoming.offset()))
+    }
+
+    /// Returns whether a transfer is in progress.
+    #[must_use]
+    pub fn is_arriving(&self) -> bool {
+        self.arriving.is_some()
+    }
+
+    /// Returns whether all parts have arrived, so that [`finish`](Arrivals::finish) can be called.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.arriving
+            .as_ref()
+            .is_some_and(|((_, total_bytes, _), incoming)| incoming.offset() == *total_bytes)
+    }
+
+    /// Verifies the complete file, makes it durable, and returns its description and head.
+    ///
+    /// # Errors
+    /// The file is not a valid snapshot of this cluster, or an I/O operation failed. The file is
+    /// removed, and the transfer must restart from the beginning.
+    ///
+    /// # Panics
+    /// If no file is complete.
+    pub fn finish(
+        &mut self,
+        cluster: ClusterId,
+    ) -> Result<(SnapshotInfo, SnapshotHead), SnapshotError> {
+        assert!(self.is_whole(), "parts are missing");
+        let (name, incoming) = self.arriving.take().expect("it is whole");
+        let info = incoming.finish(Some(cluster))?;
+        let file = snapshot_name(info.index);
+        let head = Reader::open(&*self.disk, &file, Some(cluster)).map(|it| it.head().clone());
+        if head.is_err() {
+            // Nothing tracks this file, so remove it now. If that fails too, the next start finds
+            // the file and does not use it unless it loads.
+            let _ = remove(&*self.disk, &info);
+        }
+        let head = head?;
+        self.installed = Some(name);
+        Ok((info, head))
+    }
+
+    fn has(&self, name: Name) -> bool {
+        self.arriving.as_ref().is_some_and(|(known, _)| *known == name)
+    }
+}
+
+fn name(part: &SnapshotChunk) -> Name {
+    (part.index, part.total_bytes, part.file)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use kvorum_protocol::Term;
+
+    use super::*;
+    use crate::disk::FileDisk;
+
+    const FILE: &[u8] = b"all of it";
+
+    fn part(term: u64, file: u64, offset: usize, end: usize) -> SnapshotChunk {
+        SnapshotChunk {
+            term: Term(term),
+            index: LogIndex(7),
+            index_term: Term(1),
+            total_bytes: FILE.len() as u64,
+            file,
+            offset: offset as u64,
+            bytes: Bytes::from_static(&FILE[offset..end]),
+        }
+    }
+
+    fn arrivals() -> (tempfile::TempDir, Arrivals) {
+        let temp = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(temp.path(), false).unwrap();
+        (temp, Arrivals::new(Arc::new(disk)))
+    }
+
+    #[test]
+    fn the_next_leader_goes_on_with_the_same_file() {
+        let (_temp, mut arrivals) = arrivals();
+        assert!(arrivals.is_beginning(&part(2, 1, 0, 4)));
+        assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
+        // It does not know how far the file is here, and is told.
+        assert!(!arrivals.is_beginning(&part(3, 1, 0, 4)));
+        assert_eq!(arrivals.take(&part(3, 1, 0, 4)).unwrap(), Some(4));
+        assert_eq!(arrivals.take(&part(3, 1, 4, 9)).unwrap(), Some(9));
+        assert!(arrivals.is_whole());
+    }
+
+    #[test]
+    fn another_file_of_the_same_index_begins_from_its_start() {
+        let (temp, mut arrivals) = arrivals();
+        assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
+        assert!(arrivals.is_beginning(&part(3, 2, 0, 6)));
+        arrivals.give_up();
+        assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "only the lock");
+        assert_eq!(arrivals.take(&part(3, 2, 0, 6)).unwrap(), Some(6));
+        // What is left of the other one comes late.
+        assert_eq!(arrivals.take(&part(2, 1, 4, 9)).unwrap(), None);
+        assert_eq!(arrivals.take(&part(3, 2, 6, 9)).unwrap(), Some(9));
+        assert!(arrivals.is_whole());
+    }
+
+    #[test]
+    fn what_is_no_snapshot_begins_again() {
+        let (_temp, mut arrivals) = arrivals();
+        assert_eq!(arrivals.take(&part(2, 1, 0, 9)).unwrap(), Some(9));
+        assert!(arrivals.is_whole());
+        assert!(arrivals.finish(ClusterId(1)).is_err());
+        assert!(!arrivals.is_whole());
+        assert_eq!(arrivals.take(&part(2, 1, 4, 9)).unwrap(), None);
+        assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
+    }
+}

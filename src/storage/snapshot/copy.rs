@@ -1,0 +1,68 @@
+//! Copies the contents of a snapshot under a new head.
+
+use std::sync::Arc;
+
+use kvorum_core::SnapshotHead;
+use kvorum_core::state::sessions::Session;
+use kvorum_core::state::store::EncodedItem;
+use kvorum_protocol::ClusterId;
+
+use super::SnapshotInfo;
+use super::error::SnapshotError;
+use super::reader::{Chunk, Reader};
+use super::writer::SnapshotWriter;
+use crate::disk::Disk;
+
+/// The number of bytes passed to the writer per call.
+const PORTION_BYTES: usize = 1 << 20;
+
+/// Copies a newly opened snapshot to `disk` as a snapshot of `cluster`. `change` edits the head,
+/// and `progress` receives the number of bytes read. All of `from` is verified before the copy gets
+/// its final name.
+///
+/// # Errors
+/// `from` is damaged or an I/O operation failed. No copy remains.
+pub fn copy(
+    mut from: Reader<'_>,
+    disk: Arc<dyn Disk>,
+    cluster: ClusterId,
+    change: impl FnOnce(&mut SnapshotHead),
+    mut progress: impl FnMut(u64),
+) -> Result<SnapshotInfo, SnapshotError> {
+    let mut head = from.head().clone();
+    change(&mut head);
+    let mut to = SnapshotWriter::create(disk, cluster, &head)?;
+    while let Some(chunk) = from.next_chunk()? {
+        match chunk {
+            Chunk::Sessions { body, .. } => {
+                let behind = |body| Session::decode(body).expect("the sessions were checked").2;
+                portions(body, behind, |count, bytes| to.sessions(count, bytes))?;
+            }
+            Chunk::Items { body, .. } => {
+                let behind = |body| EncodedItem::decode(body).expect("the items were checked").1;
+                portions(body, behind, |count, bytes| to.items(count, bytes))?;
+            }
+        }
+        progress(from.offset());
+    }
+    to.finish()
+}
+
+/// Splits a body at element boundaries. `behind` returns the bytes after the first element.
+fn portions<'a>(
+    body: &'a [u8],
+    behind: impl Fn(&'a [u8]) -> &'a [u8],
+    mut write: impl FnMut(u32, &'a [u8]) -> Result<(), SnapshotError>,
+) -> Result<(), SnapshotError> {
+    let (mut start, mut rest, mut count) = (body, body, 0);
+    while !rest.is_empty() {
+        rest = behind(rest);
+        count += 1;
+        let bytes = &start[..start.len() - rest.len()];
+        if bytes.len() >= PORTION_BYTES || rest.is_empty() {
+            write(count, bytes)?;
+            (start, count) = (rest, 0);
+        }
+    }
+    Ok(())
+}

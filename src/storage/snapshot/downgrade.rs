@@ -1,0 +1,104 @@
+//! Converts a snapshot to cluster version 3, for the command line of the release that supports no
+//! later version. Its `export` and `backup` parse the snapshot that they download.
+//!
+//! The result holds keys, scripts, functions and users. Sessions, leases and leased keys are left
+//! out, as if they had expired, and so is the data that version 3 does not have.
+
+use kvorum_core::state::digest::{self, Sum};
+use kvorum_core::state::store::EncodedItem;
+use kvorum_protocol::cluster_version::COUNTED_LOOPS;
+use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LIBRARY, USERS};
+
+use super::export::items;
+use super::layout::{HeadBody, Kind, Totals};
+use super::sequence::padded_bytes;
+use super::{Chunk, Reader, SnapshotError, writer};
+use crate::disk::Disk;
+
+/// A conversion in progress. It holds one chunk of the snapshot in memory and writes no file.
+pub struct Downgrade<'a> {
+    reader: Reader<'a>,
+    /// The body of the first chunk, until it is appended.
+    head: Option<Vec<u8>>,
+    totals: Totals,
+    /// The checksum of the last chunk header; `None` after the last chunk.
+    prev: Option<u32>,
+}
+
+impl<'a> Downgrade<'a> {
+    /// The cluster version of the result.
+    pub const CLUSTER_VERSION: u16 = COUNTED_LOOPS;
+
+    /// Opens a snapshot and reads it once, because the first chunk holds the hash of the others.
+    ///
+    /// # Errors
+    /// The file cannot be read or is damaged.
+    pub fn open(disk: &'a dyn Disk, name: &'a str) -> Result<Downgrade<'a>, SnapshotError> {
+        let reader = Reader::open(disk, name, None)?;
+        let mut first_pass = Reader::open(disk, name, None)?;
+        let (mut totals, mut sum, mut body) = (Totals::default(), Sum::default(), Vec::new());
+        let mut count_chunk = |body_bytes, keys: u32| {
+            totals.chunks += 1;
+            totals.keys += u64::from(keys);
+            totals.bytes += padded_bytes(body_bytes) as u64;
+        };
+        while let Some(chunk) = first_pass.next_chunk()? {
+            kept_items(&chunk).for_each(|item| sum.add(item.term()));
+            let keys = encode_kept_items(&chunk, &mut body);
+            count_chunk(body.len(), keys);
+        }
+        count_chunk(size_of::<Totals>(), 0);
+        let mut head = reader.head().clone();
+        head.metadata.version = head.metadata.version.min(Downgrade::CLUSTER_VERSION);
+        head.keys = totals.keys;
+        head.state_hash = head.metadata.hash(digest::state(sum, Sum::default()));
+        body.clear();
+        HeadBody::encode(reader.cluster(), &head, &mut body);
+        totals.chunks += 1;
+        totals.bytes += padded_bytes(body.len()) as u64;
+        Ok(Downgrade { reader, head: Some(body), totals, prev: Some(0) })
+    }
+
+    /// Returns the length of the result.
+    #[must_use]
+    pub fn total_bytes(&self) -> u64 {
+        self.totals.bytes
+    }
+
+    /// Appends the next chunk. Returns false after the last one.
+    ///
+    /// # Errors
+    /// The file cannot be read or is damaged.
+    pub fn append_next(&mut self, out: &mut Vec<u8>) -> Result<bool, SnapshotError> {
+        let Some(prev) = self.prev else { return Ok(false) };
+        let mut body = Vec::new();
+        let (kind, count) = if let Some(head) = self.head.take() {
+            body = head;
+            (Kind::Head, 0)
+        } else if let Some(chunk) = self.reader.next_chunk()? {
+            (Kind::Strays, encode_kept_items(&chunk, &mut body))
+        } else {
+            body.extend(self.totals.encode());
+            (Kind::End, 0)
+        };
+        let crc = writer::append_chunk(kind, count, &body, prev, out);
+        self.prev = (kind != Kind::End).then_some(crc);
+        Ok(true)
+    }
+}
+
+fn kept_items<'a>(chunk: &Chunk<'a>) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
+    items(chunk).filter(|item| {
+        matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
+            && item.fields.lease.is_none()
+    })
+}
+
+/// Replaces `body` with the kept items of a chunk, and returns their number.
+fn encode_kept_items(chunk: &Chunk<'_>, body: &mut Vec<u8>) -> u32 {
+    body.clear();
+    kept_items(chunk).fold(0, |count, item| {
+        item.encode(body);
+        count + 1
+    })
+}

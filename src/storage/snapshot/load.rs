@@ -1,0 +1,226 @@
+//! Loads a snapshot into an empty state in parallel. Each thread fills a range of the store's
+//! shards.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use kvorum_core::state::State;
+use kvorum_core::state::store::{HashSecret, Loaded, ShardLoader};
+use kvorum_core::{SessionBounds, SnapshotHead};
+use kvorum_protocol::ClusterId;
+
+use super::SnapshotInfo;
+use super::error::SnapshotError;
+use super::layout::{CHUNK_HEADER_BYTES, Fault, Kind, snapshot_name};
+use super::reader::{corrupt, read_head};
+use super::sequence::{Place, Sequence};
+use crate::disk::{Contents, Disk};
+
+/// The minimum encoded size of an item.
+const ITEM_BYTES_MIN: u64 = 12;
+
+/// Reads and fully verifies a snapshot, and builds its state on `threads` threads. `secret` seeds
+/// the hash table, and `bounds` are the cluster's session limits.
+///
+/// # Errors
+/// The first fault in the file, or a cluster ID other than `cluster` (if given).
+pub fn load(
+    disk: &dyn Disk,
+    info: &SnapshotInfo,
+    cluster: Option<ClusterId>,
+    threads: usize,
+    secret: impl Into<HashSecret>,
+    bounds: SessionBounds,
+) -> Result<(SnapshotHead, State), SnapshotError> {
+    let name = snapshot_name(info.index);
+    let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
+    let contents = disk.read(&name).map_err(io)?;
+    let source = Source { disk, name: &name, contents: &contents, is_streamed: threads == 1 };
+    let Outline { head, places, last } = source.outline(cluster)?;
+    if head.end.index != info.index {
+        let (found, expected) = (head.end.index, info.index);
+        return Err(SnapshotError::OtherIndex { path: disk.path(&name), found, expected });
+    }
+    let mut state = State::with_metadata(head.metadata, secret, bounds);
+    // Advance the clock first, so that expired keys do not reappear.
+    state.store.advance(head.end.index, head.end.time);
+    source.load_sessions(&head, &places, &mut state)?;
+    source.load_items(&head, &places, threads, &mut state)?;
+    if state.hash() != head.state_hash {
+        return Err(corrupt(disk, &name, &last, Fault::StateHash));
+    }
+    Ok((head, state))
+}
+
+/// The structure of a file, according to its chunk headers.
+struct Outline {
+    head: SnapshotHead,
+    /// The chunks between the first and the last.
+    places: Vec<Place>,
+    last: Place,
+}
+
+struct Source<'a> {
+    disk: &'a dyn Disk,
+    name: &'a str,
+    contents: &'a Contents,
+    /// Whether a single thread reads the file in one pass, so that pages can be released after use.
+    is_streamed: bool,
+}
+
+/// The chunk at which a thread failed, and the error.
+type Stop = (Place, SnapshotError);
+
+impl<'a> Source<'a> {
+    /// Reads all headers, and the first and the last chunk.
+    fn outline(&self, cluster: Option<ClusterId>) -> Result<Outline, SnapshotError> {
+        let mut sequence = Sequence::new(self.contents.len() as u64);
+        let first = self.next_place(&mut sequence)?;
+        let (_, head) = read_head(self.disk, self.name, &first, self.bytes(&first)?, cluster)?;
+        let mut places = Vec::new();
+        while !sequence.has_ended() {
+            places.push(self.next_place(&mut sequence)?);
+        }
+        let last = places.pop().expect("the sequence has ended with a chunk");
+        let body = self.body(&last)?;
+        let totals = sequence.check_totals(body, head.keys);
+        totals.map_err(|fault| corrupt(self.disk, self.name, &last, fault))?;
+        // Validate the key count, because the table is sized from it before any key is read.
+        if head.keys > sequence.totals().bytes / ITEM_BYTES_MIN {
+            return Err(corrupt(self.disk, self.name, &first, Fault::Count("keys")));
+        }
+        Ok(Outline { head, places, last })
+    }
+
+    fn next_place(&self, sequence: &mut Sequence) -> Result<Place, SnapshotError> {
+        let (chunk, offset) = (sequence.chunk(), sequence.offset());
+        let fault = |fault| match fault {
+            Fault::NoChunk | Fault::Cut if offset == 0 => {
+                SnapshotError::NotSnapshot { path: self.disk.path(self.name) }
+            }
+            fault => {
+                let path = self.disk.path(self.name);
+                SnapshotError::Corrupt { path, chunk, offset, fault }
+            }
+        };
+        sequence.expect_header().map_err(fault)?;
+        let start = usize::try_from(offset).expect("within what is in memory");
+        self.read_ahead(start, CHUNK_HEADER_BYTES)?;
+        let header = self.contents[start..].first_chunk().expect("it is there as a whole");
+        sequence.next(header).map_err(fault)
+    }
+
+    /// All bytes of a chunk.
+    fn bytes(&self, place: &Place) -> Result<&'a [u8], SnapshotError> {
+        let start = usize::try_from(place.offset).expect("within what is in memory");
+        self.read_ahead(start, place.bytes())?;
+        Ok(&self.contents[start..start + place.bytes()])
+    }
+
+    /// The body of a chunk, checked.
+    fn body(&self, place: &Place) -> Result<&'a [u8], SnapshotError> {
+        let bytes = self.bytes(place)?;
+        place.body(bytes).map_err(|fault| corrupt(self.disk, self.name, place, fault))
+    }
+
+    fn read_ahead(&self, start: usize, bytes: usize) -> Result<(), SnapshotError> {
+        if self.is_streamed {
+            self.contents.release();
+        }
+        let read = self.contents.read_ahead_of(start..start + bytes);
+        let path = || self.disk.path(self.name);
+        read.map_err(|source| SnapshotError::Io { action: "read", path: path(), source })
+    }
+
+    fn load_sessions(
+        &self,
+        head: &SnapshotHead,
+        places: &[Place],
+        state: &mut State,
+    ) -> Result<(), SnapshotError> {
+        let mut ids = HashSet::new();
+        for place in places.iter().filter(|place| place.header.kind == Kind::Sessions) {
+            let loaded = place.sessions(self.body(place)?, head.end.index, |id, session| {
+                if !ids.insert(id) {
+                    return Err(Fault::Twice);
+                }
+                state.sessions.load(id, session);
+                Ok(())
+            });
+            loaded.map_err(|fault| corrupt(self.disk, self.name, place, fault))?;
+        }
+        Ok(())
+    }
+
+    fn load_items(
+        &self,
+        head: &SnapshotHead,
+        places: &[Place],
+        threads: usize,
+        state: &mut State,
+    ) -> Result<(), SnapshotError> {
+        let keys = usize::try_from(head.keys).unwrap_or(usize::MAX);
+        let loaders = state.store.loaders(threads, keys);
+        // The first fault stops all threads, since the load has failed.
+        let stopped = AtomicBool::new(false);
+        let results: Vec<Result<Loaded, Stop>> = thread::scope(|scope| {
+            let load = |loader| self.load_shards(loader, head, places, &stopped);
+            let running: Vec<_> =
+                loaders.into_iter().map(|loader| scope.spawn(move || load(loader))).collect();
+            let joined = running.into_iter().map(thread::ScopedJoinHandle::join);
+            joined
+                .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
+        });
+        let mut first: Option<Stop> = None;
+        for result in results {
+            match result {
+                Ok(loaded) => state.store.take_in(loaded),
+                Err(stop) => {
+                    let is_first = first.as_ref().is_none_or(|(at, _)| stop.0.chunk < at.chunk);
+                    first = if is_first { Some(stop) } else { first };
+                }
+            }
+        }
+        first.map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    /// Fills the shards of one loader, with what it finds for them in any chunk.
+    fn load_shards(
+        &self,
+        mut loader: ShardLoader<'_>,
+        head: &SnapshotHead,
+        places: &[Place],
+        stopped: &AtomicBool,
+    ) -> Result<Loaded, Stop> {
+        for place in places {
+            if !matches!(place.header.kind, Kind::Items | Kind::Strays) {
+                continue;
+            }
+            if stopped.load(Ordering::Relaxed) {
+                break;
+            }
+            let loaded = self.load_chunk(place, &mut loader, head);
+            loaded.map_err(|error| {
+                stopped.store(true, Ordering::Relaxed);
+                (*place, error)
+            })?;
+        }
+        Ok(loader.finish())
+    }
+
+    fn load_chunk(
+        &self,
+        place: &Place,
+        loader: &mut ShardLoader<'_>,
+        head: &SnapshotHead,
+    ) -> Result<(), SnapshotError> {
+        let body = self.body(place)?;
+        let loaded = place.items(body, head.end.index, |item| {
+            let is_new = loader.insert_own(&item);
+            is_new.then_some(()).ok_or(Fault::Twice)
+        });
+        loaded.map_err(|fault| corrupt(self.disk, self.name, place, fault))
+    }
+}

@@ -1,0 +1,206 @@
+//! Validates the order of a file's chunks and their bodies.
+
+use kvorum_core::state::sessions::Session;
+use kvorum_core::state::store::EncodedItem;
+use kvorum_protocol::LogIndex;
+
+use super::layout::{CHUNK_HEADER_BYTES, ChunkHeader, Fault, Kind, Totals};
+use crate::disk::BLOCK_BYTES;
+
+/// A chunk's header and location.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    /// Its number, from 0.
+    pub chunk: u64,
+    /// Where in the file it starts.
+    pub offset: u64,
+    /// The decoded header.
+    pub header: ChunkHeader,
+}
+
+impl Place {
+    /// How many bytes of the file the chunk takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        padded_bytes(self.header.body_bytes as usize)
+    }
+
+    /// Verifies and returns the body. `bytes` is the whole chunk, including its padding.
+    ///
+    /// # Errors
+    /// The chunk is truncated or corrupt.
+    pub fn body<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Fault> {
+        let behind = bytes.get(CHUNK_HEADER_BYTES..).ok_or(Fault::Cut)?;
+        let body_bytes = self.header.body_bytes as usize;
+        let (body, padding) = behind.split_at_checked(body_bytes).ok_or(Fault::Cut)?;
+        if crc32fast::hash(body) != self.header.body_crc {
+            return Err(Fault::BodyChecksum);
+        }
+        if padding.iter().any(|byte| *byte != 0) {
+            return Err(Fault::Padding);
+        }
+        Ok(body)
+    }
+
+    /// Calls `each` for every item in the body. `cut` is the snapshot's index.
+    ///
+    /// # Errors
+    /// The body is invalid or does not match the header, or `each` fails.
+    #[inline]
+    pub fn items<'a>(
+        &self,
+        mut body: &'a [u8],
+        cut: LogIndex,
+        mut each: impl FnMut(EncodedItem<'a>) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        for _ in 0..self.header.items {
+            let (item, rest) = EncodedItem::decode(body).map_err(Fault::Body)?;
+            if item.version > cut {
+                return Err(Fault::TooNew);
+            }
+            each(item)?;
+            body = rest;
+        }
+        if body.is_empty() { Ok(()) } else { Err(Fault::Count("keys")) }
+    }
+
+    /// Calls `each` for every session in the body.
+    ///
+    /// # Errors
+    /// As for `items`.
+    pub fn sessions(
+        &self,
+        mut body: &[u8],
+        cut: LogIndex,
+        mut each: impl FnMut(LogIndex, Session) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        for _ in 0..self.header.items {
+            let (id, session, rest) = Session::decode(body).map_err(Fault::Body)?;
+            if session.last_used > cut {
+                return Err(Fault::TooNew);
+            }
+            each(id, session)?;
+            body = rest;
+        }
+        if body.is_empty() { Ok(()) } else { Err(Fault::Count("sessions")) }
+    }
+}
+
+/// How many bytes of a file a chunk with such a body takes.
+#[must_use]
+pub fn padded_bytes(body_bytes: usize) -> usize {
+    (CHUNK_HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
+}
+
+/// Follows the chunks of a file, header by header.
+#[derive(Debug)]
+pub struct Sequence {
+    file_bytes: u64,
+    /// Where the next chunk starts, its number, and the header checksum of the one before.
+    next: (u64, u64, u32),
+    /// The last shard of the latest `Items` chunk.
+    last_shard: u16,
+    /// The totals of the chunks so far.
+    totals: Totals,
+    has_ended: bool,
+}
+
+impl Sequence {
+    /// Begins a file of `file_bytes`.
+    #[must_use]
+    pub fn new(file_bytes: u64) -> Sequence {
+        let totals = Totals::default();
+        Sequence { file_bytes, next: (0, 0, 0), last_shard: 0, totals, has_ended: false }
+    }
+
+    /// Where the next chunk starts.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        self.next.0
+    }
+
+    /// The number of the next chunk, from 0.
+    #[must_use]
+    pub fn chunk(&self) -> u64 {
+        self.next.1
+    }
+
+    /// Returns whether the last chunk has been read.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Returns the totals of the headers read so far.
+    #[must_use]
+    pub fn totals(&self) -> &Totals {
+        &self.totals
+    }
+
+    /// Checks that the file is long enough for the next header.
+    ///
+    /// # Errors
+    /// The file is truncated.
+    pub fn expect_header(&self) -> Result<(), Fault> {
+        let end = self.offset() + CHUNK_HEADER_BYTES as u64;
+        if end <= self.file_bytes { Ok(()) } else { Err(Fault::Cut) }
+    }
+
+    /// Validates the next header and advances past its chunk.
+    ///
+    /// # Errors
+    /// The header is invalid or out of order.
+    pub fn next(&mut self, header: &[u8; CHUNK_HEADER_BYTES]) -> Result<Place, Fault> {
+        let (header, crc) = ChunkHeader::decode(header)?;
+        let (offset, chunk, prev) = self.next;
+        if header.prev != prev {
+            return Err(Fault::Chain);
+        }
+        if (header.kind == Kind::Head) != (chunk == 0) || self.has_ended {
+            return Err(Fault::Order);
+        }
+        let place = Place { chunk, offset, header };
+        let end = offset + place.bytes() as u64;
+        if end > self.file_bytes {
+            return Err(Fault::Cut);
+        }
+        match header.kind {
+            Kind::Items if header.first_shard < self.last_shard => return Err(Fault::Shards),
+            Kind::Items => self.last_shard = header.last_shard,
+            Kind::End if end < self.file_bytes => return Err(Fault::TrailingBytes),
+            Kind::End => self.has_ended = true,
+            Kind::Head | Kind::Sessions | Kind::Strays => {}
+        }
+        match header.kind {
+            Kind::Items | Kind::Strays => self.totals.keys += u64::from(header.items),
+            Kind::Sessions => self.totals.sessions += u64::from(header.items),
+            Kind::Head | Kind::End if header.items > 0 => return Err(Fault::Count("items")),
+            Kind::Head | Kind::End => {}
+        }
+        self.totals.chunks = chunk + 1;
+        self.totals.bytes = end;
+        self.next = (end, chunk + 1, crc);
+        Ok(place)
+    }
+
+    /// Checks the chunks read against the last chunk's `body` and the head's key count, `keys`.
+    ///
+    /// # Errors
+    /// A count does not match.
+    pub fn check_totals(&self, body: &[u8], keys: u64) -> Result<(), Fault> {
+        let said = Totals::decode(body).map_err(Fault::Body)?;
+        let found = &self.totals;
+        for (what, said, found) in [
+            ("chunks", said.chunks, found.chunks),
+            ("keys", said.keys, found.keys),
+            ("keys", keys, found.keys),
+            ("sessions", said.sessions, found.sessions),
+            ("bytes", said.bytes, found.bytes),
+        ] {
+            if said != found {
+                return Err(Fault::Count(what));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,292 @@
+//! Writes a snapshot chunk by chunk to a temporary file, and renames it when complete.
+
+use std::io;
+use std::sync::Arc;
+
+use kvorum_core::SnapshotHead;
+use kvorum_core::state::store::EncodedItem;
+use kvorum_protocol::{ClusterId, LogIndex};
+
+use super::error::SnapshotError;
+use super::layout::{
+    BODY_BYTES_SOFT, CHUNK_HEADER_BYTES, ChunkHeader, HeadBody, Kind, SLICE_BYTES_MAX, Totals,
+    snapshot_name,
+};
+use super::sequence::padded_bytes;
+use super::{SNAPSHOT_TMP_NAME, SnapshotInfo};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
+
+/// The number of bytes between syncs; small enough not to delay the log's syncs for long.
+const SYNC_BYTES: u64 = 8 << 20;
+
+/// Writes one snapshot. Its methods block on disk I/O.
+///
+/// The partial file is removed if the writer is dropped before [`finish`](SnapshotWriter::finish)
+/// succeeds. Older snapshots are never modified.
+pub struct SnapshotWriter {
+    file: TemporaryFile,
+    index: LogIndex,
+    items: Chunk,
+    sessions: Chunk,
+    /// `crc` of the last header written.
+    prev: u32,
+    totals: Totals,
+    unsynced_bytes: u64,
+}
+
+/// A chunk being filled. The buffer starts with space for the header.
+struct Chunk {
+    kind: Kind,
+    items: u32,
+    buffer: AlignedBuffer,
+}
+
+impl SnapshotWriter {
+    /// Starts the snapshot of `cluster` that `head` describes.
+    ///
+    /// # Errors
+    /// An I/O operation failed.
+    pub fn create(
+        disk: Arc<dyn Disk>,
+        cluster: ClusterId,
+        head: &SnapshotHead,
+    ) -> Result<SnapshotWriter, SnapshotError> {
+        let mut writer = SnapshotWriter {
+            file: TemporaryFile::create(disk, SNAPSHOT_TMP_NAME)?,
+            index: head.end.index,
+            items: Chunk::new(Kind::Strays),
+            sessions: Chunk::new(Kind::Sessions),
+            prev: 0,
+            totals: Totals::default(),
+            unsynced_bytes: 0,
+        };
+        let mut body = Vec::new();
+        HeadBody::encode(cluster, head, &mut body);
+        let mut chunk = Chunk::new(Kind::Head);
+        chunk.append(&body, 0);
+        writer.write(&mut chunk)?;
+        Ok(writer)
+    }
+
+    /// Adds `count` sessions, encoded by `Sessions::walk`: at most 4 MiB plus one session.
+    ///
+    /// # Errors
+    /// An I/O operation failed.
+    ///
+    /// # Panics
+    /// If `body` is larger than that.
+    pub fn sessions(&mut self, count: u32, body: &[u8]) -> Result<(), SnapshotError> {
+        assert!(body.len() <= SLICE_BYTES_MAX, "a slice of {} bytes", body.len());
+        self.put(|writer| &mut writer.sessions, count, body)
+    }
+
+    /// Adds `count` items in any order, encoded by `Store::walk` or `Store::take_strays`.
+    ///
+    /// # Errors
+    /// An I/O operation failed.
+    pub fn items(&mut self, count: u32, body: &[u8]) -> Result<(), SnapshotError> {
+        if body.len() <= SLICE_BYTES_MAX {
+            return self.put(Self::items_mut, count, body);
+        }
+        let mut rest = body;
+        for _ in 0..count {
+            let (_, behind) = EncodedItem::decode(rest).expect("it holds so many items");
+            let item = &rest[..rest.len() - behind.len()];
+            self.put(Self::items_mut, 1, item)?;
+            rest = behind;
+        }
+        Ok(())
+    }
+
+    /// Completes the snapshot. On return it is durable under its final name.
+    ///
+    /// # Errors
+    /// An I/O operation failed.
+    pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
+        for chunk in [Self::sessions_mut, Self::items_mut] {
+            self.close(chunk)?;
+        }
+        let totals = Totals {
+            chunks: self.totals.chunks + 1,
+            bytes: self.file.offset + padded_bytes(size_of::<Totals>()) as u64,
+            ..self.totals
+        };
+        let mut chunk = Chunk::new(Kind::End);
+        chunk.append(&totals.encode(), 0);
+        self.write(&mut chunk)?;
+        self.file.publish(self.index)
+    }
+
+    fn sessions_mut(&mut self) -> &mut Chunk {
+        &mut self.sessions
+    }
+
+    fn items_mut(&mut self) -> &mut Chunk {
+        &mut self.items
+    }
+
+    fn put(
+        &mut self,
+        chunk_of: impl Fn(&mut SnapshotWriter) -> &mut Chunk,
+        count: u32,
+        body: &[u8],
+    ) -> Result<(), SnapshotError> {
+        let chunk = chunk_of(self);
+        chunk.append(body, count);
+        if chunk.body_bytes() >= BODY_BYTES_SOFT { self.close(chunk_of) } else { Ok(()) }
+    }
+
+    /// Writes a chunk, if it holds anything, and begins the next one of its kind.
+    fn close(
+        &mut self,
+        chunk_of: impl Fn(&mut SnapshotWriter) -> &mut Chunk,
+    ) -> Result<(), SnapshotError> {
+        let chunk = chunk_of(self);
+        if chunk.items == 0 {
+            return Ok(());
+        }
+        let mut full = std::mem::replace(chunk, Chunk::new(chunk.kind));
+        let count = u64::from(full.items);
+        match full.kind {
+            Kind::Sessions => self.totals.sessions += count,
+            _ => self.totals.keys += count,
+        }
+        self.write(&mut full)?;
+        full.clear();
+        *chunk_of(self) = full;
+        Ok(())
+    }
+
+    fn write(&mut self, chunk: &mut Chunk) -> Result<(), SnapshotError> {
+        self.prev = chunk.seal(self.prev);
+        self.totals.chunks += 1;
+        self.file.write(chunk.buffer.as_slice())?;
+        self.unsynced_bytes += chunk.buffer.len() as u64;
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
+            self.file.sync()?;
+        }
+        Ok(())
+    }
+}
+
+impl Chunk {
+    fn new(kind: Kind) -> Chunk {
+        let mut chunk = Chunk { kind, items: 0, buffer: AlignedBuffer::new() };
+        chunk.clear();
+        chunk
+    }
+
+    fn clear(&mut self) {
+        self.items = 0;
+        self.buffer.clear();
+        self.buffer.extend_zeros(CHUNK_HEADER_BYTES);
+    }
+
+    fn body_bytes(&self) -> usize {
+        self.buffer.len() - CHUNK_HEADER_BYTES
+    }
+
+    fn append(&mut self, body: &[u8], count: u32) {
+        self.items += count;
+        self.buffer.extend_from_slice(body);
+    }
+
+    /// Fills in the header and pads the last block. Returns the header's checksum.
+    fn seal(&mut self, prev: u32) -> u32 {
+        let body = &self.buffer.as_slice()[CHUNK_HEADER_BYTES..];
+        let header = ChunkHeader {
+            prev,
+            body_crc: crc32fast::hash(body),
+            body_bytes: u32::try_from(body.len()).expect("bounded by BODY_BYTES_MAX"),
+            kind: self.kind,
+            first_shard: 0,
+            last_shard: 0,
+            items: self.items,
+        };
+        let (bytes, crc) = header.encode();
+        self.buffer.as_mut_slice()[..CHUNK_HEADER_BYTES].copy_from_slice(&bytes);
+        self.buffer.pad_to(BLOCK_BYTES);
+        crc
+    }
+}
+
+/// Appends one chunk that follows the header with checksum `prev`, and returns its own checksum.
+pub(super) fn append_chunk(
+    kind: Kind,
+    count: u32,
+    body: &[u8],
+    prev: u32,
+    out: &mut Vec<u8>,
+) -> u32 {
+    let mut chunk = Chunk::new(kind);
+    chunk.append(body, count);
+    let crc = chunk.seal(prev);
+    out.extend_from_slice(chunk.buffer.as_slice());
+    crc
+}
+
+/// A sequentially written file that is removed on drop unless it was published.
+pub(super) struct TemporaryFile {
+    disk: Arc<dyn Disk>,
+    name: &'static str,
+    file: Box<dyn DiskFile>,
+    /// How many bytes were written.
+    pub offset: u64,
+    is_published: bool,
+}
+
+impl TemporaryFile {
+    pub fn create(disk: Arc<dyn Disk>, name: &'static str) -> Result<TemporaryFile, SnapshotError> {
+        let file = match disk.create_zeroed(name, 0) {
+            Ok(file) => file,
+            Err(source) => {
+                // A partial file may exist.
+                let _ = disk.remove(name);
+                return Err(SnapshotError::Io { action: "create", path: disk.path(name), source });
+            }
+        };
+        Ok(TemporaryFile { disk, name, file, offset: 0, is_published: false })
+    }
+
+    /// Appends whole blocks.
+    pub fn write(&mut self, blocks: &[u8]) -> Result<(), SnapshotError> {
+        let written = self.file.write_at(self.offset, blocks);
+        written.map_err(|source| self.error("write", source))?;
+        self.offset += blocks.len() as u64;
+        Ok(())
+    }
+
+    pub fn sync(&self) -> Result<(), SnapshotError> {
+        self.file.sync().map_err(|source| self.error("sync", source))
+    }
+
+    /// Syncs the file and durably renames it to the snapshot name for `index`.
+    pub fn publish(mut self, index: LogIndex) -> Result<SnapshotInfo, SnapshotError> {
+        self.sync()?;
+        let name = snapshot_name(index);
+        let renamed = self.disk.rename(self.name, &name);
+        renamed.map_err(|source| self.error("rename", source))?;
+        self.is_published = true;
+        self.disk.sync_dir().map_err(|source| {
+            // A power failure could undo the rename, so remove the file. If that fails too, the
+            // next start syncs the directory before relying on it.
+            let _ = self.disk.remove(&name);
+            self.error("sync the directory of", source)
+        })?;
+        Ok(SnapshotInfo { index, bytes: self.offset, path: self.disk.path(&name) })
+    }
+
+    fn error(&self, action: &'static str, source: io::Error) -> SnapshotError {
+        SnapshotError::Io { action, path: self.disk.path(self.name), source }
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if !self.is_published {
+            // If this fails, the next start removes the file.
+            let _ = self.disk.remove(self.name);
+        }
+    }
+}

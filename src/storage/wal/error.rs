@@ -1,0 +1,373 @@
+//! Log errors. Each message is one line that names the file and the remedy. Callers must never
+//! handle one by starting with less data.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use kvorum_core::ReplayError;
+use kvorum_protocol::{ClusterId, DecodeError, LogIndex, Lsn, NodeId};
+
+use super::identity::IDENTITY_NAME;
+use super::state::Discontinuity;
+use crate::disk::advice;
+
+/// An error opening, writing or reading the log.
+#[derive(Debug)]
+pub enum WalError {
+    /// An I/O operation failed. This is fatal for the writer, because unsynced data may or may not
+    /// be on disk.
+    Io {
+        /// The failed operation, such as `"sync"`.
+        action: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The OS error.
+        source: io::Error,
+    },
+    /// The disk is full. The records stay staged, a partial write has no effect, and the write can
+    /// be retried once there is space.
+    NoRoom {
+        /// The segment that could not be created or written.
+        path: PathBuf,
+        /// The OS error.
+        source: io::Error,
+    },
+    /// The active segment's path no longer refers to it: the file or its directory was removed or
+    /// replaced.
+    Lost {
+        /// The segment.
+        path: PathBuf,
+    },
+    /// The dump cannot be written to the output.
+    Output {
+        /// The OS error.
+        source: io::Error,
+    },
+    /// The writer stopped after an earlier fatal error.
+    Stopped,
+    /// Durable data is corrupt.
+    Corrupt {
+        /// The segment.
+        path: PathBuf,
+        /// Where in it.
+        offset: u64,
+        /// The record that should be there.
+        lsn: Lsn,
+        /// The first entry that is missing.
+        index: LogIndex,
+        /// What is wrong.
+        fault: Fault,
+    },
+    /// A record has valid checksums but cannot be interpreted.
+    NotUnderstood {
+        /// The segment.
+        path: PathBuf,
+        /// Where in it.
+        offset: u64,
+        /// The record.
+        lsn: Lsn,
+        /// What is wrong.
+        oddity: Oddity,
+    },
+    /// A file of another version of the format.
+    Version {
+        /// The file.
+        path: PathBuf,
+        /// Its version.
+        found: u32,
+    },
+    /// The end of the log is damaged, so the node's latest vote and acknowledgements are unknown.
+    EndLost {
+        /// The last segment.
+        path: PathBuf,
+        /// Where the damage begins.
+        offset: u64,
+        /// What is wrong.
+        fault: Fault,
+    },
+    /// The file that describes a pending repair is corrupt.
+    OrderDamaged {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The directory contains no log.
+    NoLog {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// A required file is missing.
+    Missing {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A file named almost like a segment.
+    StrangeFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The identity file is corrupt.
+    IdentityDamaged {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The directory belongs to another node.
+    OtherNode {
+        /// The identity file.
+        path: PathBuf,
+        /// The node ID in the file.
+        found: NodeId,
+        /// The configured node ID.
+        expected: NodeId,
+    },
+    /// The directory belongs to another cluster.
+    OtherCluster {
+        /// The identity file.
+        path: PathBuf,
+        /// The cluster ID in the file.
+        found: ClusterId,
+        /// The configured cluster ID.
+        expected: ClusterId,
+    },
+    /// A segment came from another directory.
+    ForeignSegment {
+        /// The segment.
+        path: PathBuf,
+    },
+}
+
+/// The reason why the expected record could not be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// There is no record at all.
+    NoRecord,
+    /// The record header's checksum does not match.
+    HeaderChecksum,
+    /// It is a record of another segment, from before this file was recycled.
+    OtherSegment,
+    /// The record does not follow its predecessor: its LSN or chained checksum is wrong.
+    Chain,
+    /// Its length reaches beyond the segment.
+    Length,
+    /// The body's checksum does not match.
+    BodyChecksum,
+    /// The segment's first block is damaged.
+    SegmentHeader,
+    /// The file size differs from the size in the segment header.
+    FileLength {
+        /// The size in the header, in bytes.
+        expected: u64,
+        /// The actual size, in bytes.
+        found: u64,
+    },
+    /// The next segment starts at a later record.
+    RecordsMissing {
+        /// Where the next segment starts.
+        next_segment_starts: Lsn,
+    },
+}
+
+/// The reason why a record with valid checksums cannot be interpreted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Oddity {
+    /// Its kind is not known.
+    Kind(u8),
+    /// The record has an unknown flag.
+    Flags(u8),
+    /// The body is invalid for the record's kind.
+    Body(DecodeError),
+    /// It does not follow from the records before.
+    Order(Discontinuity),
+    /// The state machine rejects it.
+    Replay(ReplayError),
+}
+
+impl WalError {
+    /// Returns whether the process must stop. Other errors can be retried later.
+    #[must_use]
+    pub fn is_fatal(&self) -> bool {
+        !matches!(self, WalError::NoRoom { .. })
+    }
+
+    /// Returns whether previously stored data is corrupt or missing.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            WalError::Corrupt { .. }
+                | WalError::Missing { .. }
+                | WalError::NotUnderstood {
+                    oddity: Oddity::Replay(ReplayError::SnapshotMissing(_)),
+                    ..
+                }
+        )
+    }
+
+    /// Describes the problem without the remedy.
+    #[must_use]
+    pub fn finding(&self) -> String {
+        match self {
+            WalError::Corrupt { path, offset, lsn, index, fault } => format!(
+                "{} is corrupt at offset {offset} (lsn {lsn}, index {index}): {fault}",
+                path.display()
+            ),
+            WalError::NotUnderstood { path, offset, lsn, oddity } => format!(
+                "{} has a record at offset {offset} (lsn {lsn}) that can not be used: {oddity}",
+                path.display()
+            ),
+            WalError::Missing { path } => format!("{} is missing", path.display()),
+            other => other.to_string(),
+        }
+    }
+}
+
+const RESTORE: &str = "nothing was changed; a member of a cluster gives up what is damaged with \
+                       kvorum repair, and the others fill it again; without others, kvorum restore \
+                       makes a new data directory from a backup, or from what is sound in this one";
+
+const LOST: &str = "put it back if it was moved; otherwise replace the node by one with a new id \
+                    (kvorum member remove, then kvorum member add), or restore a backup (kvorum \
+                    restore)";
+
+const REPLACE: &str = "bring back the newest directory that this node had, or replace it by a node \
+                       with a new id (kvorum member remove, then kvorum member add); without \
+                       others, kvorum restore makes a new cluster from what is sound in it";
+
+impl fmt::Display for WalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            WalError::Io { action, path, source } => {
+                let after = match *action {
+                    "write" | "sync" => ", then start again: what was synced before is safe",
+                    _ => "",
+                };
+                let advice = advice(source);
+                write!(f, "can not {action} {}: {source}: {advice}{after}", path.display())
+            }
+            WalError::NoRoom { path, source } => {
+                let advice = advice(source);
+                write!(f, "can not make room for {}: {source}: {advice}", path.display())
+            }
+            WalError::Lost { path } => {
+                let directory = path.parent().unwrap_or(path);
+                write!(
+                    f,
+                    "data directory {} was removed or replaced while this node ran ({} is not \
+                     there any more), and all that is written would be lost with the process: \
+                     {LOST}",
+                    directory.display(),
+                    path.display()
+                )
+            }
+            WalError::Output { source } => write!(f, "can not write the output: {source}"),
+            WalError::Stopped => f.write_str("the log stopped at an earlier error"),
+            WalError::Corrupt { .. } => write!(f, "{}: {RESTORE}", self.finding()),
+            WalError::NotUnderstood { .. } => {
+                let way = if self.is_damage() {
+                    RESTORE
+                } else {
+                    "start the version of kvorum that wrote it"
+                };
+                write!(f, "{}: {way}", self.finding())
+            }
+            WalError::Version { path, found } => write!(
+                f,
+                "{} has format version {found}, this program knows {}: start the version of \
+                 kvorum that wrote it",
+                path.display(),
+                super::layout::FORMAT_VERSION
+            ),
+            WalError::EndLost { path, offset, fault } => write!(
+                f,
+                "{} is damaged at offset {offset} ({fault}), and nothing behind that tells how the \
+                 node has voted last and what it has acknowledged, so it can not be repaired: \
+                 {REPLACE}",
+                path.display()
+            ),
+            WalError::OrderDamaged { path } => write!(
+                f,
+                "{} is damaged, and with it what an interrupted repair has to remember: {REPLACE}",
+                path.display()
+            ),
+            WalError::NoLog { directory } => write!(
+                f,
+                "{}: it is not the data directory of a node: check the path",
+                directory.display()
+            ),
+            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => {
+                write!(f, "{}: {REPLACE}", self.finding())
+            }
+            WalError::Missing { .. } => write!(f, "{}: {RESTORE}", self.finding()),
+            WalError::StrangeFile { path } => write!(
+                f,
+                "{} is named almost like a segment of the log: move it away if it is not, restore \
+                 its name if it is",
+                path.display()
+            ),
+            WalError::IdentityDamaged { path } => {
+                write!(f, "{} is damaged: {REPLACE}", path.display())
+            }
+            WalError::OtherNode { path, found, expected } => write!(
+                f,
+                "{} belongs to node {found}, not to node {expected}: start with --id {found}, or \
+                 with another --data",
+                path.display()
+            ),
+            WalError::OtherCluster { path, found, expected } => write!(
+                f,
+                "{} belongs to cluster {:016x}, not to {:016x}, which the --member list makes: \
+                 give the list that the directory began with, or none, or another --data",
+                path.display(),
+                found.0,
+                expected.0
+            ),
+            WalError::ForeignSegment { path } => write!(
+                f,
+                "{} comes from another data directory: move it away, or restore the directory",
+                path.display()
+            ),
+        }
+    }
+}
+
+impl std::error::Error for WalError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            WalError::Io { source, .. }
+            | WalError::NoRoom { source, .. }
+            | WalError::Output { source } => Some(source),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Fault::NoRecord => f.write_str("no record"),
+            Fault::HeaderChecksum => f.write_str("the record header's checksum does not match"),
+            Fault::OtherSegment => f.write_str("a record of another segment"),
+            Fault::Chain => f.write_str("the record does not follow the one before"),
+            Fault::Length => f.write_str("the record is longer than the segment"),
+            Fault::BodyChecksum => f.write_str("the record body's checksum does not match"),
+            Fault::SegmentHeader => f.write_str("the segment header is damaged"),
+            Fault::FileLength { expected, found } => {
+                write!(f, "the file has {found} bytes instead of {expected}")
+            }
+            Fault::RecordsMissing { next_segment_starts } => {
+                write!(f, "the next segment starts at lsn {next_segment_starts}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for Oddity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Oddity::Kind(kind) => write!(f, "record kind {kind} is not known"),
+            Oddity::Flags(flags) => write!(f, "record flags {flags:#04x} are not known"),
+            Oddity::Body(error) => error.fmt(f),
+            Oddity::Order(error) => error.fmt(f),
+            Oddity::Replay(error) => error.fmt(f),
+        }
+    }
+}

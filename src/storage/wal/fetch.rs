@@ -1,0 +1,381 @@
+//! Reads entries from the live log for lagging members that need entries no longer in memory.
+//!
+//! # Locating an entry
+//! The log is append-only: a truncation is another record, and the truncated batches stay in place.
+//! An index can therefore occur several times. The leader needs the last occurrence, which was
+//! never truncated: the *valid* batch. Two facts locate it.
+//!
+//! *The term.* A term's leader creates only one batch per index, so batches with the same first
+//! index and term are identical. The core supplies the term of each index ([`Fetch::terms`]), and
+//! batches of any other term are stale and skipped.
+//!
+//! *The first segment to read.* A segment header records the end of the log before the segment's
+//! first record. If that end is less than `from`, the valid batch for `from` is in this segment or
+//! a later one: had it been written earlier, the end would be at least `from`, because valid
+//! batches are never truncated. The scan starts in the last such segment; an earlier one would only
+//! mean more to skip. Truncations make the ends non-monotonic, so the search is linear, from the
+//! newest segment backwards.
+//!
+//! From there, valid batches occur in index order, because each was appended after a copy of its
+//! valid predecessor. For the same reason a read position stays usable: all later valid batches
+//! are, or will be, written after it. A member's next fetch thus resumes where its last one ended,
+//! and each segment is read once.
+//!
+//! # Concurrency with the writer
+//! A fetch requests only durable entries, so all of them are in the files. The writer may be
+//! appending after them, so reading stops at the first data that is not an intact record of the
+//! chain. This also detects a segment recycled during the read, since each record contains its
+//! segment number.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::sync::Arc;
+
+use kvorum_core::Fetch;
+use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::{Batch, BatchHeader, LogIndex, Lsn, NodeId, Term};
+
+use super::error::{Fault, WalError};
+use super::layout::{
+    FLAG_END_OF_GROUP, FileName, HeaderBlock, RECORD_HEADER_BYTES, RecordHeader,
+    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes, segment_name,
+};
+use super::reader::io_error;
+use super::record::KIND_BATCH;
+use super::scan::Link;
+use super::window::Window;
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
+
+/// Extra bytes to read for record headers and block padding.
+const HEADROOM_BYTES: usize = 32 << 10;
+
+/// Serves fetches from the log files. Holds no open files, and only a cursor per member.
+pub struct Fetcher {
+    disk: Arc<dyn Disk>,
+    /// Caches, for each segment in use, the last index before its first record. This never changes.
+    starts: BTreeMap<u64, LogIndex>,
+    /// Where each member's last fetch ended.
+    cursors: HashMap<NodeId, Cursor>,
+}
+
+/// A resume point: all valid batches from index `next` on are after `place`.
+#[derive(Clone, Copy)]
+struct Cursor {
+    next: LogIndex,
+    place: Place,
+}
+
+/// A point between two records of a segment.
+#[derive(Clone, Copy)]
+struct Place {
+    link: Link,
+    offset: u64,
+    segment_bytes: u64,
+}
+
+impl Place {
+    fn start_of(header: &SegmentHeader) -> Place {
+        let link = Link {
+            sequence: header.sequence,
+            incarnation: header.identity.incarnation,
+            lsn: Lsn(header.first_lsn.0.saturating_sub(1)),
+            chain: header.prev,
+        };
+        let segment_bytes = header.segment_bytes;
+        Place { link, offset: SEGMENT_HEADER_BYTES as u64, segment_bytes }
+    }
+
+    /// Returns the position after `record`, which starts at this position.
+    fn behind(&self, record: &RecordHeader, crc: u32) -> Place {
+        let mut offset = self.offset + record_bytes(record.body_bytes as usize) as u64;
+        if record.flags & FLAG_END_OF_GROUP != 0 {
+            offset = offset.next_multiple_of(BLOCK_BYTES as u64);
+        }
+        Place { link: Link { lsn: record.lsn, chain: crc, ..self.link }, offset, ..*self }
+    }
+}
+
+impl Fetcher {
+    /// Reads the log in the disk's directory, which [`open`](super::open) has accepted.
+    #[must_use]
+    pub fn new(disk: Arc<dyn Disk>) -> Fetcher {
+        Fetcher { disk, starts: BTreeMap::new(), cursors: HashMap::new() }
+    }
+
+    /// Returns consecutive batches, starting with the one that contains [`Fetch::from`], up to the
+    /// fetch's limits. Returns at least one, unless the first batch already contains
+    /// [`Fetch::end`].
+    ///
+    /// # Errors
+    /// No batch could be read, because of an I/O error or corrupt or missing data. The error names
+    /// the file and offset. Batches before any damage are returned without an error.
+    pub fn fetch(&mut self, fetch: &Fetch) -> Result<Vec<Batch>, WalError> {
+        let mut wanted = Wanted::new(fetch);
+        if wanted.is_complete() {
+            return Ok(Vec::new());
+        }
+        let place = self.place(fetch)?;
+        let disk = &*self.disk;
+        // Read little more than the reply needs, so that the next fetch rereads little.
+        let read_bytes = fetch.bytes_max.saturating_add(HEADROOM_BYTES);
+        let window = open(disk, place.link.sequence, read_bytes)?;
+        let mut walk = Walk { disk, place, window, read_bytes };
+        let walked = walk.run(&mut wanted);
+        let cursor = Cursor { next: wanted.next, place: walk.place };
+        self.cursors.insert(fetch.member, cursor);
+        match walked {
+            Err(error) if wanted.batches.is_empty() => Err(error),
+            // The next fetch, if any, resumes at the error and reports it.
+            _ => Ok(wanted.batches),
+        }
+    }
+
+    /// Returns the start position: the member's cursor, unless the member has skipped elsewhere.
+    fn place(&mut self, fetch: &Fetch) -> Result<Place, WalError> {
+        let cursor = self.cursors.get(&fetch.member).filter(|cursor| cursor.next <= fetch.from);
+        let cursor = cursor.copied();
+        if let Some(cursor) = cursor
+            && cursor.next == fetch.from
+        {
+            return Ok(cursor.place);
+        }
+        let start = self.segment_start(fetch.from)?;
+        match cursor {
+            // The member skipped forward, but not beyond the cursor's segment.
+            Some(Cursor { place, .. }) if place.link.sequence >= start.link.sequence => Ok(place),
+            _ => Ok(start),
+        }
+    }
+
+    /// Returns the start of the last segment whose header records a log end before `from`.
+    fn segment_start(&mut self, from: LogIndex) -> Result<Place, WalError> {
+        let disk = &*self.disk;
+        let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
+        let mut sequences: Vec<u64> = names
+            .iter()
+            .filter_map(|name| match FileName::parse(name) {
+                FileName::Segment(sequence) => Some(sequence),
+                FileName::NoSegment | FileName::Other => None,
+            })
+            .collect();
+        sequences.sort_unstable();
+        let oldest = sequences.first().copied().unwrap_or(1);
+        self.starts.retain(|sequence, _| *sequence >= oldest);
+        for sequence in sequences.into_iter().rev() {
+            if self.starts.get(&sequence).is_some_and(|end| *end >= from) {
+                continue;
+            }
+            // A spare, released or not yet started segment holds no wanted entries.
+            let header = read_header(disk, sequence)?;
+            let Some(HeaderBlock::Valid(header)) = header else { continue };
+            self.starts.insert(sequence, header.state.end.index);
+            if header.state.end.index < from {
+                return Ok(Place::start_of(&header));
+            }
+        }
+        Err(WalError::Missing { path: disk.path(&segment_name(oldest.saturating_sub(1).max(1))) })
+    }
+}
+
+/// A fetch request and the batches found so far.
+struct Wanted<'f> {
+    fetch: &'f Fetch,
+    /// The first entry that is still wanted.
+    next: LogIndex,
+    bytes: usize,
+    batches: Vec<Batch>,
+}
+
+/// What to do with a batch.
+enum Verdict {
+    Take,
+    Skip,
+    /// The batch is the next one, but exceeds the fetch's limits.
+    Leave,
+}
+
+impl Wanted<'_> {
+    fn new(fetch: &Fetch) -> Wanted<'_> {
+        Wanted { fetch, next: fetch.from, bytes: 0, batches: Vec::new() }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.next >= self.fetch.end
+    }
+
+    /// The term of the next entry.
+    fn term(&self) -> Option<Term> {
+        let terms = &self.fetch.terms;
+        let behind = terms.partition_point(|(first, _)| *first <= self.next);
+        terms[..behind].last().map(|(_, term)| *term)
+    }
+
+    fn judge(&self, header: &BatchHeader, bytes: usize) -> Verdict {
+        let follows = match self.batches.last() {
+            None => header.first_index <= self.next && self.next <= header.last_index(),
+            Some(last) => header.first_index == self.next && header.prev_crc == last.header().crc,
+        };
+        if !follows || self.term() != Some(header.term) {
+            return Verdict::Skip;
+        }
+        let is_full = !self.batches.is_empty() && self.bytes + bytes > self.fetch.bytes_max;
+        if is_full || header.last_index() >= self.fetch.end {
+            return Verdict::Leave;
+        }
+        Verdict::Take
+    }
+
+    fn take(&mut self, batch: Batch) {
+        self.next = batch.header().last_index().next();
+        self.bytes += batch.bytes().len();
+        self.batches.push(batch);
+    }
+}
+
+/// A forward scan from a position.
+struct Walk<'d> {
+    disk: &'d dyn Disk,
+    place: Place,
+    /// The read buffer for the current segment.
+    window: Window,
+    /// About how much will be read.
+    read_bytes: usize,
+}
+
+enum Step {
+    /// The scan advanced past the record.
+    Done,
+    /// The scan stopped before a batch that does not fit in the reply.
+    Full,
+    /// No valid record starts here.
+    Stop(Fault),
+}
+
+impl Walk<'_> {
+    /// Collects the wanted batches. Fails if some are missing.
+    fn run(&mut self, wanted: &mut Wanted<'_>) -> Result<(), WalError> {
+        while !wanted.is_complete() {
+            match self.step(wanted)? {
+                Step::Done => continue,
+                Step::Full => break,
+                Step::Stop(_) => {}
+            }
+            // This is the end of the segment, or only of the data written when it was read. Check
+            // the next segment first, then reread: if the next one is in use, this one is complete,
+            // and a second failure is final.
+            let sequence = self.place.link.sequence + 1;
+            let next = read_header(self.disk, sequence)?;
+            self.window.forget();
+            let fault = match self.step(wanted)? {
+                Step::Done => continue,
+                Step::Full => break,
+                Step::Stop(fault) => fault,
+            };
+            match next {
+                Some(HeaderBlock::Valid(header)) => self.enter(&header, wanted, fault)?,
+                Some(HeaderBlock::Damaged | HeaderBlock::Version(_)) => {
+                    return Err(self.corrupt(sequence, 0, wanted, Fault::SegmentHeader));
+                }
+                Some(HeaderBlock::Unused) | None => return Err(self.corrupt_here(wanted, fault)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues in the next segment, if it starts where this one ends.
+    fn enter(
+        &mut self,
+        header: &SegmentHeader,
+        wanted: &Wanted<'_>,
+        fault: Fault,
+    ) -> Result<(), WalError> {
+        let start = Place::start_of(header);
+        if start.link != (Link { sequence: start.link.sequence, ..self.place.link }) {
+            let fault = match fault {
+                Fault::NoRecord | Fault::OtherSegment => {
+                    Fault::RecordsMissing { next_segment_starts: header.first_lsn }
+                }
+                other => other,
+            };
+            return Err(self.corrupt_here(wanted, fault));
+        }
+        self.window = open(self.disk, start.link.sequence, self.read_bytes)?;
+        self.place = start;
+        Ok(())
+    }
+
+    /// Processes the record at the current position.
+    fn step(&mut self, wanted: &mut Wanted<'_>) -> Result<Step, WalError> {
+        let stepped = self.try_step(wanted);
+        stepped.map_err(|source| {
+            io_error(self.disk, "read", &segment_name(self.place.link.sequence), source)
+        })
+    }
+
+    fn try_step(&mut self, wanted: &mut Wanted<'_>) -> io::Result<Step> {
+        let Place { link, offset, segment_bytes } = self.place;
+        let head = self.window.bytes(offset, RECORD_HEADER_BYTES + BATCH_HEADER_BYTES)?;
+        let (record, crc) = match link.next(head) {
+            Ok(found) => found,
+            Err(fault) => return Ok(Step::Stop(fault)),
+        };
+        let behind = self.place.behind(&record, crc);
+        if behind.offset > segment_bytes {
+            return Ok(Step::Stop(Fault::Length));
+        }
+        if record.kind == KIND_BATCH {
+            let body_bytes = record.body_bytes as usize;
+            // Skipped batches were verified when the log was opened or when they were written.
+            let peeked = BatchHeader::peek(&head[RECORD_HEADER_BYTES..]);
+            match peeked.map(|header| wanted.judge(&header, body_bytes)) {
+                Ok(Verdict::Skip) => {}
+                Ok(Verdict::Leave) => return Ok(Step::Full),
+                Ok(Verdict::Take) => {
+                    let record_bytes = RECORD_HEADER_BYTES + body_bytes;
+                    let bytes = self.window.bytes(offset, record_bytes)?;
+                    let body = bytes.get(RECORD_HEADER_BYTES..record_bytes).unwrap_or_default();
+                    match Batch::copy_from(body) {
+                        Ok(batch) if batch.header().crc == record.body_crc => wanted.take(batch),
+                        _ => return Ok(Step::Stop(Fault::BodyChecksum)),
+                    }
+                }
+                Err(_) => return Ok(Step::Stop(Fault::BodyChecksum)),
+            }
+        }
+        self.place = behind;
+        Ok(Step::Done)
+    }
+
+    fn corrupt_here(&self, wanted: &Wanted<'_>, fault: Fault) -> WalError {
+        self.corrupt(self.place.link.sequence, self.place.offset, wanted, fault)
+    }
+
+    fn corrupt(&self, sequence: u64, offset: u64, wanted: &Wanted<'_>, fault: Fault) -> WalError {
+        let path = self.disk.path(&segment_name(sequence));
+        let lsn = self.place.link.lsn.next();
+        WalError::Corrupt { path, offset, lsn, index: wanted.next, fault }
+    }
+}
+
+fn open(disk: &dyn Disk, sequence: u64, read_bytes: usize) -> Result<Window, WalError> {
+    let name = segment_name(sequence);
+    let file = disk.open_to_read(&name).map_err(|source| io_error(disk, "read", &name, source))?;
+    Ok(Window::new(file, read_bytes))
+}
+
+/// The first block of a segment; `None` when there is no such segment.
+fn read_header(disk: &dyn Disk, sequence: u64) -> Result<Option<HeaderBlock>, WalError> {
+    let name = segment_name(sequence);
+    let mut block = AlignedBuffer::new();
+    block.extend_zeros(SEGMENT_HEADER_BYTES);
+    let file = match disk.open_to_read(&name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        other => other,
+    };
+    let read = file.and_then(|file| file.read_at(0, block.as_mut_slice()));
+    let count = read.map_err(|source| io_error(disk, "read", &name, source))?;
+    Ok(Some(match SegmentHeader::decode(&block.as_slice()[..count]) {
+        HeaderBlock::Valid(header) if header.sequence != sequence => HeaderBlock::Damaged,
+        decoded => decoded,
+    }))
+}

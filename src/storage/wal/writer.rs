@@ -1,0 +1,528 @@
+//! The log writer: stages records, writes them as a group of whole blocks, and syncs them.
+
+mod capacity;
+mod tend;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use kvorum_core::Record;
+use kvorum_protocol::{LogIndex, Lsn};
+
+use super::WalConfig;
+use super::error::WalError;
+use super::identity::Identity;
+use super::layout::{
+    FLAG_END_OF_GROUP, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES,
+    SegmentHeader, record_bytes, segment_name,
+};
+use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_state};
+use super::scan::Position;
+use super::spare::{Released, Spare, Spares};
+use super::state::LogState;
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
+use tend::{Idle, Refused, is_want_of_space};
+
+/// Appends to the log.
+///
+/// Everything is relative to `Lsn`s: `durable <= written <= staged`.
+pub struct Writer {
+    disk: Arc<dyn Disk>,
+    config: WalConfig,
+    identity: Identity,
+    active: Active,
+    spares: Spares,
+    /// The size that the next segment needs for a waiting batch, or 0 if the usual size suffices.
+    wanted_bytes: u64,
+    /// Set for a while after the disk had no space for a segment of `wanted_bytes`.
+    denied_until: Option<Instant>,
+    /// Segments before the active one, oldest first.
+    sealed: VecDeque<Sealed>,
+    /// Staged records, each with space for its header. Starts at a block boundary.
+    buffer: AlignedBuffer,
+    staged: Vec<Staged>,
+    /// The last LSN, log state and commit index, including all staged records.
+    staged_lsn: Lsn,
+    staged_state: LogState,
+    commit: LogIndex,
+    /// The position after the last written record.
+    written: Position,
+    durable: Lsn,
+    /// Bytes of all groups written.
+    appended_bytes: u64,
+    /// The moving average of the group size.
+    group_bytes: u64,
+    /// Blocks of the active segment from this offset on were never written, as far as is known.
+    filled: u64,
+    /// Whether the log ends with a mark, or has nothing to mark.
+    marked: bool,
+    /// Set after a failed write or sync, which leaves the state of the disk unknown.
+    stopped: bool,
+    /// The disk had no space for the last write.
+    refused: Option<Refused>,
+    idle: Option<Idle>,
+    /// When the active segment was last confirmed to exist at its path.
+    looked_at: Option<Instant>,
+}
+
+/// The segment that is written.
+pub(super) struct Active {
+    pub file: Box<dyn DiskFile>,
+    pub sequence: u64,
+    pub bytes: u64,
+    /// Where the next group goes.
+    pub offset: u64,
+    /// Everything before this offset is durable.
+    pub synced: u64,
+    /// Highest index that this segment holds, or held before a truncation.
+    pub last_index: LogIndex,
+}
+
+/// A segment that is full.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sealed {
+    pub sequence: u64,
+    pub bytes: u64,
+    /// Highest index that it holds, or held before a truncation.
+    pub last_index: LogIndex,
+}
+
+struct Staged {
+    /// The buffer offset of the record's header.
+    start: usize,
+    /// The buffer offset of the next record's header.
+    end: usize,
+    body_bytes: u32,
+    body_crc: u32,
+    kind: u8,
+    lsn: Lsn,
+    commit: LogIndex,
+    /// The log state after this record.
+    state: LogState,
+}
+
+impl Writer {
+    /// Creates a writer that appends after `position`, which must be durable.
+    pub(super) fn resume(
+        disk: Arc<dyn Disk>,
+        config: WalConfig,
+        identity: Identity,
+        position: Position,
+        active: Active,
+        sealed: VecDeque<Sealed>,
+        spare: Option<Spare>,
+    ) -> Writer {
+        let kept_bytes_max = config.recycle_bytes_max;
+        let in_background = config.prepare_in_background;
+        let spares = Spares::new(Arc::clone(&disk), spare, kept_bytes_max, in_background);
+        Writer {
+            disk,
+            config,
+            identity,
+            filled: active.bytes,
+            active,
+            spares,
+            wanted_bytes: 0,
+            denied_until: None,
+            sealed,
+            buffer: AlignedBuffer::new(),
+            staged: Vec::new(),
+            staged_lsn: position.lsn,
+            staged_state: position.state,
+            commit: position.commit,
+            written: position,
+            durable: position.lsn,
+            appended_bytes: 0,
+            group_bytes: 0,
+            marked: true,
+            stopped: false,
+            refused: None,
+            idle: None,
+            looked_at: None,
+        }
+    }
+
+    /// Stages one iteration's records. `commit` is the commit index of the log including these
+    /// records, and is recorded as early as is safe.
+    ///
+    /// # Panics
+    /// As [`stage`](Writer::stage) and [`set_commit`](Writer::set_commit).
+    pub fn stage_all(&mut self, records: &[(Lsn, Record)], commit: LogIndex) {
+        // These records can already carry the commit index of existing entries, unless a truncation
+        // or snapshot is about to replace those: the committed entries are then different ones.
+        let takes_back = |(_, record): &(Lsn, Record)| {
+            matches!(record, Record::Truncate { .. } | Record::Install { .. })
+        };
+        if !records.iter().any(takes_back) {
+            self.set_commit(commit.min(self.staged_state.end.index));
+        }
+        for (lsn, record) in records {
+            self.stage(*lsn, record);
+        }
+        self.set_commit(commit);
+    }
+
+    /// Adds a record to what the next [`write`](Writer::write) writes. No I/O.
+    ///
+    /// # Panics
+    /// When `lsn` is not the next one, or the record can not follow the ones before: a broken
+    /// caller must not reach the disk.
+    pub fn stage(&mut self, lsn: Lsn, record: &Record) {
+        assert_eq!(lsn, self.staged_lsn.next(), "records are staged in order");
+        let follows = match record {
+            Record::Batch(batch) => self.staged_state.batch(batch.header()),
+            Record::TermVote { term, voted_for } => self.staged_state.term_vote(*term, *voted_for),
+            Record::Truncate { end } => self.staged_state.truncate(*end, self.commit),
+            Record::Install { end } => self.staged_state.install(*end, self.commit),
+        };
+        if let Err(error) = follows {
+            panic!("lsn {lsn} does not follow lsn {}: {error}", self.staged_lsn);
+        }
+        self.staged_lsn = lsn;
+        let start = self.begin_record();
+        let (kind, body_crc) = encode_body(record, &mut self.buffer);
+        self.end_record(start, kind, body_crc);
+    }
+
+    /// Stages a repair record, after which the log state is `repaired`.
+    ///
+    /// # Panics
+    /// If `repaired` would roll back the state.
+    pub(super) fn stage_repair(&mut self, repaired: &LogState) -> Lsn {
+        if let Err(error) = self.staged_state.repair(repaired) {
+            panic!("the repair does not follow lsn {}: {error}", self.staged_lsn);
+        }
+        self.staged_lsn = self.staged_lsn.next();
+        self.stage_state(KIND_REPAIR);
+        self.staged_lsn
+    }
+
+    fn stage_state(&mut self, kind: u8) {
+        let start = self.begin_record();
+        let body_crc = encode_state(&self.staged_state, &mut self.buffer);
+        self.end_record(start, kind, body_crc);
+    }
+
+    fn begin_record(&mut self) -> usize {
+        let start = self.buffer.len();
+        self.buffer.extend_zeros(RECORD_HEADER_BYTES);
+        start
+    }
+
+    fn end_record(&mut self, start: usize, kind: u8, body_crc: u32) {
+        let body_bytes = self.buffer.len() - start - RECORD_HEADER_BYTES;
+        self.buffer.pad_to(RECORD_ALIGNMENT);
+        self.staged.push(Staged {
+            start,
+            end: self.buffer.len(),
+            body_bytes: u32::try_from(body_bytes).expect("bounded by BATCH_BYTES_MAX"),
+            body_crc,
+            kind,
+            lsn: self.staged_lsn,
+            commit: self.commit,
+            state: self.staged_state,
+        });
+    }
+
+    /// Sets the commit index, relative to the log including all staged records. Later records store
+    /// it as a hint, so recovery may find a lower one.
+    ///
+    /// # Panics
+    /// If `commit` is past the end of the log.
+    pub fn set_commit(&mut self, commit: LogIndex) {
+        assert!(commit <= self.staged_state.end.index, "committed {commit} is not in the log");
+        self.commit = self.commit.max(commit);
+    }
+
+    /// Writes all staged records, with one write per segment (nearly always one). Returns the last
+    /// written LSN, which is not yet durable.
+    ///
+    /// # Errors
+    /// [`WalError::NoRoom`] leaves the remaining records staged. Any other error is fatal.
+    pub fn write(&mut self) -> Result<Lsn, WalError> {
+        self.check_running()?;
+        while let Some(first) = self.staged.first() {
+            let room = self.active.bytes - self.active.offset;
+            let count = self.staged.partition_point(|record| record.end as u64 <= room);
+            if count == 0 {
+                let needed = (first.end as u64).next_multiple_of(BLOCK_BYTES as u64);
+                self.roll(needed)?;
+            } else {
+                self.write_group(count)?;
+            }
+        }
+        Ok(self.written.lsn)
+    }
+
+    /// Makes all written records durable, and returns the last durable LSN.
+    ///
+    /// # Errors
+    /// Every error is fatal.
+    pub fn sync(&mut self) -> Result<Lsn, WalError> {
+        self.check_running()?;
+        if self.active.synced < self.active.offset {
+            self.active.file.sync().map_err(|source| self.stop("sync", source))?;
+            self.active.synced = self.active.offset;
+        }
+        self.durable = self.written.lsn;
+        Ok(self.durable)
+    }
+
+    /// The last record that survives a power cut.
+    #[must_use]
+    pub fn durable(&self) -> Lsn {
+        self.durable
+    }
+
+    /// Returns the last LSN written to the OS, which may not be durable yet.
+    #[must_use]
+    pub fn written(&self) -> Lsn {
+        self.written.lsn
+    }
+
+    /// The last record staged.
+    #[must_use]
+    pub fn staged(&self) -> Lsn {
+        self.staged_lsn
+    }
+
+    /// Bytes of all groups that this writer has written.
+    #[must_use]
+    pub fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
+    }
+
+    /// Bytes of all segments that hold records.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.sealed.iter().map(|sealed| sealed.bytes).sum::<u64>() + self.active.offset
+    }
+
+    /// Returns the owner of the log.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Appends a mark, which proves that all earlier records were durable, so that their corruption
+    /// is not mistaken for a torn write. The mark is synced immediately, because losing it would
+    /// break the chain for later records. If the disk is full, [`tend`](Writer::tend) retries
+    /// later.
+    ///
+    /// # Errors
+    /// Every error is fatal.
+    pub fn mark(&mut self) -> Result<(), WalError> {
+        assert!(self.staged.is_empty(), "a mark comes when all is written");
+        self.sync()?;
+        // For a full segment, the next segment's header serves as the mark.
+        let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
+        if self.marked || is_full {
+            return Ok(());
+        }
+        let was_refused = self.refused.is_some();
+        self.stage_state(KIND_STATE);
+        if let Err(error) = self.write() {
+            self.staged.clear();
+            self.buffer.clear();
+            if error.is_fatal() {
+                return Err(error);
+            }
+            if !was_refused {
+                log::error!("{error}");
+            }
+            return Ok(());
+        }
+        self.sync()?;
+        Ok(())
+    }
+
+    /// Marks the end that recovery has found.
+    pub(super) fn mark_end(&mut self) -> Result<(), WalError> {
+        self.marked = false;
+        self.mark()
+    }
+
+    /// Ends the log: writes and syncs what is staged, and marks the end.
+    ///
+    /// # Errors
+    /// As [`write`](Writer::write) and [`sync`](Writer::sync).
+    pub fn close(mut self) -> Result<Lsn, WalError> {
+        self.write()?;
+        self.mark()?;
+        Ok(self.durable)
+    }
+
+    /// Releases the sealed segments with no entries after `index`, which a snapshot covers.
+    /// [`tend`](Writer::tend) recycles or removes them.
+    pub fn release(&mut self, index: LogIndex) {
+        while let Some(oldest) = self.sealed.front().filter(|sealed| sealed.last_index <= index) {
+            self.spares.release(Released { sequence: oldest.sequence, bytes: oldest.bytes });
+            self.sealed.pop_front();
+        }
+    }
+
+    /// Fills in the headers of the first `count` staged records and writes them as a group.
+    fn write_group(&mut self, count: usize) -> Result<(), WalError> {
+        let end = self.staged[count - 1].end;
+        // The rest goes to the next segment, and has to start at an aligned place again.
+        let rest = self.buffer.as_slice()[end..].to_vec();
+        self.buffer.truncate(end);
+        let is_mark = count == 1 && self.staged[0].kind == KIND_STATE;
+        let staged_count = count;
+        let count = if is_mark { count } else { self.close_group(count) };
+        let mut written = self.written;
+        for (number, record) in self.staged[..count].iter().enumerate() {
+            let header = RecordHeader {
+                prev: written.chain,
+                body_bytes: record.body_bytes,
+                body_crc: record.body_crc,
+                kind: record.kind,
+                flags: if number + 1 == count { FLAG_END_OF_GROUP } else { 0 },
+                incarnation: self.identity.incarnation,
+                segment: self.active.sequence,
+                lsn: record.lsn,
+                synced: self.active.synced,
+                commit: record.commit,
+            };
+            let (bytes, crc) = header.encode();
+            let place = record.start..record.start + RECORD_HEADER_BYTES;
+            self.buffer.as_mut_slice()[place].copy_from_slice(&bytes);
+            let (lsn, commit, state) = (record.lsn, record.commit, record.state);
+            written = Position { lsn, chain: crc, commit, state };
+            let index = state.end.index;
+            self.active.last_index = self.active.last_index.max(index);
+        }
+        self.buffer.pad_to(BLOCK_BYTES);
+        let length = self.buffer.len() as u64;
+        self.fill_ahead(length);
+        let result = self.active.file.write_at(self.active.offset, self.buffer.as_slice());
+        if let Err(source) = result {
+            if !is_want_of_space(&source) {
+                return Err(self.stop("write", source));
+            }
+            // Keep the records staged, but drop the closing state record, since the group may grow.
+            self.staged.drain(staged_count..count);
+            self.buffer.truncate(end);
+            self.buffer.extend_from_slice(&rest);
+            return Err(self.refuse(self.active.sequence, source));
+        }
+        self.refused = None;
+        self.active.offset += length;
+        self.appended_bytes += length;
+        self.written = written;
+        self.marked = is_mark;
+        self.buffer.clear();
+        self.buffer.extend_from_slice(&rest);
+        self.staged.drain(..count);
+        for record in &mut self.staged {
+            (record.start, record.end) = (record.start - end, record.end - end);
+        }
+        Ok(())
+    }
+
+    /// Ends the group with a state record if its last block has space, which is nearly always. This
+    /// preserves the term, the vote and the end of the log if earlier data is later corrupted.
+    /// Returns the new record count.
+    fn close_group(&mut self, count: usize) -> usize {
+        let last = &self.staged[count - 1];
+        let room_bytes = last.end.next_multiple_of(BLOCK_BYTES) - last.end;
+        let bytes = record_bytes(STATE_BYTES);
+        if room_bytes < bytes {
+            return count;
+        }
+        let Staged { end: start, lsn, commit, state, .. } = *last;
+        assert_eq!(self.begin_record(), start, "the buffer ends with the group");
+        let body_crc = encode_state(&state, &mut self.buffer);
+        let body_bytes = u32::try_from(STATE_BYTES).expect("a small number");
+        let (end, kind) = (start + bytes, KIND_STATE);
+        self.staged
+            .insert(count, Staged { start, end, body_bytes, body_crc, kind, lsn, commit, state });
+        count + 1
+    }
+
+    /// Rolls over to a next segment with space for `needed` bytes. Syncs the old segment and then
+    /// the new header, so the new segment proves that all earlier records are durable.
+    fn roll(&mut self, needed: u64) -> Result<(), WalError> {
+        let sequence = self.active.sequence + 1;
+        let bytes = needed + SEGMENT_HEADER_BYTES as u64;
+        let bytes = bytes.max(self.config.segment_bytes(sequence));
+        let spare = self.spares.take(sequence, bytes).map_err(|source| WalError::NoRoom {
+            path: self.disk.path(&segment_name(sequence)),
+            source,
+        })?;
+        self.sync()?;
+        let header = start_header(&self.identity, &spare, &self.written);
+        if let Err(source) = write_header(&*spare.file, &header) {
+            if !is_want_of_space(&source) {
+                return Err(self.stop_at(sequence, "write", source));
+            }
+            // The header may be on disk anyway, so the old segment must receive no more records.
+            self.spares.give_back(spare);
+            return Err(self.refuse(sequence, source));
+        }
+        spare.file.sync().map_err(|source| self.stop_at(sequence, "sync", source))?;
+        self.refused = None;
+        let Active { sequence: full, bytes, last_index, .. } = self.active;
+        self.filled = spare.filled;
+        self.active = Active {
+            file: spare.file,
+            sequence,
+            bytes: spare.bytes,
+            offset: SEGMENT_HEADER_BYTES as u64,
+            synced: SEGMENT_HEADER_BYTES as u64,
+            last_index: self.written.state.end.index,
+        };
+        self.sealed.push_back(Sealed { sequence: full, bytes, last_index });
+        self.marked = true;
+        Ok(())
+    }
+
+    fn check_running(&self) -> Result<(), WalError> {
+        if self.stopped { Err(WalError::Stopped) } else { Ok(()) }
+    }
+
+    fn stop(&mut self, action: &'static str, source: std::io::Error) -> WalError {
+        self.stop_at(self.active.sequence, action, source)
+    }
+
+    fn stop_at(&mut self, sequence: u64, action: &'static str, source: std::io::Error) -> WalError {
+        self.stopped = true;
+        WalError::Io { action, path: self.disk.path(&segment_name(sequence)), source }
+    }
+
+    fn active_path(&self) -> PathBuf {
+        self.disk.path(&segment_name(self.active.sequence))
+    }
+}
+
+/// Returns the header for a segment that starts after `position`.
+pub(super) fn start_header(
+    identity: &Identity,
+    spare: &Spare,
+    position: &Position,
+) -> SegmentHeader {
+    SegmentHeader {
+        identity: *identity,
+        sequence: spare.sequence,
+        segment_bytes: spare.bytes,
+        first_lsn: position.lsn.next(),
+        prev: position.chain,
+        commit: position.commit,
+        state: position.state,
+    }
+}
+
+/// Writes the header of a segment, durably.
+pub(super) fn start_segment(file: &dyn DiskFile, header: &SegmentHeader) -> std::io::Result<()> {
+    write_header(file, header)?;
+    file.sync()
+}
+
+fn write_header(file: &dyn DiskFile, header: &SegmentHeader) -> std::io::Result<()> {
+    let mut block = AlignedBuffer::new();
+    block.extend_from_slice(&header.encode());
+    block.pad_to(SEGMENT_HEADER_BYTES);
+    file.write_at(0, block.as_slice())
+}

@@ -1,0 +1,52 @@
+//! TLS 1.2 and 1.3 for servers and clients. This module owns no sockets, threads or async runtime.
+//!
+//! [`ServerFiles::load`] and [`ClientFiles::load`] build configurations from PEM files. A
+//! [`Session`] holds one connection's state, and is used like the underlying socket, which may be
+//! blocking or non-blocking:
+//!
+//! ```no_run
+//! use std::io::Write as _;
+//! use std::net::TcpStream;
+//!
+//! use kvorum_tls::{ClientFiles, Session};
+//!
+//! let files = ClientFiles { authority: Some("ca.crt".into()), identity: None };
+//! let mut session = Session::client(&files.load()?, "localhost")?;
+//! let mut socket = TcpStream::connect("localhost:6379")?;
+//! session.write(&mut socket, b"GET k\n")?;
+//! let mut answer = [0; 1024];
+//! let count = session.read(&mut socket, &mut answer)?;
+//! std::io::stdout().write_all(&answer[..count])?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+#[cfg(feature = "signing")]
+mod authority;
+mod certificate;
+mod config;
+mod defect;
+mod failure;
+mod files;
+mod handshakes;
+mod members;
+mod session;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tickets;
+mod trust;
+mod verifier;
+
+#[cfg(feature = "signing")]
+pub use authority::{Authority, Certified, SigningError, Subject, days_from_now, is_host};
+pub use certificate::{Concern, Validity, user_of};
+pub use config::{ClientFiles, Identity, ServerFiles};
+pub use failure::Failure;
+pub use files::FileError;
+pub use files::{FileStamp, stamps};
+pub use handshakes::Handshakes;
+pub use members::MemberConfigs;
+pub use session::{SESSION_BYTES, Session, UNSENT_BYTES_MAX};
+pub use stream::Stream;
+
+pub use rustls::{ClientConfig, ServerConfig};
