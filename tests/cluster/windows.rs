@@ -54,7 +54,7 @@ fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
     let leader = cluster.leader();
     let followers = cluster.followers();
     let mut browser = Browser::open(&http[followers[0] - 1]);
-    let leads = |id: usize| format!("Node {id} leads");
+    let leads = |id: usize| format!("Node {id} is the leader");
     until("the page names the leader", || (browser.text("leader") == leads(leader)).then_some(()));
     until("it is live", || (browser.text("pulse") == "live").then_some(()));
     cluster.kill(leader);
@@ -64,7 +64,7 @@ fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
     // Its own node goes, too.
     cluster.kill(followers[0]);
     until("the page says that nobody answers", || {
-        (browser.text("lost-what") == "This node does not answer.").then_some(())
+        (browser.text("lost-what") == "This node is not responding.").then_some(())
     });
     cluster.start_node(followers[0]);
     until("it is live again", || (browser.text("pulse") == "live").then_some(()));

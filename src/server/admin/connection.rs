@@ -14,22 +14,22 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(10);
 /// How long a connection may wait for its next request: longer than the pause between two scrapes.
 const IDLE_MAX: Duration = Duration::from_secs(150);
 
-/// How long a client may take to close its end, too.
+/// How long to wait for the client to close its side.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
 /// The most input discarded while closing. Draining it keeps a reset from losing the response.
-const FAREWELL_BYTES_MAX: usize = 256 << 10;
+const LINGER_BYTES_MAX: usize = 256 << 10;
 
 /// A connection.
 pub struct Connection {
     stream: TcpStream,
     inbox: Vec<u8>,
     outbox: Vec<u8>,
-    /// So much of `outbox` was sent.
+    /// Bytes of `outbox` that have been sent.
     sent: usize,
     /// The current request, until it is answered.
     pub request: Option<Request>,
-    /// It ends when everything is sent.
+    /// The connection closes once `outbox` is sent.
     is_last: bool,
     /// Bytes discarded while closing.
     ignored_bytes: usize,
@@ -39,12 +39,12 @@ pub struct Connection {
     pub since: Instant,
 }
 
-/// The connection has ended.
+/// The connection is closed.
 #[derive(Debug)]
-pub struct Over;
+pub struct Closed;
 
 impl Connection {
-    /// A connection that has sent nothing yet.
+    /// Creates the state of a newly accepted connection.
     pub fn new(stream: TcpStream, now: Instant) -> Connection {
         Connection {
             stream,
@@ -67,15 +67,15 @@ impl Connection {
     /// Sends and reads as much as possible, up to the next request.
     ///
     /// # Errors
-    /// The connection has ended.
-    pub fn advance(&mut self, now: Instant) -> Result<(), Over> {
+    /// The connection is closed.
+    pub fn advance(&mut self, now: Instant) -> Result<(), Closed> {
         loop {
             self.send(now)?;
             if self.sent < self.outbox.len() || self.request.is_some() {
                 return Ok(());
             }
             if self.is_last {
-                return self.take_leave();
+                return self.linger();
             }
             match parse(&self.inbox) {
                 Ok(Some((request, length))) => {
@@ -108,31 +108,31 @@ impl Connection {
         self.is_last = true;
     }
 
-    fn send(&mut self, now: Instant) -> Result<(), Over> {
+    fn send(&mut self, now: Instant) -> Result<(), Closed> {
         while self.sent < self.outbox.len() {
             match self.stream.write(&self.outbox[self.sent..]) {
-                Ok(0) => return Err(Over),
+                Ok(0) => return Err(Closed),
                 Ok(count) => self.sent += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return Err(Over),
+                Err(_) => return Err(Closed),
             }
         }
         if self.sent > 0 {
-            // The buffer of a page is not kept for a connection that may never ask again.
+            // Free the buffer: an idle connection may never send another request.
             (self.outbox, self.sent) = (Vec::new(), 0);
-            let patience = match self.inbox.is_empty() {
+            let timeout = match self.inbox.is_empty() {
                 _ if self.is_last => LINGER_MAX,
                 true => IDLE_MAX,
                 false => EXCHANGE_MAX,
             };
-            (self.deadline, self.since) = (now + patience, now);
+            (self.deadline, self.since) = (now + timeout, now);
         }
         Ok(())
     }
 
-    /// Reads once; false when there is nothing now.
-    fn fill(&mut self, now: Instant) -> Result<bool, Over> {
+    /// Reads once. Returns false if no input is available.
+    fn fill(&mut self, now: Instant) -> Result<bool, Closed> {
         let mut buffer = [0; 4096];
         match self.read(&mut buffer)? {
             None => Ok(false),
@@ -140,36 +140,36 @@ impl Connection {
                 if self.inbox.is_empty() {
                     self.deadline = now + EXCHANGE_MAX;
                 }
-                debug_assert!(self.inbox.len() <= HEAD_BYTES_MAX, "else it was refused");
+                debug_assert!(self.inbox.len() <= HEAD_BYTES_MAX, "a longer head is refused");
                 self.inbox.extend_from_slice(&buffer[..count]);
                 Ok(true)
             }
         }
     }
 
-    fn read(&mut self, buffer: &mut [u8]) -> Result<Option<usize>, Over> {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<Option<usize>, Closed> {
         loop {
             match self.stream.read(buffer) {
-                Ok(0) => return Err(Over),
+                Ok(0) => return Err(Closed),
                 Ok(count) => return Ok(Some(count)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return Err(Over),
+                Err(_) => return Err(Closed),
             }
         }
     }
 
     /// Shuts down the write side, and drains input until the client closes. Unread input would make
     /// the kernel reset the connection and discard the response.
-    fn take_leave(&mut self) -> Result<(), Over> {
-        self.stream.shutdown(std::net::Shutdown::Write).map_err(|_| Over)?;
+    fn linger(&mut self) -> Result<(), Closed> {
+        self.stream.shutdown(std::net::Shutdown::Write).map_err(|_| Closed)?;
         let mut buffer = [0; 4096];
-        while self.ignored_bytes < FAREWELL_BYTES_MAX {
+        while self.ignored_bytes < LINGER_BYTES_MAX {
             match self.read(&mut buffer)? {
                 None => return Ok(()),
                 Some(count) => self.ignored_bytes += count,
             }
         }
-        Err(Over)
+        Err(Closed)
     }
 }

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::inquiry::Sight;
+use super::query::Sight;
 use crate::server::stats::histogram::Histogram;
 use crate::server::stats::latencies::Group;
 
 /// How often a sample is taken.
 pub const STEP: Duration = Duration::from_secs(5);
 
-/// An hour of them.
+/// One hour of samples.
 const SAMPLES_MAX: usize = 720;
 
 /// The columns of a sample.
@@ -35,10 +35,10 @@ type Sample = [f64; COLUMNS.len()];
 
 /// The cumulative counters at one moment.
 #[derive(Clone)]
-pub struct Moment {
-    /// When it was, by the clock of this process.
+pub struct Reading {
+    /// The monotonic time.
     pub at: Instant,
-    /// In seconds since 1970.
+    /// The wall-clock time, in seconds since 1970.
     pub unix_s: u64,
     /// The reactor's status.
     pub sight: Arc<Sight>,
@@ -50,8 +50,8 @@ pub struct Moment {
 #[derive(Default)]
 pub struct History {
     samples: VecDeque<Sample>,
-    /// The last two moments of which there are samples.
-    last: VecDeque<Moment>,
+    /// The counters at the last two samples.
+    last: VecDeque<Reading>,
     /// The last log index and the appended bytes at each sample, to estimate lag in bytes.
     lengths: VecDeque<(u64, u64)>,
 }
@@ -63,7 +63,7 @@ impl History {
     }
 
     /// Takes a sample.
-    pub fn add(&mut self, now: Moment) {
+    pub fn add(&mut self, now: Reading) {
         if let Some(before) = self.last.back() {
             self.samples.push_back(sample(before, &now));
         }
@@ -80,13 +80,13 @@ impl History {
 
     /// Returns a sample from a recent moment to `now`. It spans several seconds, to smooth the
     /// figures.
-    pub fn lately(&self, now: &Moment) -> Value {
+    pub fn recent(&self, now: &Reading) -> Value {
         let before = self.last.front().filter(|before| before.at < now.at);
         before.map_or(Value::Null, |before| row(&sample(before, now)))
     }
 
     /// Estimates the bytes of log after `index`.
-    pub fn bytes_behind(&self, index: u64, now: &Sight) -> u64 {
+    pub fn bytes_after(&self, index: u64, now: &Sight) -> u64 {
         let (last, written) = (now.report.last, now.snapshots.appended_bytes);
         if index >= last {
             return 0;
@@ -99,12 +99,12 @@ impl History {
         };
         let (high, high_bytes) = self.lengths.get(at).copied().unwrap_or((last, written));
         let (entries, bytes) = (high.saturating_sub(low).max(1), high_bytes - low_bytes);
-        let behind =
+        let offset =
             u128::from(bytes) * u128::from(index.saturating_sub(low)) / u128::from(entries);
-        written.saturating_sub(low_bytes + u64::try_from(behind).unwrap_or(u64::MAX))
+        written.saturating_sub(low_bytes + u64::try_from(offset).unwrap_or(u64::MAX))
     }
 
-    /// All samples: names, and a row for each.
+    /// Returns the column names and one row per sample.
     pub fn json(&self) -> Value {
         let rows: Vec<Value> = self.samples.iter().map(row).collect();
         json!({ "step": STEP.as_secs(), "columns": COLUMNS, "rows": rows })
@@ -121,11 +121,11 @@ fn row(sample: &Sample) -> Value {
     sample.iter().map(|value| json!((value * 10.0).round() / 10.0)).collect()
 }
 
-/// Rates a second, times in microseconds, sizes in bytes, lag in entries.
-fn sample(before: &Moment, now: &Moment) -> Sample {
+/// Computes a sample: rates per second, latencies in microseconds, sizes in bytes, lag in entries.
+fn sample(before: &Reading, now: &Reading) -> Sample {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let groups = Group::ALL.map(|group| {
-        let of = |moment: &Moment| moment.sight.report.latencies.groups[group as usize];
+        let of = |reading: &Reading| reading.sight.report.latencies.groups[group as usize];
         of(now).since(&of(before))
     });
     let [reads, writes, scripts, others] = groups.map(|group| group.count() as f64 / seconds);
@@ -133,8 +133,8 @@ fn sample(before: &Moment, now: &Moment) -> Sample {
     let quantile = |histogram: &Histogram, part| histogram.quantile_us(part).unwrap_or_default();
     let report = &now.sight.report;
     let memory: u64 = report.memory.iter().map(|(_, bytes)| bytes).sum();
-    let copies = report.members.iter().filter_map(|member| member.copy);
-    let lag = copies.map(|copy| report.last.saturating_sub(copy.durable)).max();
+    let replicas = report.members.iter().filter_map(|member| member.copy);
+    let lag = replicas.map(|replica| report.last.saturating_sub(replica.durable)).max();
     let lag = lag.unwrap_or(report.committed.saturating_sub(report.applied));
     [
         now.unix_s as f64,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::history::{History, Moment};
-use super::inquiry::{Sight, Topic};
+use super::history::{History, Reading};
+use super::query::{Sight, Topic};
 use super::request::Request;
 use super::response::Response;
 use super::{health, metrics, status};
@@ -18,23 +18,23 @@ const NONCE: &str = "{nonce}";
 /// The node's current state, as the HTTP thread sees it.
 pub struct View {
     /// The reactor has started.
-    pub has_begun: bool,
+    pub has_started: bool,
     /// How long the reactor has not responded, if it is overdue.
     pub silent_for: Option<Duration>,
     /// The loop is executing a long command that makes progress.
     pub is_busy: bool,
     /// The reactor's last status.
-    pub moment: Option<Moment>,
+    pub reading: Option<Reading>,
     /// The result of the last linearizable read.
     pub read: Result<(), Refusal>,
     /// How long the log's current disk operation has been running.
     pub disk_busy_for: Duration,
     /// The disk's free and total bytes.
-    pub room: Option<(u64, u64)>,
+    pub disk_space: Option<(u64, u64)>,
     /// When this node's certificate expires, in seconds since 1970.
-    pub certificate_ends_s: Option<u64>,
+    pub certificate_expiry_s: Option<u64>,
     /// The uptime.
-    pub runs_for: Duration,
+    pub uptime: Duration,
     /// The start time, in seconds since 1970.
     pub start_unix_s: u64,
 }
@@ -42,8 +42,8 @@ pub struct View {
 impl View {
     /// Returns the reactor's status, unless it is stale.
     pub fn sight(&self) -> Option<&Sight> {
-        let is_now = self.has_begun && self.silent_for.is_none();
-        self.moment.as_ref().filter(|_| is_now).map(|moment| &*moment.sight)
+        let is_now = self.has_started && self.silent_for.is_none();
+        self.reading.as_ref().filter(|_| is_now).map(|reading| &*reading.sight)
     }
 }
 
@@ -70,7 +70,10 @@ pub fn answer(request: &Request, view: &View, history: &History) -> Response {
         }
         "/livez" => health::answer("livez", &health::live(view), is_verbose),
         "/readyz" => health::answer("readyz", &health::ready(view), is_verbose),
-        _ => Response::text("404 Not Found", "there are /, /metrics, /livez and /readyz\n"),
+        _ => Response::text(
+            "404 Not Found",
+            "not found; the paths are /, /metrics, /livez and /readyz\n",
+        ),
     }
 }
 
@@ -86,7 +89,7 @@ fn page() -> Response {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let mut response = Response::text("200 OK", PAGE.replace(NONCE, &nonce));
     response.content_type = "text/html; charset=utf-8";
-    response.more = format!(
+    response.extra_headers = format!(
         "Content-Security-Policy: default-src 'none'; script-src 'nonce-{nonce}'; \
          style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; base-uri 'none'; \
          form-action 'none'; frame-ancestors 'none'\r\n"

@@ -45,15 +45,15 @@ pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
         Ok(Status::Complete(length)) if length <= HEAD_BYTES_MAX => length,
         Ok(Status::Partial) if input.len() <= HEAD_BYTES_MAX => return Ok(None),
         Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Refused::TooLarge),
-        Err(_) => return Err(Refused::BadRequest("this is no HTTP request")),
+        Err(_) => return Err(Refused::BadRequest("malformed HTTP request")),
     };
     let is_head = match head.method {
         Some("GET") => false,
         Some("HEAD") => true,
         _ => return Err(Refused::Method),
     };
-    let is_new = head.version == Some(1);
-    let (mut keeps_alive, mut hosts) = (is_new, 0);
+    let is_http_1_1 = head.version == Some(1);
+    let (mut keeps_alive, mut hosts) = (is_http_1_1, 0);
     for header in head.headers.iter() {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
         if is("host") {
@@ -64,12 +64,12 @@ pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
             let words = header.value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
             for word in words {
                 keeps_alive &= !word.eq_ignore_ascii_case(b"close");
-                keeps_alive |= !is_new && word.eq_ignore_ascii_case(b"keep-alive");
+                keeps_alive |= !is_http_1_1 && word.eq_ignore_ascii_case(b"keep-alive");
             }
         }
     }
-    if hosts > 1 || is_new && hosts == 0 {
-        return Err(Refused::BadRequest("HTTP/1.1 wants one Host"));
+    if hosts > 1 || is_http_1_1 && hosts == 0 {
+        return Err(Refused::BadRequest("HTTP/1.1 requires exactly one Host header"));
     }
     let target = path_of(head.path.unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_read_when_it_is_whole() {
+    fn a_head_is_parsed_once_it_is_complete() {
         let text = "GET /readyz?verbose HTTP/1.1\r\nHost: a:1\r\n\r\n";
         for end in 0..text.len() {
             assert_eq!(parsed(&text[..end]), Ok(None), "{end}");
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_is_told_by_version_and_header() {
+    fn keep_alive_depends_on_version_and_header() {
         let keeps = |text: &str| parsed(text).unwrap().unwrap().0.keeps_alive;
         assert!(!keeps("HEAD / HTTP/1.0\r\n\r\n"));
         assert!(keeps("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n"));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_for_here_is_refused() {
+    fn unsupported_requests_are_refused() {
         let refused = |text: &str| parsed(text).unwrap_err();
         assert_eq!(refused("POST / HTTP/1.1\r\nHost: a\r\n\r\n"), Refused::Method);
         let body = "GET / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n";
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_may_name_the_whole_address() {
+    fn a_proxy_may_send_an_absolute_url() {
         assert_eq!(path_of("http://node:8080/metrics?a"), "/metrics?a");
         assert_eq!(path_of("http://node:8080"), "/");
         assert_eq!(path_of("/a://b"), "/a://b");

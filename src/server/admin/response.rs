@@ -14,7 +14,7 @@ pub struct Response {
     /// The `Content-Type`.
     pub content_type: &'static str,
     /// Extra header lines, each ending in CRLF.
-    pub more: String,
+    pub extra_headers: String,
     /// The body.
     pub body: String,
 }
@@ -23,7 +23,7 @@ impl Response {
     /// Creates a plain text response.
     pub fn text(status: &'static str, body: impl Into<String>) -> Response {
         let content_type = "text/plain; charset=utf-8";
-        Response { status, content_type, more: String::new(), body: body.into() }
+        Response { status, content_type, extra_headers: String::new(), body: body.into() }
     }
 
     /// Creates the response to a refused request.
@@ -31,15 +31,17 @@ impl Response {
         match refused {
             Refused::BadRequest(why) => Response::text("400 Bad Request", format!("{why}\n")),
             Refused::Method => {
-                let words = "this port only tells: GET and HEAD\n";
-                let mut response = Response::text("405 Method Not Allowed", words);
-                response.more.push_str("Allow: GET, HEAD\r\n");
+                let body = "method not allowed; use GET or HEAD\n";
+                let mut response = Response::text("405 Method Not Allowed", body);
+                response.extra_headers.push_str("Allow: GET, HEAD\r\n");
                 response
             }
-            Refused::Body => Response::text("413 Content Too Large", "nothing is taken here\n"),
+            Refused::Body => {
+                Response::text("413 Content Too Large", "a request must not have a body\n")
+            }
             Refused::TooLarge => Response::text(
                 "431 Request Header Fields Too Large",
-                "the head of this request is longer than 16 KiB, or has over 100 lines\n",
+                "the request headers exceed 16 KiB or 100 lines\n",
             ),
         }
     }
@@ -58,10 +60,10 @@ impl Response {
             self.content_type,
             self.body.len(),
         );
-        head.push_str(&self.more);
+        head.push_str(&self.extra_headers);
         let keeps_alive = request.is_some_and(|request| request.keeps_alive);
         let connection = if keeps_alive { "keep-alive" } else { "close" };
-        write!(head, "Connection: {connection}\r\n\r\n").expect("a String takes everything");
+        write!(head, "Connection: {connection}\r\n\r\n").expect("writing to a String cannot fail");
         out.extend_from_slice(head.as_bytes());
         if !request.is_some_and(|request| request.is_head) {
             out.extend_from_slice(self.body.as_bytes());
@@ -78,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_those_of_http() {
+    fn dates_have_the_http_format() {
         let date = |unix_s| date(Timestamp::from_second(unix_s).unwrap()).to_string();
         assert_eq!(date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
         assert_eq!(date(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_tells_how_long_the_body_would_be() {
+    fn a_head_response_has_the_length_of_the_body() {
         let request =
             Request { path: "/".into(), query: String::new(), is_head: true, keeps_alive: true };
         let mut out = Vec::new();

@@ -10,10 +10,10 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use slab::Slab;
 
 use super::connection::Connection;
-use super::files::Files;
-use super::history::{History, Moment, STEP};
-use super::inquiry::{Inquirer, StatusResponder, Topic, inquiry};
+use super::disk_monitor::DiskMonitor;
+use super::history::{History, Reading, STEP};
 use super::pages::{self, View};
+use super::query::{Querier, StatusResponder, Topic, query_channel};
 use crate::config::Config;
 use crate::core::Refusal;
 use crate::server::listener::{Accepted, Listener};
@@ -23,7 +23,7 @@ use crate::server::workers::wal::SyncTimes;
 /// sends its request at once.
 pub const CONNECTIONS_MAX: usize = 128;
 
-const BELL: Token = Token(usize::MAX);
+const WAKER: Token = Token(usize::MAX);
 const LISTENER: Token = Token(usize::MAX - 1);
 
 /// Delay before accepting again after an error.
@@ -33,15 +33,15 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);
 
 /// The state of the HTTP thread.
-struct Windows {
+struct HttpServer {
     poll: Poll,
     listener: Listener,
     /// When to accept next; `None` while no connection is known to be pending.
     accept_at: Option<Instant>,
     connections: Slab<Connection>,
-    inquirer: Inquirer,
+    querier: Querier,
     history: History,
-    files: Files,
+    disk: DiskMonitor,
     /// When the certificate that is being served expires, in seconds since 1970.
     certificate_expiry_s: Option<Arc<AtomicU64>>,
     start: Instant,
@@ -59,23 +59,23 @@ pub fn open(
     certificate_expiry_s: Option<Arc<AtomicU64>>,
 ) -> io::Result<StatusResponder> {
     let poll = Poll::new()?;
-    let bell = Arc::new(Waker::new(poll.registry(), BELL)?);
+    let http_waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
     poll.registry().register(listener.source(), LISTENER, Interest::READABLE)?;
-    let (responder, inquirer) = inquiry(bell);
-    let windows = Windows {
+    let (responder, querier) = query_channel(http_waker);
+    let server = HttpServer {
         poll,
         listener,
         accept_at: None,
         connections: Slab::new(),
-        inquirer,
+        querier,
         history: History::default(),
-        files: Files::start(config)?,
+        disk: DiskMonitor::start(config)?,
         certificate_expiry_s,
         start: Instant::now(),
         start_unix_s: unix_s(),
     };
-    // It ends with the process.
-    thread::Builder::new().name("kvorum-http".into()).spawn(move || windows.run())?;
+    // The thread runs until the process exits.
+    thread::Builder::new().name("kvorum-http".into()).spawn(move || server.run())?;
     Ok(responder)
 }
 
@@ -83,14 +83,16 @@ fn unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-impl Windows {
+impl HttpServer {
     fn run(mut self) {
         let mut events = Events::with_capacity(256);
         loop {
             let timeout = self.deadline().saturating_duration_since(Instant::now());
             match self.poll.poll(&mut events, Some(timeout)) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                    log::error!("no more metrics and health until this node starts again: {error}");
+                    log::error!(
+                        "HTTP endpoint: poll failed: {error}; restart the node to restore it"
+                    );
                     return;
                 }
                 _ => {}
@@ -100,7 +102,7 @@ impl Windows {
                 self.accept_at = Some(now);
             }
             self.accept(now);
-            self.inquirer.listen(now);
+            self.querier.receive(now);
             self.take_sample(now);
             let touched = events.iter().filter(|event| event.token() < LISTENER);
             let touched: Vec<usize> = touched.map(|event| event.token().0).collect();
@@ -117,7 +119,7 @@ impl Windows {
         let samples = self.history.due().unwrap_or(now + STEP);
         let connections = self.connections.iter().map(|(_, connection)| connection.deadline);
         let topics = [Topic::Report, Topic::Read].into_iter();
-        let answers = topics.filter_map(|topic| self.inquirer.waits_until(topic, now));
+        let answers = topics.filter_map(|topic| self.querier.waits_until(topic, now));
         // No need to spin for an overdue sample: the reactor's answer wakes the poll.
         let samples = samples.max(now + SAMPLE_RETRY);
         connections.chain(answers).chain(self.accept_at).fold(samples, Instant::min)
@@ -135,7 +137,7 @@ impl Windows {
                     let _ = connection.source().set_nodelay(true);
                     if self.connections.len() == CONNECTIONS_MAX {
                         let oldest = self.connections.iter().min_by_key(|(_, other)| other.since);
-                        oldest.map(|(key, _)| key).into_iter().for_each(|key| self.end(key));
+                        oldest.map(|(key, _)| key).into_iter().for_each(|key| self.close(key));
                     }
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     let key = self.connections.insert(connection);
@@ -155,7 +157,7 @@ impl Windows {
                     return;
                 }
                 Err(error) => {
-                    log::warn!("accept for HTTP: {error}");
+                    log::warn!("HTTP endpoint: cannot accept a connection: {error}");
                     self.accept_at = Some(now + ACCEPT_RETRY);
                     return;
                 }
@@ -163,7 +165,7 @@ impl Windows {
         }
     }
 
-    fn end(&mut self, key: usize) {
+    fn close(&mut self, key: usize) {
         let mut connection = self.connections.remove(key);
         let _ = self.poll.registry().deregister(connection.source());
     }
@@ -172,11 +174,11 @@ impl Windows {
     fn advance(&mut self, key: usize, now: Instant) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.advance(now).is_err() {
-            return self.end(key);
+            return self.close(key);
         }
         if let Some(request) = &connection.request {
             for topic in pages::topics(&request.path) {
-                self.inquirer.ask(*topic, now);
+                self.querier.query(*topic, now);
             }
         }
     }
@@ -187,47 +189,47 @@ impl Windows {
         loop {
             let mut ready = self.connections.iter().filter(|(_, connection)| {
                 let topics = connection.request.iter().flat_map(|asked| pages::topics(&asked.path));
-                let mut waits = topics.map(|topic| self.inquirer.waits_until(*topic, now));
+                let mut waits = topics.map(|topic| self.querier.waits_until(*topic, now));
                 connection.request.is_some() && waits.all(|until| until.is_none())
             });
             let Some((key, _)) = ready.next() else { break };
             let view = view.get_or_insert_with(|| self.view(now));
             let connection = &mut self.connections[key];
-            let request = connection.request.as_ref().expect("it was chosen for that");
+            let request = connection.request.as_ref().expect("filtered above");
             let response = pages::answer(request, view, &self.history);
             connection.answer(&response, now);
-            // Its next request may be there already.
+            // The next request may already be buffered.
             self.advance(key, now);
         }
         let late = self.connections.iter().filter(|(_, connection)| connection.deadline <= now);
         let late: Vec<usize> = late.map(|(key, _)| key).collect();
-        late.into_iter().for_each(|key| self.end(key));
+        late.into_iter().for_each(|key| self.close(key));
     }
 
     /// Returns the state from which the current responses are built.
     fn view(&self, now: Instant) -> View {
         View {
-            has_begun: self.inquirer.has_begun(),
-            silent_for: self.inquirer.silent_for(Topic::Report, now),
-            is_busy: self.inquirer.is_busy(),
-            moment: self.moment(),
-            read: match self.inquirer.silent_for(Topic::Read, now) {
+            has_started: self.querier.has_started(),
+            silent_for: self.querier.silent_for(Topic::Report, now),
+            is_busy: self.querier.is_busy(),
+            reading: self.reading(),
+            read: match self.querier.silent_for(Topic::Read, now) {
                 Some(_) => Err(Refusal::ReadTimeout),
-                None => self.inquirer.read,
+                None => self.querier.read,
             },
-            disk_busy_for: self.inquirer.times().map(SyncTimes::busy_for).unwrap_or_default(),
-            room: self.files.room(),
-            certificate_ends_s: self.certificate_expiry_s.as_ref().map(|it| it.load(Relaxed)),
-            runs_for: now - self.start,
+            disk_busy_for: self.querier.times().map(SyncTimes::busy_for).unwrap_or_default(),
+            disk_space: self.disk.disk_space(),
+            certificate_expiry_s: self.certificate_expiry_s.as_ref().map(|it| it.load(Relaxed)),
+            uptime: now - self.start,
             start_unix_s: self.start_unix_s,
         }
     }
 
     /// Returns the reactor's last status.
-    fn moment(&self) -> Option<Moment> {
-        let (at, sight) = self.inquirer.sight.clone()?;
-        let syncs = self.inquirer.times().map(SyncTimes::histogram).unwrap_or_default();
-        Some(Moment { at, unix_s: unix_s(), sight, syncs })
+    fn reading(&self) -> Option<Reading> {
+        let (at, sight) = self.querier.sight.clone()?;
+        let syncs = self.querier.times().map(SyncTimes::histogram).unwrap_or_default();
+        Some(Reading { at, unix_s: unix_s(), sight, syncs })
     }
 
     fn take_sample(&mut self, now: Instant) {
@@ -235,13 +237,13 @@ impl Windows {
         if due.is_some_and(|due| due > now) {
             return;
         }
-        let told = self.moment().filter(|moment| due.is_none_or(|due| moment.at >= due));
-        match told {
-            Some(moment) => {
-                self.history.add(moment);
-                self.files.look();
+        let current = self.reading().filter(|reading| due.is_none_or(|due| reading.at >= due));
+        match current {
+            Some(reading) => {
+                self.history.add(reading);
+                self.disk.refresh();
             }
-            None => self.inquirer.ask(Topic::Report, now),
+            None => self.querier.query(Topic::Report, now),
         }
     }
 }

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::history::History;
-use super::inquiry::Sight;
 use super::pages::View;
+use super::query::Sight;
 use super::warnings::warnings;
 use crate::server::stats::report::MemberReport;
 
@@ -15,16 +15,16 @@ pub fn status(view: &View, history: &History) -> Value {
         .map(|warning| json!({ "what": warning.what, "remedy": warning.remedy }))
         .collect();
     let node = view.sight().map_or(Value::Null, |sight| node(sight, history));
-    let now = view.moment.as_ref().map_or(Value::Null, |moment| history.lately(moment));
+    let now = view.reading.as_ref().map_or(Value::Null, |reading| history.recent(reading));
     json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "starting": !view.has_begun,
+        "starting": !view.has_started,
         "silent": view.silent_for.map(|silent_for| silent_for.as_secs_f64()),
-        "uptime": view.runs_for.as_secs(),
+        "uptime": view.uptime.as_secs(),
         "node": node,
         "now": now,
         "sample": history.last_row(),
-        "disk": view.room.map(|(free, all)| json!({ "free": free, "all": all })),
+        "disk": view.disk_space.map(|(free, all)| json!({ "free": free, "all": all })),
         "warnings": warnings,
     })
 }
@@ -58,7 +58,7 @@ fn member(member: &MemberReport, sight: &Sight, history: &History) -> Value {
             "here": copy.is_here,
             "silent": copy.silent.map(|silent| silent.as_secs_f64()),
             "lag": sight.report.last.saturating_sub(copy.durable),
-            "lag_bytes": history.bytes_behind(copy.durable, sight),
+            "lag_bytes": history.bytes_after(copy.durable, sight),
         })
     });
     let host = member.address.rsplit_once(':').map(|(host, _)| host);

@@ -4,23 +4,24 @@
 use std::time::Duration;
 
 use super::pages::View;
-use crate::server::admin::inquiry::Sight;
+use crate::server::admin::query::Sight;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
-const MEMORY_PERCENT_MAX: u64 = 90;
+/// Applies to the memory limit and to the connection limit.
+const USAGE_PERCENT_MAX: u64 = 90;
 
 /// Under load, even a healthy member lags by some thousand entries.
 const LAG_ENTRIES_MAX: u64 = 100_000;
 
 /// A larger clock skew means that the clocks are not synchronized.
-const CLOCK_APART_MAX_MS: u64 = 1000;
+const CLOCK_SKEW_MAX_MS: u64 = 1000;
 
-/// A disk that takes longer for one write of the log holds all writes up.
+/// A log write that takes longer than this delays all client writes noticeably.
 const DISK_BUSY_MAX: Duration = Duration::from_secs(1);
 
-/// Time to order a new certificate.
+/// Leaves enough time to obtain a new certificate.
 const CERTIFICATE_LEFT_MIN_S: u64 = 14 * 86_400;
 
 /// A warning and its remedy.
@@ -37,93 +38,95 @@ pub fn warnings(view: &View) -> Vec<Warning> {
     let mut warn = |what: String, remedy: &str| {
         warnings.push(Warning { what, remedy: remedy.to_owned() });
     };
-    if let Some((free, all)) = view.room
+    if let Some((free, all)) = view.disk_space
         && free < all / 100 * DISK_FREE_PERCENT_MIN
     {
         warn(
-            format!("The disk of the data directory has {} left", size(free)),
-            "Free some space, or move the directory to a larger disk. Before it is full, writes \
-             are refused and reads go on.",
+            format!("The data disk has only {} free", size(free)),
+            "Free some space, or move the data directory to a larger disk. When the disk is \
+             nearly full, writes are rejected and reads continue.",
         );
     }
     if view.disk_busy_for > DISK_BUSY_MAX {
         warn(
-            format!("The disk has not taken a write for {} s", view.disk_busy_for.as_secs()),
-            "Look at the disk: dmesg, iostat -x. Another node can lead meanwhile: kvorum transfer.",
+            format!("A log write has been pending for {} s", view.disk_busy_for.as_secs()),
+            "Check the disk with dmesg and iostat -x. To move leadership to another node, run \
+             kvorum transfer.",
         );
     }
-    if let Some(ends_s) = view.certificate_ends_s {
-        let left_s = ends_s.saturating_sub(view.start_unix_s + view.runs_for.as_secs());
+    if let Some(expiry_s) = view.certificate_expiry_s {
+        let left_s = expiry_s.saturating_sub(view.start_unix_s + view.uptime.as_secs());
         if left_s < CERTIFICATE_LEFT_MIN_S {
-            let end = match left_s / 86_400 {
+            let expiry = match left_s / 86_400 {
                 _ if left_s == 0 => "has expired".to_owned(),
-                0 => "ends within a day".to_owned(),
-                days => format!("ends in {days} days"),
+                0 => "expires within a day".to_owned(),
+                days => format!("expires in {days} days"),
             };
             warn(
-                format!("The certificate of this node {end}"),
-                "Put a new one in its place: it is read again by itself. Without, clients and \
-                 other nodes refuse this one.",
+                format!("The certificate of this node {expiry}"),
+                "Replace the certificate file; the node reloads it automatically. Clients and \
+                 other nodes reject an expired certificate.",
             );
         }
     }
     if let Some(sight) = view.sight() {
-        warn_of_node(sight, &mut warn);
-        warn_of_members(sight, &mut warn);
+        warn_about_node(sight, &mut warn);
+        warn_about_members(sight, &mut warn);
     }
     warnings
 }
 
-fn warn_of_node(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
+fn warn_about_node(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
     let report = &sight.report;
     if report.leader.is_none() {
         warn(
-            "No leader is known: nothing is written, and no read is certain".into(),
-            "A majority of the voters has to run and reach each other at their peer ports. \
-             kvorum status --servers with all of them shows who answers.",
+            "No leader: writes and linearizable reads fail".into(),
+            "A majority of the voters must be running and able to reach each other's peer ports. \
+             Run kvorum status with all nodes in --servers to see which ones respond.",
         );
     }
     if report.is_open {
         warn(
-            "Whoever reaches the client port from another machine can read and write all".into(),
+            "No authentication: any remote client can read and write all keys".into(),
             "Add a user (kvorum user add) and start with --require-login, or listen on loopback.",
         );
     }
-    for (word, words) in &report.relaxed {
-        let remedy = match *word {
-            "w" => "Start without --write-quorum, if that is not what you want.",
-            "r" => "Start without --read-quorum, if that is not what you want.",
-            _ => "Start without --fsync, if that is not what you want.",
+    for (label, description) in &report.relaxed {
+        let remedy = match *label {
+            "w" => "Start without --write-quorum to restore the default.",
+            "r" => "Start without --read-quorum to restore the default.",
+            _ => "Start without --fsync to restore the default.",
         };
-        warn(format!("A promise is relaxed: {words}"), remedy);
+        warn(format!("A guarantee is relaxed: {description}"), remedy);
     }
     if let Some(max) = report.memory_max
         && !report.evicts
-        && report.memory[0].1 + report.memory[1].1 > max / 100 * MEMORY_PERCENT_MAX
+        && report.memory[0].1 + report.memory[1].1 > max / 100 * USAGE_PERCENT_MAX
     {
         warn(
-            format!("Keys and values are near --memory-max, {}", size(max)),
-            "Delete keys, let them end by time, give --evict, or start the nodes with a larger \
-             --memory-max. When it is full, writes are refused.",
+            format!("Memory use is near the --memory-max limit of {}", size(max)),
+            "Delete keys, set TTLs, enable --evict, or raise --memory-max on all nodes. At the \
+             limit, writes are rejected.",
         );
     }
-    if report.stats.connected_clients * 100 > report.connections_max * MEMORY_PERCENT_MAX {
+    if report.stats.connected_clients * 100 > report.connections_max * USAGE_PERCENT_MAX {
         warn(
-            format!("{} of {} connections are in use", report.stats.connected_clients, {
-                report.connections_max
-            }),
-            "Let programs share connections, or start with a larger --connections-max.",
+            format!(
+                "{} of {} connections are in use",
+                report.stats.connected_clients, report.connections_max
+            ),
+            "Use connection pools in the clients, or raise --connections-max.",
         );
     }
     if report.stats.snapshots.has_failed {
         warn(
-            "The last snapshot was not written, and the log grows".into(),
-            "The log of this node says why: most often the disk is full.",
+            "The last snapshot failed, so the log cannot be compacted".into(),
+            "See this node's log output for the cause, which is usually a full disk.",
         );
     }
 }
 
-fn warn_of_members(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
+fn warn_about_members(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
     let report = &sight.report;
     for member in &report.members {
         let id = member.id;
@@ -131,25 +134,25 @@ fn warn_of_members(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
             let lag = report.last.saturating_sub(copy.durable);
             if !copy.is_here {
                 warn(
-                    format!("Node {id} does not answer"),
-                    "Start it again, or look at the network between the peer ports. If it will not \
-                     come back: kvorum member remove, then kvorum member add.",
+                    format!("Node {id} is unreachable"),
+                    "Restart the node, or check the network between the peer ports. To replace it, \
+                     run kvorum member remove and then kvorum member add.",
                 );
             } else if lag > LAG_ENTRIES_MAX {
                 warn(
-                    format!("Node {id} lacks {lag} entries"),
-                    "It catches up by itself if its disk and network are as fast as the leader's.",
+                    format!("Node {id} lags by {lag} entries"),
+                    "The node catches up if its disk and network are as fast as the leader's.",
                 );
             }
         }
         if let Some(ahead_ms) = member.clock_ahead_ms
-            && ahead_ms.unsigned_abs() > CLOCK_APART_MAX_MS
+            && ahead_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS
         {
             let ahead = if ahead_ms > 0 { "ahead of" } else { "behind" };
             let seconds = ahead_ms.unsigned_abs() / 1000;
             warn(
-                format!("The clock of node {id} is {seconds} s {ahead} the one here"),
-                "Have both machines set their clocks by NTP: chronyc tracking, timedatectl.",
+                format!("The clock of node {id} is {seconds} s {ahead} this node's clock"),
+                "Synchronize both clocks with NTP. Check with chronyc tracking or timedatectl.",
             );
         }
     }

@@ -23,19 +23,19 @@ use super::lines::LineQueue;
 /// Lines that may wait for the disk.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
-/// How many keys of one command are named, and how many bytes of each.
+/// The most keys logged per command, and the most bytes logged per key.
 const KEYS_MAX: usize = 16;
 const KEY_BYTES_MAX: usize = 256;
 
-/// Lines of one turn go to the thread together, unless they are more than this.
+/// A turn's lines are passed to the writer thread together, up to this size.
 const TURN_BYTES_MAX: usize = 64 << 10;
 
-/// How long the last lines may take when the process ends.
-const LAST_LINES_MAX: Duration = Duration::from_millis(250);
+/// The time limit for flushing at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// One audited command.
 pub struct Entry<'a> {
-    /// When, in milliseconds since 1970.
+    /// The time, in milliseconds since 1970.
     pub at_ms: u64,
     /// The user.
     pub user: &'a str,
@@ -88,12 +88,12 @@ impl AuditFile {
 
     /// Reopens the file by name, after log rotation.
     pub fn reopen(&self) {
-        self.queue.call();
+        self.queue.wake();
     }
 
-    /// Gives the last lines a little time to be written.
+    /// Waits briefly for the queued lines to be written.
     pub fn finish(&self) {
-        self.queue.finish(LAST_LINES_MAX);
+        self.queue.finish(FLUSH_TIMEOUT);
     }
 }
 
@@ -106,12 +106,12 @@ impl AuditLog {
     /// Logs a command, if it is of an audited kind.
     pub fn note(&mut self, entry: &Entry<'_>) {
         let is_refused = !matches!(entry.outcome, "done" | "accepted");
-        let is_told = match entry.command.deed() {
+        let is_audited = match entry.command.deed() {
             Deed::Login | Deed::Change | Deed::Administration => true,
             Deed::Read => self.has_reads || is_refused,
             Deed::Other => is_refused,
         };
-        if !is_told {
+        if !is_audited {
             return;
         }
         if self.time.0 != entry.at_ms {
@@ -135,7 +135,7 @@ impl AuditLog {
 /// Appends an entry as JSON. Formatted directly for speed, since the reactor does it for each
 /// command.
 fn put_line(entry: &Entry<'_>, time: &str, out: &mut Vec<u8>) {
-    const MEMORY: &str = "memory takes everything";
+    const MEMORY: &str = "writing to a Vec cannot fail";
     let Entry { user, address, protocol, command, outcome, .. } = entry;
     let text = |out: &mut Vec<u8>, text: &str| serde_json::to_writer(out, text).expect(MEMORY);
     write!(out, "{{\"time\":\"{time}\",\"user\":").expect(MEMORY);
@@ -177,7 +177,7 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
-/// The thread's side.
+/// The state of the writer thread.
 struct Writer {
     path: PathBuf,
     file: File,
@@ -196,7 +196,7 @@ impl Writer {
                 match open(&self.path) {
                     Ok(file) => (self.file, self.is_torn) = (file, false),
                     Err(error) => log::error!(
-                        "{}: {error}; the audit log goes on in the file that was open",
+                        "cannot reopen {}: {error}; the audit log continues in the previous file",
                         self.path.display()
                     ),
                 }
@@ -220,7 +220,7 @@ impl Writer {
         self.lost = 0;
         if let Err((written, error)) = self.put(lines) {
             self.lost = count(&lines[written..]);
-            log::error!("{}: {error}: lines of the audit log are lost", self.path.display());
+            log::error!("cannot write {}: {error}; audit log lines are lost", self.path.display());
         }
     }
 
@@ -283,9 +283,9 @@ mod tests {
         assert!(many["keys"][0].as_str().unwrap().ends_with("x... (2 more bytes)"));
     }
 
-    /// `/dev/full` takes nothing.
+    /// Every write to `/dev/full` fails.
     #[test]
-    fn lines_that_the_disk_does_not_take_are_counted_in_the_file() {
+    fn lines_that_could_not_be_written_are_counted_in_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
         let queue = Arc::new(LineQueue::new(WAITING_BYTES_MAX, lost_line));

@@ -13,12 +13,12 @@ use super::standard_error::say;
 /// How events are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Style {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Plain,
     /// Like `Plain`, with terminal colors.
     Colored,
-    /// For programs: one JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -46,17 +46,17 @@ pub(super) fn style() -> Style {
 
 /// Formats a message that bypasses the log filter.
 pub(super) fn line_of(style: Style, tone: Tone, now: Timestamp, message: &str) -> Vec<u8> {
-    let (level, word) = match tone {
+    let (level, prefix) = match tone {
         Tone::Error => (Level::Error, "kvorum:"),
         Tone::Trace => (Level::Trace, "trace"),
     };
     match style {
         Style::Json => event(style, now, level, "kvorum", &message),
-        Style::Plain | Style::Colored => format!("{word} {}\n", OneLine(message)).into(),
+        Style::Plain | Style::Colored => format!("{prefix} {}\n", OneLine(message)).into(),
     }
 }
 
-/// The line for an event.
+/// Formats an event as one line.
 pub(super) fn event(
     style: Style,
     now: Timestamp,
@@ -96,19 +96,19 @@ struct OneLine<'a>(&'a str);
 
 impl Display for OneLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Two more that some programs take for line ends.
+        // Some programs treat the Unicode line and paragraph separators as line breaks.
         let is_escaped = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
         let mut rest = self.0;
         while let Some(at) = rest.find(is_escaped) {
-            let (before, behind) = rest.split_at(at);
+            let (before, after) = rest.split_at(at);
             f.write_str(before)?;
-            let mut behind = behind.chars();
-            behind
+            let mut after = after.chars();
+            after
                 .next()
                 .into_iter()
                 .flat_map(char::escape_default)
                 .try_for_each(|c| f.write_char(c))?;
-            rest = behind.as_str();
+            rest = after.as_str();
         }
         f.write_str(rest)
     }
@@ -123,14 +123,14 @@ mod tests {
 
     fn print(style: Style) -> String {
         let now = Timestamp::from_millisecond(1_767_225_600_007).unwrap();
-        String::from_utf8(event(style, now, Level::Info, "kvorum::net", &FORGED)).unwrap()
+        String::from_utf8(event(style, now, Level::Info, "kvorum::server", &FORGED)).unwrap()
     }
 
     #[test]
-    fn an_event_is_one_line_whatever_stands_in_it() {
+    fn an_event_is_one_line_whatever_it_contains() {
         assert_eq!(
             print(Style::Plain),
-            "[2026-01-01T00:00:00.007Z INFO  kvorum::net] key a\\r\\n[2026-01-01T00:00:00.000Z \
+            "[2026-01-01T00:00:00.007Z INFO  kvorum::server] key a\\r\\n[2026-01-01T00:00:00.000Z \
              ERROR kvorum] \\u{1b}[2J\\u{2028}\"all lost\"\n"
         );
         for style in [Style::Colored, Style::Json] {
@@ -140,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn json_says_the_same_to_programs() {
+    fn json_keeps_the_message_unchanged() {
         let line: serde_json::Value = serde_json::from_str(&print(Style::Json)).unwrap();
         let expected = json!({
-            "time": "2026-01-01T00:00:00.007Z", "level": "INFO", "target": "kvorum::net",
+            "time": "2026-01-01T00:00:00.007Z", "level": "INFO", "target": "kvorum::server",
             "message": FORGED,
         });
         assert_eq!(line, expected);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_event_is_one_in_json() {
+    fn an_unfiltered_message_is_an_event_in_json() {
         let now = Timestamp::from_millisecond(1_767_225_600_007).unwrap();
         let print = |style| String::from_utf8(line_of(style, Tone::Error, now, "gone")).unwrap();
         assert_eq!(print(Style::Colored), "kvorum: gone\n");

@@ -4,11 +4,11 @@
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The lines that wait.
+/// The queue of lines.
 #[derive(Debug)]
 pub struct LineQueue {
     state: Mutex<State>,
-    said: Condvar,
+    pushed: Condvar,
     written: Condvar,
     bytes_max: usize,
     /// Formats the notice of dropped lines.
@@ -23,17 +23,17 @@ struct State {
     lost: u64,
     /// The thread has taken lines, and is not done with them.
     is_writing: bool,
-    /// The thread was woken by `call`.
-    is_called: bool,
+    /// The thread was woken by `wake`.
+    is_woken: bool,
 }
 
 impl LineQueue {
     /// Creates an empty queue with a capacity of `bytes_max`.
     pub const fn new(bytes_max: usize, lost_line: fn(u64) -> Vec<u8>) -> LineQueue {
-        let state = State { lines: Vec::new(), lost: 0, is_writing: false, is_called: false };
+        let state = State { lines: Vec::new(), lost: 0, is_writing: false, is_woken: false };
         LineQueue {
             state: Mutex::new(state),
-            said: Condvar::new(),
+            pushed: Condvar::new(),
             written: Condvar::new(),
             bytes_max,
             lost_line,
@@ -45,7 +45,7 @@ impl LineQueue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds whole lines, with their ends, or counts them as lost.
+    /// Adds complete lines, including their newlines, or counts them as lost.
     pub fn push(&self, lines: &[u8]) {
         let mut state = self.lock();
         if state.lines.len() + lines.len() > self.bytes_max {
@@ -53,39 +53,39 @@ impl LineQueue {
             return;
         }
         if state.lost > 0 {
-            let told = (self.lost_line)(std::mem::take(&mut state.lost));
-            state.lines.extend(told);
+            let notice = (self.lost_line)(std::mem::take(&mut state.lost));
+            state.lines.extend(notice);
         }
         state.lines.extend_from_slice(lines);
         drop(state);
-        self.said.notify_one();
+        self.pushed.notify_one();
     }
 
     /// Wakes the thread without a line.
-    pub fn call(&self) {
-        self.lock().is_called = true;
-        self.said.notify_one();
+    pub fn wake(&self) {
+        self.lock().is_woken = true;
+        self.pushed.notify_one();
     }
 
-    /// Waits for lines or a [`call`](LineQueue::call). Returns the lines, and whether there was a
-    /// call; both can come together. The lines that were taken before count as written.
+    /// Waits for lines or a [`wake`](LineQueue::wake). Returns the lines, and whether the thread
+    /// was woken; both can happen together. Lines taken earlier count as written.
     pub fn take(&self) -> (Vec<u8>, bool) {
         let mut state = self.lock();
         state.is_writing = false;
         if state.lines.is_empty() {
             self.written.notify_all();
         }
-        let has_nothing = |state: &mut State| state.lines.is_empty() && !state.is_called;
-        let state = self.said.wait_while(state, has_nothing);
+        let is_idle = |state: &mut State| state.lines.is_empty() && !state.is_woken;
+        let state = self.pushed.wait_while(state, is_idle);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
         state.is_writing = true;
-        (std::mem::take(&mut state.lines), std::mem::take(&mut state.is_called))
+        (std::mem::take(&mut state.lines), std::mem::take(&mut state.is_woken))
     }
 
-    /// Waits at most `patience` for the queued lines to be written.
-    pub fn finish(&self, patience: Duration) {
-        let is_unsaid = |state: &mut State| state.is_writing || !state.lines.is_empty();
-        drop(self.written.wait_timeout_while(self.lock(), patience, is_unsaid));
+    /// Waits at most `timeout` for the queued lines to be written.
+    pub fn finish(&self, timeout: Duration) {
+        let is_pending = |state: &mut State| state.is_writing || !state.lines.is_empty();
+        drop(self.written.wait_timeout_while(self.lock(), timeout, is_pending));
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_line_says_how_many_were_lost() {
+    fn the_next_line_is_preceded_by_the_count_of_lost_lines() {
         let queue = LineQueue::new(1000, |lost| format!("{lost} lost\n").into());
         let long = vec![b'x'; 998];
         [&long[..], b"one\n", b"two\n"].into_iter().for_each(|line| queue.push(line));
@@ -104,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_delivered_once_with_or_without_lines() {
+    fn a_wakeup_is_delivered_once_with_or_without_lines() {
         let queue = LineQueue::new(1000, |_| Vec::new());
-        for (lines, is_called) in [(&b""[..], true), (b"one\n", true), (b"two\n", false)] {
+        for (lines, is_woken) in [(&b""[..], true), (b"one\n", true), (b"two\n", false)] {
             queue.push(lines);
-            if is_called {
-                queue.call();
+            if is_woken {
+                queue.wake();
             }
-            assert_eq!(queue.take(), (lines.to_vec(), is_called));
+            assert_eq!(queue.take(), (lines.to_vec(), is_woken));
         }
     }
 }

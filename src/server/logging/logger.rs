@@ -62,7 +62,7 @@ pub fn start(style: Style, level: Option<LevelFilter>, directives: Option<&str>)
     directives.inspect(|directives| _ = builder.parse(directives));
     set_filter(&mut builder);
     panic::set_hook(Box::new(|info| {
-        tell_panic(info);
+        log_panic(info);
         finish();
     }));
     Ok(())
@@ -80,12 +80,12 @@ pub fn set_level(level: LevelFilter) {
 
 /// Logs a panic as an ordinary event. In the text styles, a backtrace (with `RUST_BACKTRACE`)
 /// follows on separate lines.
-fn tell_panic(info: &PanicHookInfo<'_>) {
+fn log_panic(info: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("?");
-    let place = info.location().map_or_else(String::new, |place| format!(" at {place}"));
-    let words = info.payload_as_str().unwrap_or("no words");
-    let mut message = format!("thread '{name}' panicked{place}: {words}");
+    let location = info.location().map_or_else(String::new, |location| format!(" at {location}"));
+    let payload = info.payload_as_str().unwrap_or("no message");
+    let mut message = format!("thread '{name}' panicked{location}: {payload}");
     let trace = Backtrace::capture();
     let trace = (trace.status() == BacktraceStatus::Captured).then(|| trace.to_string());
     let style = style();

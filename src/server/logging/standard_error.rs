@@ -21,15 +21,15 @@ use super::lines::LineQueue;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 /// The time limit for flushing at exit.
-const LAST_WORDS_MAX: Duration = Duration::from_millis(250);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 
 static QUEUE: LineQueue = LineQueue::new(WAITING_BYTES_MAX, |lost| {
-    let told = format!("{lost} lines lost: standard error was full");
-    line_of(style(), Tone::Error, Timestamp::now(), &told)
+    let notice = format!("{lost} lines lost: standard error was full");
+    line_of(style(), Tone::Error, Timestamp::now(), &notice)
 });
 
-/// Whether there is a thread that writes.
-static IS_SERVED: AtomicBool = AtomicBool::new(false);
+/// Whether the writer thread has started.
+static HAS_WRITER: AtomicBool = AtomicBool::new(false);
 
 /// Starts the writer thread. Until then [`say`] writes directly.
 ///
@@ -38,16 +38,16 @@ static IS_SERVED: AtomicBool = AtomicBool::new(false);
 pub fn start() -> io::Result<()> {
     // Use a duplicate descriptor: the standard library's lock would be held while a write blocks.
     let output = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    if !IS_SERVED.load(Ordering::Acquire) {
+    if !HAS_WRITER.load(Ordering::Acquire) {
         thread::Builder::new().name("kvorum-stderr".into()).spawn(move || serve(output))?;
-        IS_SERVED.store(true, Ordering::Release);
+        HAS_WRITER.store(true, Ordering::Release);
     }
     Ok(())
 }
 
 /// Queues a complete line, including its newline, without blocking.
 pub fn say(line: &[u8]) {
-    if IS_SERVED.load(Ordering::Acquire) {
+    if HAS_WRITER.load(Ordering::Acquire) {
         QUEUE.push(line);
     } else {
         // A failed write to standard error cannot be reported.
@@ -57,7 +57,7 @@ pub fn say(line: &[u8]) {
 
 /// Waits briefly for the queued lines to be written before the process exits.
 pub fn finish() {
-    QUEUE.finish(LAST_WORDS_MAX);
+    QUEUE.finish(FLUSH_TIMEOUT);
 }
 
 fn serve(mut output: File) {
@@ -68,8 +68,8 @@ fn serve(mut output: File) {
     }
 }
 
-/// Writes a line, however long that takes. One that cannot be written is lost: the terminal is
-/// gone, or the reader of a pipe.
+/// Writes a line, however long that takes. The line is lost if the terminal or the pipe has been
+/// closed.
 fn write(output: &mut File, mut line: &[u8]) {
     while !line.is_empty() {
         match output.write(line) {

@@ -9,7 +9,7 @@ use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::support::{http, until};
 
-/// A server, and where its windows are.
+/// Starts a server. Returns it and the address of its monitoring endpoint.
 fn start(arguments: &[&str]) -> (Server, String) {
     let http = Place::free().client;
     let server = Server::start(&[arguments, &["--http-listen", &http]].concat());
@@ -17,29 +17,29 @@ fn start(arguments: &[&str]) -> (Server, String) {
 }
 
 #[test]
-fn a_server_says_that_it_lives_and_is_ready() {
+fn a_server_is_live_and_ready() {
     let (_server, http) = start(&[]);
     for path in ["/livez", "/readyz"] {
         let answer = get(&http, path);
         assert_eq!((answer.status, answer.body.as_str()), (200, "ok\n"), "{path}");
     }
     let verbose = get(&http, "/readyz?verbose").body;
-    for line in ["[+] leader: node 1 leads", "[+] read: served", "readyz passed"] {
+    for line in ["[+] leader: node 1 is the leader", "[+] read: served", "readyz passed"] {
         assert!(verbose.contains(line), "{line}: {verbose}");
     }
     assert_eq!(get(&http, "/nothing").status, 404);
 }
 
 #[test]
-fn nobody_looks_in_unless_asked() {
+fn the_endpoint_is_off_by_default() {
     let mut server = Server::start(&[]);
     let log = server.terminate().stderr;
     assert!(!log.contains("http://"), "{log}");
 }
 
-/// A disk that hangs stops no read: the node lives, and who watches sees the disk.
+/// A hung disk blocks no read, so the node stays live and ready.
 #[test]
-fn a_disk_that_hangs_is_seen_and_kills_nobody() {
+fn a_hung_disk_is_reported_and_fails_no_check() {
     if !strace::is_allowed() {
         return;
     }
@@ -51,14 +51,14 @@ fn a_disk_that_hangs_is_seen_and_kills_nobody() {
     until("the write is seen to hang", || http::metric(&http, pending).filter(|busy| *busy > 1.0));
     assert_eq!([get(&http, "/livez").status, get(&http, "/readyz").status], [200, 200]);
     let status = get(&http, "/status.json").body;
-    assert!(status.contains("The disk has not taken a write"), "{status}");
+    assert!(status.contains("A log write has been pending"), "{status}");
     delay.detach();
     assert_eq!(text.reply(), "OK");
 }
 
-/// What is behind the port belongs to nobody who only looks in.
+/// The endpoint has no authentication.
 #[test]
-fn nothing_tells_keys_values_or_clients() {
+fn no_path_exposes_keys_values_or_clients() {
     let (server, http) = start(&["--resp-listen", &Place::free().client]);
     let mut text = server.text();
     assert_eq!(text.ask("SET secretkey secretvalue"), "OK");
@@ -76,7 +76,7 @@ fn nothing_tells_keys_values_or_clients() {
 }
 
 #[test]
-fn the_page_needs_nobody_else() {
+fn the_page_loads_no_external_resources() {
     let (_server, http) = start(&[]);
     let page = get(&http, "/");
     let policy = page.head.lines().find(|line| line.starts_with("Content-Security-Policy: "));
@@ -84,14 +84,14 @@ fn the_page_needs_nobody_else() {
     assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     let nonce = policy.split("'nonce-").nth(1).and_then(|rest| rest.split('\'').next()).unwrap();
     assert_eq!(page.body.matches(&format!("nonce=\"{nonce}\"")).count(), 2, "style and script");
-    // The names of XML are addresses that nobody calls.
+    // XML namespace names are URLs that are never fetched.
     let addresses = page.body.matches("http://").count() + page.body.matches("https://").count();
     assert_eq!(addresses, page.body.matches("http://www.w3.org/2000/svg").count());
 }
 
-/// Whoever starts containers asks before there is a loop, and must not begin anew for that.
+/// An orchestrator probes before the event loop runs, and must not restart the node then.
 #[test]
-fn a_node_that_waits_to_join_lives_and_is_not_ready() {
+fn a_node_that_waits_to_join_is_live_but_not_ready() {
     let http = Place::free().client;
     let nobody = Place::free().client;
     let data = tempfile::tempdir().expect("a temporary directory can be made");

@@ -13,7 +13,7 @@ use crate::server::stats::process::{ProcessUse, descriptors};
 /// A metric type.
 #[derive(Clone, Copy)]
 enum Kind {
-    /// It only grows, until the process ends.
+    /// Increases monotonically until the process exits.
     Counter,
     Gauge,
     Histogram,
@@ -62,8 +62,8 @@ pub fn print(view: &View, history: &History) -> String {
     out
 }
 
-fn line(out: &mut String, words: std::fmt::Arguments<'_>) {
-    writeln!(out, "{words}").expect("a String takes everything");
+fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
 impl Samples<'_> {
@@ -73,11 +73,11 @@ impl Samples<'_> {
     }
 
     /// Writes a labeled sample. Label values are constants or numbers, so they are not escaped.
-    fn of(&mut self, label: &str, word: impl Display, value: impl Display) {
-        line(self.out, format_args!("{}{{{label}=\"{word}\"}} {value}", self.name));
+    fn labeled(&mut self, name: &str, label: impl Display, value: impl Display) {
+        line(self.out, format_args!("{}{{{name}=\"{label}\"}} {value}", self.name));
     }
 
-    /// A histogram; `labels` end with a comma, if there are any.
+    /// Writes a histogram. `labels` is empty or ends with a comma.
     fn histogram(&mut self, labels: &str, histogram: &Histogram) {
         let (name, mut count) = (self.name, 0);
         for (at, added) in histogram.counts.iter().enumerate() {

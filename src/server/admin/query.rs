@@ -19,10 +19,10 @@ use crate::server::workers::watchdog::Activity;
 use crate::storage::SnapshotCounts;
 
 /// How long an answer is cached.
-const FRESH: Duration = Duration::from_millis(100);
+const CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// How long a request waits for the reactor. Health probes usually time out after one second.
-const PATIENCE: Duration = Duration::from_millis(600);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The timeout of the readiness check's read.
 pub const READ_MAX: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub struct Sight {
 }
 
 /// The handles that the reactor provides when it starts.
-struct Beginning {
+struct ReactorHandles {
     waker: Arc<Waker>,
     times: Arc<SyncTimes>,
     activity: Arc<Activity>,
@@ -68,25 +68,25 @@ struct Beginning {
 #[derive(Default)]
 struct Shared {
     /// A bit for each [`Topic`].
-    asked: AtomicU8,
-    beginning: OnceLock<Beginning>,
+    pending: AtomicU8,
+    reactor: OnceLock<ReactorHandles>,
 }
 
 /// The reactor's side of the channel.
 pub struct StatusResponder {
     shared: Arc<Shared>,
-    news: Sender<News>,
-    bell: Arc<Waker>,
+    answers: Sender<News>,
+    http_waker: Arc<Waker>,
     leader: Option<NodeId>,
     /// See [`Sight::leader_changes`].
     pub leader_changes: u64,
 }
 
 /// The HTTP thread's side of the channel.
-pub struct Inquirer {
+pub struct Querier {
     shared: Arc<Shared>,
-    news: Receiver<News>,
-    topics: [State; 2],
+    answers: Receiver<News>,
+    topics: [QueryState; 2],
     /// The last status, and when it arrived.
     pub sight: Option<(Instant, Arc<Sight>)>,
     /// The result of the last read.
@@ -95,27 +95,28 @@ pub struct Inquirer {
 
 /// The state of one topic's query.
 #[derive(Clone, Copy, Debug, Default)]
-struct State {
+struct QueryState {
     /// When the outstanding query was sent.
-    asked_at: Option<Instant>,
-    /// When it was answered last.
-    told_at: Option<Instant>,
+    sent_at: Option<Instant>,
+    /// When the last answer arrived.
+    answered_at: Option<Instant>,
 }
 
-/// Creates both sides of the channel. `bell` wakes the HTTP thread.
-pub fn inquiry(bell: Arc<Waker>) -> (StatusResponder, Inquirer) {
+/// Creates both sides of the channel. `http_waker` wakes the HTTP thread.
+pub fn query_channel(http_waker: Arc<Waker>) -> (StatusResponder, Querier) {
     let shared = Arc::new(Shared::default());
-    let (sender, news) = channel();
-    let (theirs, topics) = (Arc::clone(&shared), [State::default(); 2]);
-    let responder = StatusResponder { shared, news: sender, bell, leader: None, leader_changes: 0 };
-    (responder, Inquirer { shared: theirs, news, topics, sight: None, read: Ok(()) })
+    let (sender, answers) = channel();
+    let (http_side, topics) = (Arc::clone(&shared), [QueryState::default(); 2]);
+    let responder =
+        StatusResponder { shared, answers: sender, http_waker, leader: None, leader_changes: 0 };
+    (responder, Querier { shared: http_side, answers, topics, sight: None, read: Ok(()) })
 }
 
 impl StatusResponder {
     /// Announces that the reactor has started and accepts queries.
     pub fn begin(&self, waker: Arc<Waker>, times: Arc<SyncTimes>, activity: Arc<Activity>) {
-        // There is one reactor, and it begins once.
-        let _ = self.shared.beginning.set(Beginning { waker, times, activity });
+        // Only the one reactor calls this, once.
+        let _ = self.shared.reactor.set(ReactorHandles { waker, times, activity });
     }
 
     /// Records the current leader, and counts changes.
@@ -130,59 +131,59 @@ impl StatusResponder {
     /// Whether a query is pending.
     #[inline]
     pub fn is_asked(&self) -> bool {
-        self.shared.asked.load(Ordering::Relaxed) != 0
+        self.shared.pending.load(Ordering::Relaxed) != 0
     }
 
     /// Takes the pending queries, one flag per topic.
     pub fn take(&self) -> [bool; 2] {
-        let asked = self.shared.asked.swap(0, Ordering::Acquire);
-        [Topic::Report, Topic::Read].map(|topic| asked & 1 << topic as u8 != 0)
+        let pending = self.shared.pending.swap(0, Ordering::Acquire);
+        [Topic::Report, Topic::Read].map(|topic| pending & 1 << topic as u8 != 0)
     }
 
     /// Sends an answer.
-    pub fn tell(&self, news: News) {
+    pub fn tell(&self, answers: News) {
         // The HTTP thread may have ended.
-        let _ = self.news.send(news);
-        if let Err(error) = self.bell.wake() {
-            log::error!("can not wake the thread for HTTP: {error}");
+        let _ = self.answers.send(answers);
+        if let Err(error) = self.http_waker.wake() {
+            log::error!("cannot wake the HTTP thread: {error}");
         }
     }
 }
 
-impl Inquirer {
+impl Querier {
     /// Whether the reactor has started.
-    pub fn has_begun(&self) -> bool {
-        self.shared.beginning.get().is_some()
+    pub fn has_started(&self) -> bool {
+        self.shared.reactor.get().is_some()
     }
 
     /// Whether the reactor is executing a long command that makes progress.
     pub fn is_busy(&self) -> bool {
-        self.shared.beginning.get().is_some_and(|beginning| beginning.activity.is_busy())
+        self.shared.reactor.get().is_some_and(|reactor| reactor.activity.is_busy())
     }
 
     /// Returns the disk latency statistics.
     pub fn times(&self) -> Option<&SyncTimes> {
-        self.shared.beginning.get().map(|beginning| &*beginning.times)
+        self.shared.reactor.get().map(|reactor| &*reactor.times)
     }
 
     /// Sends a query, unless an answer is cached or one is outstanding.
-    pub fn ask(&mut self, topic: Topic, now: Instant) {
-        let Some(beginning) = self.shared.beginning.get() else { return };
+    pub fn query(&mut self, topic: Topic, now: Instant) {
+        let Some(reactor) = self.shared.reactor.get() else { return };
         let state = &mut self.topics[topic as usize];
-        if state.is_fresh(now) || state.asked_at.is_some() {
+        if state.is_fresh(now) || state.sent_at.is_some() {
             return;
         }
-        state.asked_at = Some(now);
-        self.shared.asked.fetch_or(1 << topic as u8, Ordering::Release);
-        if let Err(error) = beginning.waker.wake() {
-            log::error!("can not wake the reactor: {error}");
+        state.sent_at = Some(now);
+        self.shared.pending.fetch_or(1 << topic as u8, Ordering::Release);
+        if let Err(error) = reactor.waker.wake() {
+            log::error!("cannot wake the reactor: {error}");
         }
     }
 
     /// Receives the reactor's answers.
-    pub fn listen(&mut self, now: Instant) {
-        while let Ok(news) = self.news.try_recv() {
-            let topic = match news {
+    pub fn receive(&mut self, now: Instant) {
+        while let Ok(answers) = self.answers.try_recv() {
+            let topic = match answers {
                 News::Report(sight) => {
                     self.sight = Some((now, Arc::from(sight)));
                     Topic::Report
@@ -192,26 +193,26 @@ impl Inquirer {
                     Topic::Read
                 }
             };
-            self.topics[topic as usize] = State { asked_at: None, told_at: Some(now) };
+            self.topics[topic as usize] = QueryState { sent_at: None, answered_at: Some(now) };
         }
     }
 
     /// Returns until when a request must wait for this topic, or `None` if it need not wait.
     pub fn waits_until(&self, topic: Topic, now: Instant) -> Option<Instant> {
         let state = self.topics[topic as usize];
-        let until = state.asked_at? + PATIENCE;
+        let until = state.sent_at? + QUERY_TIMEOUT;
         (until > now && !state.is_fresh(now)).then_some(until)
     }
 
-    /// Returns how long a query has been unanswered, if that exceeds `PATIENCE`.
+    /// Returns how long a query has been unanswered, if that exceeds `QUERY_TIMEOUT`.
     pub fn silent_for(&self, topic: Topic, now: Instant) -> Option<Duration> {
-        let silent_for = now.saturating_duration_since(self.topics[topic as usize].asked_at?);
-        (silent_for >= PATIENCE).then_some(silent_for)
+        let silent_for = now.saturating_duration_since(self.topics[topic as usize].sent_at?);
+        (silent_for >= QUERY_TIMEOUT).then_some(silent_for)
     }
 }
 
-impl State {
+impl QueryState {
     fn is_fresh(&self, now: Instant) -> bool {
-        self.told_at.is_some_and(|at| now.saturating_duration_since(at) < FRESH)
+        self.answered_at.is_some_and(|at| now.saturating_duration_since(at) < CACHE_TTL)
     }
 }
