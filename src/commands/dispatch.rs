@@ -14,12 +14,13 @@ use crate::connection::ConnectionState;
 use crate::effects::ServerEffect;
 use crate::stats::facts::Facts;
 use crate::table::spec::{CommandContext, CommandSpec, Handler, State};
+use crate::table::traits::Role;
 use crate::table::{number_of_refused, resolve, resolve_numbered};
 
 /// The action to take for one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
-    /// Execute `request`, and [`encode`](crate::resp::encode()) its response in request order.
+    /// Execute `request`, and [`encode`](kvorum_protocol::resp::encode()) its response in request order.
     Request {
         /// The request, within all limits.
         request: Request<'a>,
@@ -202,7 +203,7 @@ pub fn execute(
     facts: &Facts<'_>,
     out: &mut Vec<u8>,
 ) -> After {
-    let Ok(CommandSpec { name, run: Handler::Barrier(run), .. }) = resolve(args) else {
+    let Ok(CommandSpec { about, run: Handler::Barrier(run), .. }) = resolve(args) else {
         panic!("{} is no barrier", args.get(0).escape_ascii());
     };
     let reply = Reply::new(out, session.version());
@@ -211,7 +212,7 @@ pub fn execute(
         refusal.write(&mut scene.reply);
     }
     let after = scene.after;
-    if name.starts_with("client|") {
+    if about.role == Role::Client {
         session.put_caching_off();
     }
     after

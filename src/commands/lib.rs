@@ -67,4 +67,5 @@ pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work};
 pub use stats::slow_log::SlowLog;
 pub use stats::spelled::{Spelled, command_of};
-pub use table::{cluster_version_of, data_commands};
+pub use table::traits::Role;
+pub use table::{cluster_version_of, data_commands, role_of};

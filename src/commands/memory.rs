@@ -5,6 +5,7 @@ use kvorum_protocol::resp::{Args, Arguments, OUT_OF_MEMORY};
 
 use crate::command_error::CommandError;
 use crate::table::resolve;
+use crate::table::traits::Role;
 
 pub(crate) const OOM: CommandError<'static> = CommandError::Words(OUT_OF_MEMORY);
 
@@ -37,13 +38,11 @@ impl MemoryNeed {
 
     fn of_arguments(mut args: Arguments<'_>) -> MemoryNeed {
         // `ACL RUN user COMMAND ...` needs what COMMAND needs.
-        if resolve(args).is_ok_and(|row| row.name == "acl|run") {
+        if resolve(args).is_ok_and(|row| row.about.role == Role::RunsAsUser) {
             args = args.rest(3);
         }
         match resolve(args) {
-            Ok(row) if matches!(row.name, "eval" | "evalsha" | "fcall" | "script|load") => {
-                MemoryNeed::Script
-            }
+            Ok(row) if row.about.role == Role::WritingScript => MemoryNeed::Script,
             Ok(row) if row.grows_data() => MemoryNeed::Always,
             _ => MemoryNeed::None,
         }

@@ -11,6 +11,7 @@ use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::resolve_in;
 use crate::table::spec::{CommandSpec, State};
+use crate::table::traits::{Role, ScriptWork};
 use crate::words::{database, integer, is};
 
 /// A script's access to the keyspace.
@@ -102,19 +103,21 @@ fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
         }
     };
     let are_keys = (1..args.len()).filter(|at| row.is_key(*at, args.len()));
-    match (row.name, keys) {
-        ("bitcount" | "bitop" | "bitpos" | "delex" | "digest", _) => are_keys.map(length).sum(),
-        // LCS is quadratic.
-        ("lcs", _) => are_keys.map(length).fold(16, usize::saturating_mul),
+    match (row.about.script_work, keys) {
+        (ScriptWork::Values, _) => are_keys.map(length).sum(),
+        (ScriptWork::Quadratic, _) => are_keys.map(length).fold(16, usize::saturating_mul),
         // For scripts that may write, the write overlay counts the visited keys.
-        (name @ ("keys" | "scan" | "randomkey"), ScriptKeys::Look(keys, number)) => {
+        (
+            kind @ (ScriptWork::AllKeys | ScriptWork::Scan | ScriptWork::RandomKey),
+            ScriptKeys::Look(keys, number),
+        ) => {
             let all = keys.count(*number).keys;
-            let visited = match name {
-                "keys" => all,
-                "scan" => all.min(scan_count(args)),
+            let visited = match kind {
+                ScriptWork::AllKeys => all,
+                ScriptWork::Scan => all.min(scan_count(args)),
                 _ => 1,
             };
-            let work = if name == "randomkey" { 0 } else { KEY_WORK * visited };
+            let work = if kind == ScriptWork::RandomKey { 0 } else { KEY_WORK * visited };
             // The fewer keys a database has, the more of the table lies between two of them.
             let is_counted = keys.cluster_version() >= HARDENED;
             work + if is_counted { table_work(*keys, *number) / all.max(1) * visited } else { 0 }
@@ -126,16 +129,19 @@ fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
 /// Returns the work that cluster version 2 omits, or charges only afterwards.
 fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let ScriptKeys::Change(keys, _) = keys else { return 0 };
-    match row.name {
+    match row.about.script_work {
         // The write overlay counts its index and the visited keys.
-        "scan" | "randomkey" if keys.cluster_version() >= HARDENED => 0,
+        ScriptWork::Scan | ScriptWork::RandomKey if keys.cluster_version() >= HARDENED => 0,
         // These sort all keys.
-        "keys" | "scan" | "randomkey" => KEY_WORK * keys.count(keys.database()).keys,
-        "set" if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) => {
+        ScriptWork::AllKeys | ScriptWork::Scan | ScriptWork::RandomKey => {
+            KEY_WORK * keys.count(keys.database()).keys
+        }
+        ScriptWork::DigestCondition
+            if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) =>
+        {
             keys.find(args.get(1)).map_or(0, |found| found.value.len())
         }
-        // Software floating point, whose cost grows with the exponent.
-        "incrbyfloat" => {
+        ScriptWork::Float => {
             let words = [args.get(2), keys.find(args.get(1)).map_or(&[][..], |found| found.value)];
             let is_long = |word: &[u8]| word.len() > 40 || word.iter().any(u8::is_ascii_alphabetic);
             if words.into_iter().any(is_long) { 1 << 20 } else { 6 << 10 }
@@ -160,12 +166,14 @@ fn run<'a>(
         _ => CommandError::Words("ERR Unknown Redis command called from script"),
     })?;
     check_lengths(row, args)?;
-    if let Some(user) = user.filter(|_| row.is_for_scripts() || row.name == "select") {
+    if let Some(user) =
+        user.filter(|_| row.is_for_scripts() || row.about.role == Role::SelectsDatabase)
+    {
         let permitted = user.permits_row(row, args, reply.cluster_version);
         permitted.map_err(|denial| CommandError::Words(denial.to_script()))?;
     }
-    match (row.name, &mut *keys) {
-        ("select", keys) => {
+    match (row.about.role, &mut *keys) {
+        (Role::SelectsDatabase, keys) => {
             let chosen = database(args.get(1))?;
             match keys {
                 ScriptKeys::Look(_, number) => *number = chosen,
@@ -173,7 +181,7 @@ fn run<'a>(
             }
             reply.simple("OK");
         }
-        ("time", keys) => put_time(keys.state().time(), reply),
+        (Role::ReturnsTime, keys) => put_time(keys.state().time(), reply),
         (_, keys) => {
             let work = work_of(row, keys, args);
             if keys.state().cluster_version() < COUNTED_LOOPS {

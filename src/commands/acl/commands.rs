@@ -22,6 +22,7 @@ use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
     argument, many, optional,
 };
+use crate::table::traits::{Role, Targets};
 use crate::table::{all_in, resolve_in};
 use crate::words::{hexadecimal, integer, is};
 
@@ -58,6 +59,7 @@ const ACL: &[CommandSpec] = &[
         run: Handler::Alone(set_user),
         summary: "Creates a user, or changes its passwords and rights.",
         about: About {
+            targets: Targets::First,
             arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
             secrets: Some(Secrets::From(3)),
             options_version: Some(|args| {
@@ -71,7 +73,7 @@ const ACL: &[CommandSpec] = &[
         arity: -3,
         run: Handler::Alone(delete_users),
         summary: "Removes users, and closes their connections.",
-        about: About { arguments: &[many(NAME)], ..ADMIN },
+        about: About { targets: Targets::All, arguments: &[many(NAME)], ..ADMIN },
     },
     CommandSpec {
         name: "acl|list",
@@ -92,14 +94,14 @@ const ACL: &[CommandSpec] = &[
         arity: 3,
         run: Handler::Read(get_user),
         summary: "Returns the rights of a user.",
-        about: About { arguments: &[NAME], ..ADMIN },
+        about: About { targets: Targets::First, arguments: &[NAME], ..ADMIN },
     },
     CommandSpec {
         name: "acl|dryrun",
         arity: -4,
         run: Handler::Read(dry_run),
         summary: "Says whether a user may run a command, without running it.",
-        about: About { since: "7.0.0", arguments: CALL, ..ADMIN },
+        about: About { targets: Targets::First, since: "7.0.0", arguments: CALL, ..ADMIN },
     },
     CommandSpec {
         name: "acl|run",
@@ -107,6 +109,7 @@ const ACL: &[CommandSpec] = &[
         run: Handler::Write(run_script),
         summary: "Runs a script with the rights of a user; nodes do so for users with limits.",
         about: About {
+            role: Role::RunsAsUser,
             flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
             since: "8.4.0",
             arguments: CALL,

@@ -12,6 +12,7 @@ use crate::table::find;
 use crate::table::flag::Flag;
 use crate::table::key_spec::KeyUse;
 use crate::table::spec::CommandSpec;
+use crate::table::traits::Role;
 
 /// Stands for the cluster version of stored rules. Their names were checked when they were set.
 pub(super) const STORED: u16 = u16::MAX;
@@ -300,7 +301,7 @@ fn speaks_of(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
         return row.is_in(name) || parent().is_some_and(|parent| parent.is_in(name));
     }
     // `CONFIG REPLICATE` does a part of what `CONFIG SET` does, so it must not bypass its rule.
-    let is_config_set = row.name == "config|replicate" && name == "config|set";
+    let is_config_set = row.about.role == Role::ReplicatesSettings && name == "config|set";
     if name == row.name || Some(name) == parent || is_config_set {
         return true;
     }

@@ -21,6 +21,7 @@ use crate::table::flag::Flag;
 use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
 };
+use crate::table::traits::{Role, Targets};
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
@@ -56,6 +57,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Barrier(get),
         summary: "Returns the settings whose names match a pattern.",
         about: About {
+            targets: Targets::All,
             since: "2.0.0",
             complexity: "O(N) where N is the number of settings",
             arguments: &[many(argument("parameter", Kind::Pattern))],
@@ -68,6 +70,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Barrier(set),
         summary: "Changes replicated settings, or those of this node until it restarts.",
         about: About {
+            targets: Targets::PairNames,
             since: "2.0.0",
             complexity: "O(N) where N is the number of settings",
             arguments: PAIRS,
@@ -80,6 +83,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Alone(replicate),
         summary: "Changes replicated settings; the log entry that CONFIG SET makes for them.",
         about: About {
+            role: Role::ReplicatesSettings,
             cluster_version: HARDENED,
             complexity: "O(N) where N is the number of settings",
             arguments: PAIRS,
@@ -182,7 +186,7 @@ fn parse_replicate(args: Arguments<'_>) -> Result<Vec<Setting>, CommandError<'_>
 
 /// Whether a command is a `CONFIG REPLICATE` that will succeed.
 pub(crate) fn sets_valid_settings(args: Arguments<'_>) -> bool {
-    crate::table::resolve(args).is_ok_and(|row| row.name == "config|replicate")
+    crate::table::resolve(args).is_ok_and(|row| row.about.role == Role::ReplicatesSettings)
         && parse_replicate(args).is_ok()
 }
 

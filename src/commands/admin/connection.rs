@@ -14,6 +14,7 @@ use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, State, argument,
     optional, token,
 };
+use crate::table::traits::Role;
 use crate::words::{database, is};
 
 /// The Redis version that kvorum reports. Clients choose their commands by it.
@@ -75,7 +76,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 2,
         run: Handler::Session(select, Some(State::Answer(selected))),
         summary: "Chooses a database, from 0 to 15.",
-        about: About { arguments: &[argument("index", Kind::Integer)], ..CONNECTION },
+        about: About {
+            role: Role::SelectsDatabase,
+            arguments: &[argument("index", Kind::Integer)],
+            ..CONNECTION
+        },
     },
     CommandSpec {
         name: "hello",
@@ -129,7 +134,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 1,
         run: Handler::Barrier(reset),
         summary: "Returns the connection to its first state.",
-        about: About { since: "6.2.0", ..ENDING },
+        about: About { role: Role::Reset, since: "6.2.0", ..ENDING },
     },
 ];
 

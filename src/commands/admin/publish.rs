@@ -22,6 +22,7 @@ use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
     optional,
 };
+use crate::table::traits::Role;
 
 const PUBLISH: About = About {
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast, Flag::OneChannel],
@@ -75,6 +76,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Publish(spublish),
         summary: "Sends a message to the subscribers of a shard channel, on all nodes.",
         about: About {
+            role: Role::PublishesToShard,
             keys: &[KeySpec::one(1, KeyUse::NotKey)],
             since: "7.0.0",
             arguments: &[SHARD_CHANNEL, argument("message", Kind::String)],

@@ -10,6 +10,7 @@ use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
     token,
 };
+use crate::table::traits::Role;
 
 pub(crate) const SERVER: About = About {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
@@ -55,7 +56,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 1,
         run: Handler::Barrier(time),
         summary: "Returns the server's clock.",
-        about: About { since: "2.6.0", ..SERVER },
+        about: About { role: Role::ReturnsTime, since: "2.6.0", ..SERVER },
     },
 ];
 

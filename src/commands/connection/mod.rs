@@ -16,6 +16,7 @@ use crate::connection::tracking::{Caching, Tracking};
 use crate::stats::observed::CommandNumber;
 use crate::table::flag::Flag;
 use crate::table::spec::CommandSpec;
+use crate::table::traits::Role;
 use crate::words::database;
 
 /// The `CLIENT REPLY` mode.
@@ -276,7 +277,8 @@ impl ConnectionState {
         limits: &Limits,
     ) -> Result<(), CommandError<'a>> {
         // An invalid database number fails when the command executes.
-        let selected = if row.name == "select" { database(args.get(1)).ok() } else { None };
+        let selected =
+            if row.about.role == Role::SelectsDatabase { database(args.get(1)).ok() } else { None };
         let queue = self.queue.as_mut().expect("it takes the command");
         queue.push(row, args, selected, limits)
     }

@@ -15,6 +15,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
+use crate::table::traits::ScriptWork;
 use crate::words::{database, integer, is, short_integer};
 
 pub(crate) const LOOK: About = About {
@@ -44,6 +45,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(keys_like),
         summary: "Returns all keys that match a pattern. SCAN does so in parts.",
         about: About {
+            script_work: ScriptWork::AllKeys,
             categories: &["@keyspace", "@read", "@slow", "@dangerous"],
             complexity: "O(N) where N is the number of keys",
             arguments: &[PATTERN],
@@ -56,6 +58,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(scan),
         summary: "Returns some keys and a cursor for the next ones.",
         about: About {
+            script_work: ScriptWork::Scan,
             since: "2.8.0",
             complexity: "O(1) for every call; O(N) for all of them",
             arguments: &[
@@ -72,7 +75,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 1,
         run: Handler::Read(randomkey),
         summary: "Returns any key.",
-        about: LOOK,
+        about: About { script_work: ScriptWork::RandomKey, ..LOOK },
     },
     CommandSpec {
         name: "dbsize",

@@ -11,6 +11,7 @@ use crate::command_error::CommandError;
 use crate::dispatch::Action;
 use crate::table::flag::Flag;
 use crate::table::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, optional, token};
+use crate::table::traits::Role;
 use crate::words::is;
 
 const FAMILY: About = About {
@@ -28,6 +29,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Request(export),
         summary: "Starts an export of all keys as JSON lines, or returns its next part.",
         about: About {
+            role: Role::Exports,
             flags: &[Flag::ReadOnly, Flag::NoScript, Flag::NoMulti, Flag::AllKeys],
             categories: &["@read", "@slow"],
             arguments: &[

@@ -25,6 +25,7 @@ use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, token,
 };
+use crate::table::traits::Role;
 use crate::words::{integer, is};
 use crate::{glob, rdb as function_dump};
 
@@ -50,7 +51,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: -3,
         run: Handler::Write(fcall),
         summary: "Runs a function.",
-        about: About { arguments: CALL, since: "7.0.0", ..EVAL },
+        about: About { role: Role::WritingScript, arguments: CALL, since: "7.0.0", ..EVAL },
     },
     CommandSpec {
         name: "fcall_ro",

@@ -18,6 +18,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many,
 };
+use crate::table::traits::Role;
 use crate::words::integer;
 
 const FAMILY: About = About {
@@ -51,6 +52,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Write(lock),
         summary: "Takes a lock, or waits for its turn. Returns a lease and a token; 0: it waits.",
         about: About {
+            role: Role::GrantsLease,
             keys: &[KeySpec::one(1, KeyUse::Insert)],
             arguments: &[KEY, TTL, VALUE],
             ..GROW
@@ -64,7 +66,7 @@ const LEASE: &[CommandSpec] = &[
         arity: 3,
         run: Handler::Write(grant),
         summary: "Grants a lease, which ends when it is not renewed in time, and returns its id.",
-        about: About { arguments: &[TTL], ..GROW },
+        about: About { role: Role::GrantsLease, arguments: &[TTL], ..GROW },
     },
     CommandSpec {
         name: "lease|keepalive",
@@ -72,6 +74,7 @@ const LEASE: &[CommandSpec] = &[
         run: Handler::Write(keepalive),
         summary: "Renews leases, and returns the time to live of each: 0 when it has ended.",
         about: About {
+            role: Role::UsesLeases(LEASES_PER_RENEWAL_MAX),
             complexity: "O(N) where N is the number of leases",
             arguments: &[many(ID)],
             ..WRITE
@@ -83,6 +86,7 @@ const LEASE: &[CommandSpec] = &[
         run: Handler::Write(revoke),
         summary: "Ends a lease: removes its keys, releases its lock, or stops waiting for one.",
         about: About {
+            role: Role::UsesLeases(1),
             complexity: "O(N) where N is the number of its keys",
             arguments: &[ID],
             ..WRITE
@@ -94,6 +98,7 @@ const LEASE: &[CommandSpec] = &[
         run: Handler::Write(set),
         summary: "Stores values that end with a lease; none if it has ended.",
         about: About {
+            role: Role::UsesLeases(1),
             keys: &[KeySpec::range(3, -1, 2, KeyUse::Overwrite)],
             complexity: "O(N) where N is the number of keys",
             arguments: &[ID, many(argument("data", Kind::Block(&[KEY, VALUE])))],
@@ -106,6 +111,7 @@ const LEASE: &[CommandSpec] = &[
         run: Handler::Write(attach),
         summary: "Lets keys end with a lease, until they are changed. Returns how many exist.",
         about: About {
+            role: Role::UsesLeases(1),
             keys: &[KeySpec::range(3, -1, 1, KeyUse::Update)],
             complexity: "O(N) where N is the number of keys",
             arguments: &[ID, many(KEY)],
@@ -117,7 +123,7 @@ const LEASE: &[CommandSpec] = &[
         arity: 3,
         run: Handler::Read(info),
         summary: "Returns what is known of a lease; null when it has ended.",
-        about: About { arguments: &[ID], ..FAMILY },
+        about: About { role: Role::UsesLeases(1), arguments: &[ID], ..FAMILY },
     },
     CommandSpec {
         name: "lease|help",

@@ -30,6 +30,7 @@ use crate::table::resolve;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
 };
+use crate::table::traits::Role;
 use crate::words::{hexadecimal, integer, is};
 
 const FAMILY: About =
@@ -82,14 +83,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: -3,
         run: Handler::Write(eval),
         summary: "Runs a script in Lua.",
-        about: EVAL,
+        about: About { role: Role::WritingScript, ..EVAL },
     },
     CommandSpec {
         name: "evalsha",
         arity: -3,
         run: Handler::Write(evalsha),
         summary: "Runs a script that was loaded, by the SHA-1 of its source.",
-        about: About { arguments: CALL_BY_NAME, ..EVAL },
+        about: About { role: Role::WritingScript, arguments: CALL_BY_NAME, ..EVAL },
     },
     CommandSpec {
         name: "eval_ro",
@@ -123,6 +124,7 @@ const SCRIPT: &[CommandSpec] = &[
         run: Handler::Write(load),
         summary: "Keeps a script, and returns the SHA-1 by which EVALSHA calls it.",
         about: About {
+            role: Role::WritingScript,
             flags: &[Flag::DenyOom, Flag::NoScript, Flag::Stale],
             complexity: "O(N) where N is the length of the script",
             arguments: &[argument("script", Kind::String)],

@@ -7,6 +7,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Arguments;
 
 use crate::table::spec::{CommandSpec, Secrets, State};
+use crate::table::traits::{Role, Targets};
 use crate::table::{NUMBERS, by_number, resolve};
 
 /// The placeholder for a password, as in Redis.
@@ -189,7 +190,7 @@ impl<'a> Observed<'a> {
         };
         // An export copies all keys, so the audit log records its start, like that of a backup.
         let is_begin = |word: &[u8]| word.eq_ignore_ascii_case(b"BEGIN");
-        let starts_export = row.name == "export" && self.args.from(1).any(is_begin);
+        let starts_export = row.about.role == Role::Exports && self.args.from(1).any(is_begin);
         if row.is_for_administrators() || starts_export {
             Deed::Administration
         } else if self.first_secret().is_some() {
@@ -219,22 +220,16 @@ impl<'a> Observed<'a> {
     pub fn names(&self) -> Vec<&'a [u8]> {
         let args = self.args;
         match self.is {
-            Is::Command(CommandSpec { name: "config|set", .. }) => {
-                args.pairs_from(2).map(|(name, _)| name).collect()
-            }
-            Is::Command(CommandSpec {
-                name: "acl|setuser" | "acl|getuser" | "acl|dryrun", ..
-            }) => {
-                vec![args.get(2)]
-            }
-            Is::Command(CommandSpec { name: "acl|deluser" | "config|get", .. }) => {
-                args.from(2).collect()
-            }
-            Is::Command(_) => match self.first_secret() {
+            Is::Command(row) => match (row.about.targets, self.first_secret()) {
+                (Targets::PairNames, _) => args.pairs_from(2).map(|(name, _)| name).collect(),
+                (Targets::First, _) => vec![args.get(2)],
+                (Targets::All, _) => args.from(2).collect(),
                 // The user, where there are a user and a password.
-                Some(at) if at + 1 < args.len() && self.is_secret(at + 1) => vec![args.get(at)],
-                Some(_) => Vec::new(),
-                None => self.keys(),
+                (Targets::Keys, Some(at)) if at + 1 < args.len() && self.is_secret(at + 1) => {
+                    vec![args.get(at)]
+                }
+                (Targets::Keys, Some(_)) => Vec::new(),
+                (Targets::Keys, None) => self.keys(),
             },
             Is::Verb(..) => args.from(1).collect(),
             Is::Unknown => Vec::new(),

@@ -11,6 +11,7 @@ pub(crate) mod absent;
 pub(crate) mod flag;
 pub(crate) mod key_spec;
 pub(crate) mod spec;
+pub(crate) mod traits;
 pub(crate) mod version_3;
 
 use kvorum_protocol::cluster_version::NEWEST;
@@ -198,6 +199,12 @@ pub fn cluster_version_of(op: &Op<'_>) -> u16 {
         _ => None,
     };
     op.cluster_version().max(options.unwrap_or(0))
+}
+
+/// Returns the role of the command with this name, without regard to its subcommands.
+#[must_use]
+pub fn role_of(name: &[u8]) -> traits::Role {
+    command(name).map_or(traits::Role::Plain, |row| row.about.role)
 }
 
 /// The command of this name.

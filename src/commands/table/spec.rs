@@ -7,6 +7,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
+use super::traits::{Role, ScriptWork, Targets};
 use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
 use crate::dispatch::{Action, After};
@@ -145,6 +146,9 @@ pub(crate) struct About {
     pub(crate) complexity: &'static str,
     pub(crate) arguments: &'static [Argument],
     pub(crate) subcommands: &'static [CommandSpec],
+    pub(crate) role: Role,
+    pub(crate) script_work: ScriptWork,
+    pub(crate) targets: Targets,
     /// The arguments to redact as passwords.
     pub(crate) secrets: Option<Secrets>,
     /// The cluster version that adds the command. The leader admits it only from this version on,
@@ -287,6 +291,9 @@ pub(crate) const ABOUT: About = About {
     complexity: "O(1)",
     arguments: &[],
     subcommands: &[],
+    role: Role::Plain,
+    script_work: ScriptWork::None,
+    targets: Targets::Keys,
     secrets: None,
     cluster_version: COMMANDS,
     options_version: None,

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use kvorum_commands::{
-    Action, ConnectionState, Observed, Push, Wait, Work, code_of_refusal, dispatch, each_read_key,
+    Action, ConnectionState, Observed, Push, Role, Wait, Work, code_of_refusal, dispatch,
+    each_read_key, role_of,
 };
 use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
@@ -177,9 +178,8 @@ impl RespSide {
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
-        // `CLIENT` commands bypass a pause, so that `CLIENT UNPAUSE` can run.
         if turn.server.control.delays(turn.now.monotonic, false)
-            && !args.get(0).eq_ignore_ascii_case(b"CLIENT")
+            && role_of(args.get(0)) != Role::Client
         {
             return Err(Pause::Backlog);
         }
@@ -210,7 +210,7 @@ impl RespSide {
                 self.transaction(client, turn, args, &request, shape, out)
             }
             Action::Request { request, shape: Shape::Receivers(_) } => {
-                let is_sharded = args.get(0).eq_ignore_ascii_case(b"SPUBLISH");
+                let is_sharded = role_of(args.get(0)) == Role::PublishesToShard;
                 let count = turn.pubsub.subscribers.receivers(args.get(1), is_sharded);
                 self.request(client, turn, &request, None, Shape::Receivers(count), out)
             }

@@ -21,8 +21,10 @@ use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
     optional, token,
 };
+use crate::table::traits::Role;
 
 pub(crate) const CLIENT: About = About {
+    role: Role::Client,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale],
     categories: &["@slow", "@connection"],
     ..CONNECTION
@@ -39,6 +41,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
         since: "2.4.0",
         complexity: "Depends on the subcommand.",
         subcommands: SUBCOMMANDS,
+        role: Role::Client,
         ..CONNECTION
     },
 }];

@@ -6,7 +6,6 @@
 
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Command, Op, Transaction};
-use kvorum_protocol::limits::LEASES_PER_RENEWAL_MAX;
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments, Reply};
 use kvorum_protocol::types::LogIndex;
@@ -17,6 +16,7 @@ use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut, LeaseOwner};
 use crate::table::resolve_in;
 use crate::table::spec::{Answered, CommandSpec, Handler};
+use crate::table::traits::Role;
 use crate::words::is;
 
 const NOT_OWNER: CommandError<'static> = CommandError::Words(
@@ -43,7 +43,7 @@ pub fn uses_leases(request: &Request<'_>) -> bool {
 
 /// Whether a command grants a lease or uses one.
 pub(crate) fn needs_owner(row: &CommandSpec) -> bool {
-    row.name == "lock" || row.name.starts_with("lease|") && !matches!(row.run, Handler::Answer(_))
+    matches!(row.about.role, Role::GrantsLease | Role::UsesLeases(_))
 }
 
 /// A lease command with the user that sent it.
@@ -93,15 +93,12 @@ impl<'a> Owned<'a> {
     }
 
     fn grants(&self) -> bool {
-        matches!(self.row.name, "lease|grant" | "lock")
+        self.row.about.role == Role::GrantsLease
     }
 
     /// Checks every lease that the command names. The command itself reports an invalid id.
     fn authorize(&self, user: &User, keys: &dyn Keyspace) -> Answered<'static> {
-        if self.grants() {
-            return Ok(());
-        }
-        let count = if self.row.name == "lease|keepalive" { LEASES_PER_RENEWAL_MAX } else { 1 };
+        let Role::UsesLeases(count) = self.row.about.role else { return Ok(()) };
         let mut ids = self.args.from(2).take(count).filter_map(|word| id(word).ok());
         let is_permitted =
             user.permits_administration().is_ok() || ids.all(|id| self.owns(user, keys, id));

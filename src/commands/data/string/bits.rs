@@ -14,6 +14,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
 };
+use crate::table::traits::ScriptWork;
 use crate::words::{integer, is};
 
 const READ_BITS: About = About {
@@ -62,6 +63,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(bitcount),
         summary: "Counts the bits that are set in a part of a value.",
         about: About {
+            script_work: ScriptWork::Values,
             arguments: &[KEY, optional(argument("range", Kind::Block(&[START, END, UNIT])))],
             ..COUNT_BITS
         },
@@ -72,6 +74,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(bitpos),
         summary: "Finds the first bit that is set, or that is not.",
         about: About {
+            script_work: ScriptWork::Values,
             since: "2.8.7",
             arguments: &[
                 KEY,
@@ -93,6 +96,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Write(bitop),
         summary: "Stores what AND, OR, XOR or NOT make of values.",
         about: About {
+            script_work: ScriptWork::Values,
             keys: &[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)],
             since: "2.6.0",
             complexity: "O(N) where N is the length of the longest value",

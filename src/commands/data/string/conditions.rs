@@ -16,6 +16,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional,
 };
+use crate::table::traits::ScriptWork;
 use crate::words::integer;
 
 const READ: About = About {
@@ -41,7 +42,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 2,
         run: Handler::Read(tell_digest),
         summary: "Returns 64 bits of XXH3 of a value, in hexadecimal.",
-        about: About { complexity: "O(N) where N is the length of the value", ..READ },
+        about: About {
+            script_work: ScriptWork::Values,
+            complexity: "O(N) where N is the length of the value",
+            ..READ
+        },
     },
     CommandSpec {
         name: "delex",
@@ -49,6 +54,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Write(delex),
         summary: "Removes a key if its value is as expected.",
         about: About {
+            script_work: ScriptWork::Values,
             arguments: &[
                 KEY,
                 optional(argument("condition", Kind::OneOf(&[IFEQ, IFNE, IFDEQ, IFDNE]))),

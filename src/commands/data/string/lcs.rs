@@ -12,6 +12,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
+use crate::table::traits::ScriptWork;
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
@@ -20,6 +21,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     run: Handler::Read(lcs),
     summary: "Finds the longest common subsequence of two values.",
     about: About {
+        script_work: ScriptWork::Quadratic,
         flags: &[Flag::ReadOnly],
         categories: &["@read", "@string", "@slow"],
         keys: &[KeySpec::range(1, 2, 1, KeyUse::Read)],

@@ -29,6 +29,7 @@ use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, Quick, State, argument,
     many, optional,
 };
+use crate::table::traits::ScriptWork;
 use crate::words::{Unit, deadline, integer, is};
 
 pub(crate) const READ: About = About {
@@ -74,6 +75,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         ),
         summary: "Stores a value under a key.",
         about: About {
+            script_work: ScriptWork::DigestCondition,
             keys: &[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use_of_set)],
             arguments: &[
                 KEY,

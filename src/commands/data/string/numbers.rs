@@ -8,6 +8,7 @@ use super::extended::Extended;
 use crate::command_error::CommandError;
 use crate::keyspace::KeyspaceMut;
 use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, Kind, argument};
+use crate::table::traits::ScriptWork;
 use crate::words::integer;
 
 pub(crate) const ROWS: &[CommandSpec] = &[
@@ -45,6 +46,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Write(incrbyfloat),
         summary: "Adds to a number that may have a fraction; an absent key counts as 0.",
         about: About {
+            script_work: ScriptWork::Float,
             since: "2.6.0",
             arguments: &[KEY, argument("increment", Kind::Double)],
             ..COUNTER

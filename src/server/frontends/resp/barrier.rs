@@ -2,8 +2,8 @@
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
 
 use kvorum_commands::{
-    After, Facts, ServerEffect, Setting, code_of_refusal, credentials, execute, is_subscription,
-    replicate_call,
+    After, Facts, Role, ServerEffect, Setting, code_of_refusal, credentials, execute,
+    is_subscription, replicate_call, role_of,
 };
 use kvorum_protocol::resp::{Arguments, Shape, encode};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
@@ -67,7 +67,7 @@ impl RespSide {
         if !self.state.hears() && !is_told {
             out.truncate(start);
         }
-        if args.get(0).eq_ignore_ascii_case(b"RESET") {
+        if role_of(args.get(0)) == Role::Reset {
             client.access = turn.server.users.welcome();
             crate::crash::set_user(client.id, client.user());
         }

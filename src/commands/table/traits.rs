@@ -1,0 +1,67 @@
+//! Typed properties of a command beyond its flags. Code that treats some commands specially reads
+//! these, and never a command's name.
+
+/// A command whose purpose matters outside its handler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Nothing outside the handler treats it specially.
+    Plain,
+    /// Selects a database. Transactions and scripts keep their own selection.
+    SelectsDatabase,
+    /// Returns the time, which in a script is log time.
+    ReturnsTime,
+    /// Runs the command that begins at its fourth word, as the user named before it.
+    RunsAsUser,
+    /// Loads or runs a script that may write, which has its own rules when the memory is full.
+    WritingScript,
+    /// Changes replicated settings.
+    ReplicatesSettings,
+    /// Copies all keys, so the audit log records its start.
+    Exports,
+    /// Is `CLIENT` or one of its subcommands. These bypass `CLIENT PAUSE`, so that `CLIENT UNPAUSE`
+    /// can run, and do not consume `CLIENT CACHING`.
+    Client,
+    /// Returns the connection to its initial state and user.
+    Reset,
+    /// Publishes to a shard channel.
+    PublishesToShard,
+    /// Grants a lease to the calling user.
+    GrantsLease,
+    /// Uses the leases that its arguments name, at most this many. They must be the user's own.
+    UsesLeases(usize),
+}
+
+/// The work that a script is charged for a command, beyond its arguments and its reply. Step counts
+/// are part of the state, so a command's work may change only with a cluster version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScriptWork {
+    /// None, or the handler charges its work with `Reply::affords`.
+    None,
+    /// One pass over the values of its keys.
+    Values,
+    /// The product of the lengths of its values.
+    Quadratic,
+    /// One pass over its key's value if a condition compares digests.
+    DigestCondition,
+    /// Software floating point, whose cost grows with the exponent.
+    Float,
+    /// A visit of all keys.
+    AllKeys,
+    /// A visit of `COUNT` keys.
+    Scan,
+    /// A search for one key.
+    RandomKey,
+}
+
+/// The arguments that the audit log records as a command's targets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Targets {
+    /// Its keys, or the user that it authenticates.
+    Keys,
+    /// The first argument after the subcommand.
+    First,
+    /// All arguments after the subcommand.
+    All,
+    /// The names of the name-value pairs after the subcommand.
+    PairNames,
+}
