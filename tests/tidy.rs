@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where no I/O, clock, thread or global randomness may be: time and seeds are arguments.
+/// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
 const PURE: [&str; 6] = [
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -25,7 +25,7 @@ const EXEMPT: [&str; 6] = [
     "src/storage/wal/",
 ];
 
-/// What the pure layers may not name.
+/// Names that are forbidden in the pure layers.
 const IMPURE: [&str; 17] = [
     "std::fs",
     "std::net",
@@ -49,11 +49,11 @@ const IMPURE: [&str; 17] = [
 /// Constants of the compiler, and nothing of the environment.
 const PURE_AFTER_ALL: [&str; 1] = ["std::env::consts::"];
 
-/// Where files are written, and still the simulator decides what happens when: what time it is is
-/// an argument, and whoever calls decides which thread it is.
+/// Code that writes files under the control of the simulator: the time is an argument, and the
+/// caller chooses the thread.
 const STEPWISE: &str = "src/storage/";
 
-/// What may not be named there: what is impure, but for files and for what threads may share.
+/// Names that are forbidden there: the impure ones, except for I/O and shared ownership.
 const NOT_STEPWISE: [&str; 16] = [
     "std::fs",
     "std::net",
@@ -96,7 +96,7 @@ const FILE_LINES_MAX: usize = 600;
 
 const LINE_CHARACTERS_MAX: usize = 100;
 
-/// What is written while work is not finished. Split, so that this file does not hold them.
+/// Markers of unfinished work. They are split so that this file does not contain them.
 const LEFTOVERS: [&str; 6] = [
     concat!("to", "do!("),
     concat!("unimple", "mented!("),
@@ -190,7 +190,7 @@ fn the_pure_layers_do_no_io_and_know_no_clock() {
 
 #[test]
 fn what_the_simulator_drives_has_no_thread_and_knows_no_clock() {
-    report("storage has no thread, clock or chance", &naming(&[STEPWISE], &NOT_STEPWISE));
+    report("storage has no thread, clock or randomness", &naming(&[STEPWISE], &NOT_STEPWISE));
 }
 
 #[test]
@@ -226,8 +226,7 @@ fn nothing_is_left_over() {
     report("nothing is left over", &breaches);
 }
 
-/// Where time may pass for its own sake: between two questions to other processes about what they
-/// tell nobody, such as that they have a leader.
+/// Files that may sleep, because they poll another process for a change that it does not announce.
 const WAITS_FOR_TIME: [&str; 8] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
@@ -239,9 +238,9 @@ const WAITS_FOR_TIME: [&str; 8] = [
     "tests/support/lib.rs",
 ];
 
-/// Benchmarks may: other people's servers do not tell when they are ready.
+/// Benchmarks are exempt, because other servers do not report when they are ready.
 #[test]
-fn nobody_waits_for_time_to_pass() {
+fn code_waits_for_events_and_does_not_sleep() {
     let mut breaches = Vec::new();
     for source in sources() {
         if source.path.starts_with("benches/") || WAITS_FOR_TIME.contains(&source.path.as_str()) {
@@ -253,7 +252,7 @@ fn nobody_waits_for_time_to_pass() {
             }
         }
     }
-    report("nobody waits for time to pass, but for events", &breaches);
+    report("code waits for events and does not sleep", &breaches);
 }
 
 #[test]
@@ -276,7 +275,7 @@ fn unsafe_code_is_where_it_is_known_to_be() {
     report("unsafe code is where it is known to be", &breaches);
 }
 
-/// The README tells people the command; `.ci/run` must run the same one, in its long form.
+/// The README documents the test command; `.ci/run` must run the same one, in its long form.
 #[test]
 fn the_readme_and_ci_run_the_same_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -49,7 +49,7 @@ pub const USERS: u8 = DATABASES + 3;
 pub const SETTINGS: u8 = DATABASES + 4;
 
 /// The number of databases in a store, including the internal ones.
-pub const PLACES: usize = SETTINGS as usize + 1;
+pub const DB_SLOTS: usize = SETTINGS as usize + 1;
 
 /// The most commands of one transaction: it is one entry of the log, applied at once.
 pub const TRANSACTION_CALLS_MAX: usize = 1 << 17;

@@ -229,9 +229,9 @@ impl CommandError<'_> {
     }
 }
 
-fn quote(before: &str, word: &[u8], behind: &str) -> Vec<u8> {
+fn quote(before: &str, word: &[u8], after: &str) -> Vec<u8> {
     let word = &word[..word.len().min(QUOTED_BYTES_MAX)];
-    [before.as_bytes(), word, behind.as_bytes()].concat()
+    [before.as_bytes(), word, after.as_bytes()].concat()
 }
 
 fn unknown_command(args: Arguments<'_>) -> Vec<u8> {

@@ -13,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
 use crate::effects::ServerEffect;
 use crate::stats::facts::Facts;
-use crate::table::spec::{CommandContext, CommandSpec, Handler, State};
+use crate::table::spec::{CommandContext, CommandSpec, Handler, StateHandler};
 use crate::table::traits::Role;
 use crate::table::{number_of_refused, resolve, resolve_numbered};
 
@@ -64,7 +64,7 @@ pub enum After {
     /// Start a snapshot in the background, and keep the connection open.
     Snapshot,
     /// Apply this effect to the node, and keep the connection open.
-    Obey(ServerEffect),
+    Effect(ServerEffect),
     /// Close it when all its replies are sent.
     Close,
 }
@@ -88,7 +88,7 @@ pub fn dispatch<'a>(
             session.begin_command(number);
             match refusal {
                 Some(refusal) => Err(CommandError::Refused(refusal)),
-                None if session.is_choosing() => Ok(Action::Later),
+                None if session.is_selecting() => Ok(Action::Later),
                 None if session.refuses(row) => Err(CommandError::Subscribed(row.name)),
                 None if session.queues(row) => queue(session, row, args, limits, out),
                 None => begin(session, row, args, limits, scratch, out),
@@ -117,17 +117,19 @@ fn begin<'a>(
 ) -> Result<Action<'a>, CommandError<'a>> {
     let version = session.version();
     match row.run {
-        Handler::FastPath(quick, _) if session.database() == 0 && (quick.fits)(args.len()) => {
-            (quick.request)(args, limits, scratch)
+        Handler::FastPath(fast_path, _)
+            if session.database() == 0 && (fast_path.fits)(args.len()) =>
+        {
+            (fast_path.request)(args, limits, scratch)
         }
         Handler::FastPath(_, state) => call(session, state, args, limits, scratch),
-        Handler::Read(run) => call(session, State::Look(run), args, limits, scratch),
+        Handler::Read(run) => call(session, StateHandler::Read(run), args, limits, scratch),
         Handler::Write(run) | Handler::Alone(run) => {
-            call(session, State::Change(run), args, limits, scratch)
+            call(session, StateHandler::Write(run), args, limits, scratch)
         }
         Handler::Publish(run) => {
             check_channel(args.get(1))?;
-            let action = call(session, State::Change(run), args, limits, scratch)?;
+            let action = call(session, StateHandler::Write(run), args, limits, scratch)?;
             let Action::Request { request, .. } = action else { return Ok(action) };
             // The node fills in the number of receivers.
             Ok(Action::Request { request, shape: Shape::Receivers(0) })
@@ -146,7 +148,7 @@ fn begin<'a>(
 /// Wraps the command, unchanged, in a request that runs on the keyspace.
 fn call<'a>(
     session: &ConnectionState,
-    state: State,
+    state: StateHandler,
     args: Arguments<'a>,
     limits: &Limits,
     scratch: &'a mut Vec<u8>,
@@ -156,8 +158,10 @@ fn call<'a>(
     let call = Call::trusted(scratch);
     check_call(call, limits).map_err(CommandError::OverLimit)?;
     let (request, shape) = match state {
-        State::Change(_) => (Request::Write(Command::new(Op::Call(call))), Shape::Written),
-        State::Look(_) | State::Answer(_) => (Request::Read(Read::Call(call)), Shape::Read),
+        StateHandler::Write(_) => (Request::Write(Command::new(Op::Call(call))), Shape::Written),
+        StateHandler::Read(_) | StateHandler::Answer(_) => {
+            (Request::Read(Read::Call(call)), Shape::Read)
+        }
     };
     Ok(Action::Request { request, shape })
 }
@@ -176,19 +180,20 @@ fn queue<'a>(
 
 /// Executes a command about the node (`INFO` or `HOTKEYS`) for a non-RESP client, and appends its
 /// neutral reply.
-pub fn tell_of_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {
+pub fn describe_node(call: Call<'_>, facts: &Facts<'_>, out: &mut Vec<u8>) {
     let mut args = Args::new();
     let args = args.load(call);
     let mut session = ConnectionState::default();
     let reply = Reply::neutral(out, usize::MAX);
-    let mut scene = CommandContext { session: &mut session, facts, reply, after: After::Continue };
+    let mut context =
+        CommandContext { session: &mut session, facts, reply, after: After::Continue };
     let done = match resolve(args) {
-        Ok(CommandSpec { run: Handler::Barrier(run), .. }) => run(args, &mut scene),
+        Ok(CommandSpec { run: Handler::Barrier(run), .. }) => run(args, &mut context),
         Ok(_) => Err(CommandError::NotHere(args.get(0))),
         Err(refusal) => Err(refusal),
     };
     if let Err(refusal) = done {
-        refusal.write(&mut scene.reply);
+        refusal.write(&mut context.reply);
     }
 }
 
@@ -207,13 +212,13 @@ pub fn execute(
         panic!("{} is no barrier", args.get(0).escape_ascii());
     };
     let reply = Reply::new(out, session.version());
-    let mut scene = CommandContext { session, facts, reply, after: After::Continue };
-    if let Err(refusal) = run(args, &mut scene) {
-        refusal.write(&mut scene.reply);
+    let mut context = CommandContext { session, facts, reply, after: After::Continue };
+    if let Err(refusal) = run(args, &mut context) {
+        refusal.write(&mut context.reply);
     }
-    let after = scene.after;
+    let after = context.after;
     if about.role == Role::Client {
-        session.put_caching_off();
+        session.defer_caching();
     }
     after
 }

@@ -19,24 +19,24 @@ fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
     // Backtracking only to the last star avoids exponential time.
     let mut star = None;
     loop {
-        if let Some(behind) = pattern.strip_prefix(b"*") {
-            pattern = behind;
-            star = Some((behind, text));
+        if let Some(after) = pattern.strip_prefix(b"*") {
+            pattern = after;
+            star = Some((after, text));
             continue;
         }
         if let Some((&byte, rest)) = text.split_first() {
-            if let Some(behind) = take_one(pattern, byte, fold) {
-                (pattern, text) = (behind, rest);
+            if let Some(after) = take_one(pattern, byte, fold) {
+                (pattern, text) = (after, rest);
                 continue;
             }
         } else if pattern.is_empty() {
             return true;
         }
-        let Some((behind, [_, rest @ ..])) = star else {
+        let Some((after, [_, rest @ ..])) = star else {
             return false;
         };
-        star = Some((behind, rest));
-        (pattern, text) = (behind, rest);
+        star = Some((after, rest));
+        (pattern, text) = (after, rest);
     }
 }
 
@@ -44,10 +44,10 @@ fn matches_by(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
 fn take_one(pattern: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     let is = |other: &u8| fold(*other) == fold(byte);
     match pattern {
-        [b'?', behind @ ..] => Some(behind),
+        [b'?', after @ ..] => Some(after),
         [b'[', class @ ..] => take_class(class, byte, fold),
-        [b'\\', escaped, behind @ ..] => is(escaped).then_some(behind),
-        [literal, behind @ ..] => is(literal).then_some(behind),
+        [b'\\', escaped, after @ ..] => is(escaped).then_some(after),
+        [literal, after @ ..] => is(literal).then_some(after),
         [] => None,
     }
 }
@@ -62,7 +62,7 @@ fn take_class(class: &[u8], byte: u8, fold: fn(u8) -> u8) -> Option<&[u8]> {
     loop {
         let (low, high);
         (low, high, class) = match class {
-            [b']', behind @ ..] => return (found != negated).then_some(behind),
+            [b']', after @ ..] => return (found != negated).then_some(after),
             [b'\\', escaped, rest @ ..] => (*escaped, *escaped, rest),
             [low, b'-', high, rest @ ..] => (*low, *high, rest),
             [single, rest @ ..] => (*single, *single, rest),

@@ -289,7 +289,7 @@ pub trait Leases {
     fn revoke(&mut self, id: LogIndex) -> bool;
 
     /// Whether `keys` more keys may belong to a lease.
-    fn has_room(&self, id: LogIndex, keys: usize) -> bool;
+    fn has_capacity(&self, id: LogIndex, keys: usize) -> bool;
 
     /// Returns the lease that holds this key as its lock.
     fn holder(&self, key: &[u8]) -> Option<LogIndex>;

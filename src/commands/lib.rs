@@ -17,7 +17,7 @@
 //! connection's output limit after each command, because the 24 bytes of `COMMAND DOCS` produce
 //! kilobytes.
 //!
-//! The state machine calls [`run()`] to apply a command and [`look`] to answer a read, and passes
+//! The state machine calls [`run()`] to apply a command and [`run_read`] to answer a read, and passes
 //! its store as a [`keyspace`].
 //!
 //! Reading order: `table`, where each command is one row and one function in `data` or `admin`;
@@ -53,18 +53,20 @@ pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
 pub use data::keys::delete_one;
 pub use data::range::lists_keys;
-pub use dispatch::{Action, After, Wait, dispatch, execute, tell_of_node};
+pub use dispatch::{Action, After, Wait, describe_node, dispatch, execute};
 pub use effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting};
 pub use glob::matches;
 pub use memory::MemoryNeed;
-pub use run::{is_forwardable, is_message, look, look_at_all, run, run_slice, run_transaction};
+pub use run::{
+    is_forwardable, is_message, run, run_read, run_read_transaction, run_slice, run_transaction,
+};
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};
 pub use stats::facts::{
     ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
     ServerFacts, SnapshotFacts, StatsFacts, UserFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
-pub use stats::observed::{CommandNumber, CommandStats, CommandUse, Deed, Observed, Work};
+pub use stats::observed::{AuditClass, CommandNumber, CommandStats, CommandUse, Observed, Work};
 pub use stats::slow_log::SlowLog;
 pub use stats::spelled::{Spelled, command_of};
 pub use table::traits::Role;

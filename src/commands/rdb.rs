@@ -50,12 +50,12 @@ impl Dump {
             return Err(WRONG);
         }
         let (mut rest, mut codes) = (&bytes[..body], Vec::new());
-        while let Some((&kind, behind)) = rest.split_first() {
+        while let Some((&kind, after)) = rest.split_first() {
             if kind != LIBRARY {
                 return Err("ERR given type is not a function");
             }
             let code;
-            (code, rest) = string(behind).ok_or(CANNOT_READ)?;
+            (code, rest) = string(after).ok_or(CANNOT_READ)?;
             codes.push(code);
         }
         Ok(Dump(codes))

@@ -11,7 +11,7 @@ use kvorum_protocol::types::LogIndex;
 
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::{Handler, State};
+use crate::table::spec::{Handler, StateHandler};
 use crate::table::{resolve, resolve_in};
 
 /// Whether a call publishes a message, and does nothing else.
@@ -30,29 +30,29 @@ pub fn is_forwardable(call: Call<'_>) -> bool {
 
 /// Runs a call that only reads, and appends its neutral reply. No other member repeats it, so it
 /// may be any command of this release, whatever the cluster version.
-pub fn look(keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
+pub fn run_read(keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let end = out.len() + REPLY_BYTES_MAX;
-    look_upto(end, keys, call, args, out);
+    read_up_to(end, keys, call, args, out);
 }
 
-fn look_upto(end: usize, keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
+fn read_up_to(end: usize, keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let arguments = args.load(call);
     answer(out, end, |reply| match resolve(arguments)?.run.state() {
-        Some(State::Look(run)) => run(arguments, keys, reply),
-        Some(State::Answer(run)) => run(arguments, reply),
-        Some(State::Change(_)) | None => Err(CommandError::NotHere(arguments.get(0))),
+        Some(StateHandler::Read(run)) => run(arguments, keys, reply),
+        Some(StateHandler::Answer(run)) => run(arguments, reply),
+        Some(StateHandler::Write(_)) | None => Err(CommandError::NotHere(arguments.get(0))),
     });
 }
 
 /// Runs any call on the state, and appends its neutral reply. A command that fails changes nothing.
 pub fn run(keys: &mut dyn KeyspaceMut, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let end = out.len() + REPLY_BYTES_MAX;
-    run_upto(end, Handler::state_alone, keys, call, args, out);
+    run_up_to(end, Handler::state_alone, keys, call, args, out);
 }
 
-fn run_upto(
+fn run_up_to(
     end: usize,
-    state: fn(&Handler) -> Option<State>,
+    state: fn(&Handler) -> Option<StateHandler>,
     keys: &mut dyn KeyspaceMut,
     call: Call<'_>,
     args: &mut Args,
@@ -83,16 +83,16 @@ pub fn run_slice(
 
 #[inline]
 fn run_row<'a>(
-    state: fn(&Handler) -> Option<State>,
+    state: fn(&Handler) -> Option<StateHandler>,
     keys: &mut dyn KeyspaceMut,
     arguments: Arguments<'a>,
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
     reply.cluster_version = keys.cluster_version();
     match state(&resolve_in(arguments, reply.cluster_version)?.run) {
-        Some(State::Change(run)) => run(arguments, keys, reply),
-        Some(State::Look(run)) => run(arguments, keys, reply),
-        Some(State::Answer(run)) => run(arguments, reply),
+        Some(StateHandler::Write(run)) => run(arguments, keys, reply),
+        Some(StateHandler::Read(run)) => run(arguments, keys, reply),
+        Some(StateHandler::Answer(run)) => run(arguments, reply),
         None => Err(CommandError::NotHere(arguments.get(0))),
     }
 }
@@ -121,12 +121,12 @@ pub fn run_transaction(
     let Some((calls, end)) = begin(transaction, holds, out) else { return };
     for call in calls {
         keys.select(call.database());
-        run_upto(end, Handler::state, keys, call, args, out);
+        run_up_to(end, Handler::state, keys, call, args, out);
     }
 }
 
 /// Runs a transaction that only reads, as [`run_transaction`] does.
-pub fn look_at_all(
+pub fn run_read_transaction(
     keys: &dyn Keyspace,
     transaction: Transaction<'_>,
     args: &mut Args,
@@ -134,7 +134,7 @@ pub fn look_at_all(
 ) {
     let holds = transaction.checks().all(|check| holds(keys, &check));
     let Some((calls, end)) = begin(transaction, holds, out) else { return };
-    calls.for_each(|call| look_upto(end, &*keys.of(call.database()), call, args, out));
+    calls.for_each(|call| read_up_to(end, &*keys.of(call.database()), call, args, out));
 }
 
 /// Starts a transaction's reply. Returns the commands to execute and the output limit for their

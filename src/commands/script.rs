@@ -10,16 +10,16 @@ use crate::acl::User;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::resolve_in;
-use crate::table::spec::{CommandSpec, State};
+use crate::table::spec::{CommandSpec, StateHandler};
 use crate::table::traits::{Role, ScriptWork};
 use crate::words::{database, integer, is};
 
 /// A script's access to the keyspace.
 pub enum ScriptKeys<'k> {
     /// Read-only access, with this database selected.
-    Look(&'k dyn Keyspace, u8),
+    Read(&'k dyn Keyspace, u8),
     /// Access from a log entry, which allows these writes.
-    Change(&'k mut dyn KeyspaceMut, Writes),
+    Write(&'k mut dyn KeyspaceMut, Writes),
 }
 
 /// The write commands that a script may call.
@@ -43,8 +43,8 @@ impl ScriptKeys<'_> {
 
     fn state(&self) -> &dyn Keyspace {
         match self {
-            ScriptKeys::Look(keys, _) => *keys,
-            ScriptKeys::Change(keys, _) => *keys,
+            ScriptKeys::Read(keys, _) => *keys,
+            ScriptKeys::Write(keys, _) => *keys,
         }
     }
 }
@@ -98,8 +98,8 @@ fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
     let length = |at: usize| {
         let found = |keys: &dyn Keyspace| keys.find(args.get(at)).map_or(0, |key| key.value.len());
         match keys {
-            ScriptKeys::Look(keys, number) => found(&*keys.of(*number)),
-            ScriptKeys::Change(keys, _) => found(*keys),
+            ScriptKeys::Read(keys, number) => found(&*keys.of(*number)),
+            ScriptKeys::Write(keys, _) => found(*keys),
         }
     };
     let are_keys = (1..args.len()).filter(|at| row.is_key(*at, args.len()));
@@ -109,7 +109,7 @@ fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
         // For scripts that may write, the write overlay counts the visited keys.
         (
             kind @ (ScriptWork::AllKeys | ScriptWork::Scan | ScriptWork::RandomKey),
-            ScriptKeys::Look(keys, number),
+            ScriptKeys::Read(keys, number),
         ) => {
             let all = keys.count(*number).keys;
             let visited = match kind {
@@ -128,7 +128,7 @@ fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
 
 /// Returns the work that cluster version 2 omits, or charges only afterwards.
 fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
-    let ScriptKeys::Change(keys, _) = keys else { return 0 };
+    let ScriptKeys::Write(keys, _) = keys else { return 0 };
     match row.about.script_work {
         // The write overlay counts its index and the visited keys.
         ScriptWork::Scan | ScriptWork::RandomKey if keys.cluster_version() >= HARDENED => 0,
@@ -176,8 +176,8 @@ fn run<'a>(
         (Role::SelectsDatabase, keys) => {
             let chosen = database(args.get(1))?;
             match keys {
-                ScriptKeys::Look(_, number) => *number = chosen,
-                ScriptKeys::Change(keys, _) => keys.select(chosen),
+                ScriptKeys::Read(_, number) => *number = chosen,
+                ScriptKeys::Write(keys, _) => keys.select(chosen),
             }
             reply.simple("OK");
         }
@@ -211,11 +211,13 @@ fn run_on_state<'a>(
     let state =
         state.ok_or(CommandError::Words("ERR This Redis command is not allowed from script"))?;
     match (state, keys) {
-        (State::Answer(run), _) => run(args, reply),
-        (State::Look(run), ScriptKeys::Look(keys, number)) => run(args, &*keys.of(*number), reply),
-        (State::Look(run), ScriptKeys::Change(keys, _)) => run(args, *keys, reply),
-        (State::Change(run), ScriptKeys::Change(keys, Writes::All)) => run(args, *keys, reply),
-        (State::Change(run), ScriptKeys::Change(keys, writes @ Writes::WithoutMemory)) => {
+        (StateHandler::Answer(run), _) => run(args, reply),
+        (StateHandler::Read(run), ScriptKeys::Read(keys, number)) => {
+            run(args, &*keys.of(*number), reply)
+        }
+        (StateHandler::Read(run), ScriptKeys::Write(keys, _)) => run(args, *keys, reply),
+        (StateHandler::Write(run), ScriptKeys::Write(keys, Writes::All)) => run(args, *keys, reply),
+        (StateHandler::Write(run), ScriptKeys::Write(keys, writes @ Writes::WithoutMemory)) => {
             if row.grows_data() {
                 return Err(crate::memory::OOM);
             }
@@ -224,7 +226,7 @@ fn run_on_state<'a>(
             }
             run(args, *keys, reply)
         }
-        (State::Change(_), _) => {
+        (StateHandler::Write(_), _) => {
             Err(CommandError::Words("ERR Write commands are not allowed from read-only scripts."))
         }
     }

@@ -159,23 +159,23 @@ impl Scripts {
     }
 
     /// Runs a script that may only read.
-    pub fn look(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
+    pub fn read(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
-        let look = ScriptKeys::Look(keys, keys.database());
-        self.run(script, source, Some(look), keys.random(), &Cell::new(0), out);
+        let read = ScriptKeys::Read(keys, keys.database());
+        self.run(script, source, Some(read), keys.random(), &Cell::new(0), out);
     }
 
     /// Runs a read-only script in a log entry. Unlike a read it must not see the order of this
     /// node's table, because its steps and its reply affect the rest of the entry.
-    pub fn look_in_entry(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
+    pub fn read_in_entry(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
         if self.cluster_version.get() < HARDENED {
-            return self.look(script, keys, out);
+            return self.read(script, keys, out);
         }
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
         let (version, effort) = (keys.version(), Cell::new(0));
         let mut overlay =
             WriteOverlay::new(Base::read(keys), version, self.seed(version.0), &effort);
-        let keys = ScriptKeys::Change(&mut overlay, Writes::None);
+        let keys = ScriptKeys::Write(&mut overlay, Writes::None);
         self.run(script, source, Some(keys), version.0, &effort, out);
     }
 
@@ -256,9 +256,9 @@ fn with_overlay(
 ) -> Ended {
     let (database, effort) = (keys.database(), Cell::new(0));
     let mut overlay = WriteOverlay::new(Base::Write(keys), version, seed, &effort);
-    let ended = run(ScriptKeys::Change(&mut overlay, writes), &effort);
+    let ended = run(ScriptKeys::Write(&mut overlay, writes), &effort);
     if ended == Ended::Answered {
-        overlay.keep();
+        overlay.commit();
     } else {
         drop(overlay);
     }

@@ -1,7 +1,7 @@
 //! The uncommitted writes of a script.
 //!
 //! The script sees the state with its own writes on top. They are applied when the script has ended
-//! within its limits ([`WriteOverlay::keep`]), and dropped otherwise.
+//! within its limits ([`WriteOverlay::commit`]), and dropped otherwise.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
@@ -31,7 +31,7 @@ struct Value {
 
 /// The changes of one database.
 #[derive(Default)]
-struct Place {
+struct PendingWrites {
     /// The script has flushed the database, which hides the state's keys.
     is_flushed: bool,
     changes: BTreeMap<Box<[u8]>, Change>,
@@ -44,27 +44,27 @@ struct Place {
 
 /// The changes of all databases. Most scripts use one, and pay for no other.
 #[derive(Default)]
-struct Changed([OnceCell<Box<Place>>; DATABASES as usize]);
+struct Changed([OnceCell<Box<PendingWrites>>; DATABASES as usize]);
 
 impl Index<usize> for Changed {
-    type Output = Place;
+    type Output = PendingWrites;
 
-    fn index(&self, place: usize) -> &Place {
-        self.0[place].get_or_init(Box::default)
+    fn index(&self, db_index: usize) -> &PendingWrites {
+        self.0[db_index].get_or_init(Box::default)
     }
 }
 
 impl IndexMut<usize> for Changed {
-    fn index_mut(&mut self, place: usize) -> &mut Place {
-        self.0[place].get_or_init(Box::default);
-        self.0[place].get_mut().expect("it was just initialized")
+    fn index_mut(&mut self, db_index: usize) -> &mut PendingWrites {
+        self.0[db_index].get_or_init(Box::default);
+        self.0[db_index].get_mut().expect("it was just initialized")
     }
 }
 
 /// One database, with its changes.
 #[derive(Clone, Copy)]
 struct Layer<'a> {
-    place: &'a Place,
+    pending: &'a PendingWrites,
     state: &'a dyn Keyspace,
     version: LogIndex,
     effort: &'a Cell<usize>,
@@ -77,34 +77,34 @@ fn found(value: &Value, version: LogIndex) -> Found<'_> {
 
 impl<'a> Layer<'a> {
     fn find(self, key: &[u8]) -> Option<Found<'a>> {
-        match self.place.changes.get(key) {
+        match self.pending.changes.get(key) {
             Some(change) => change.as_ref().map(|value| found(value, self.version)),
-            None if self.place.is_flushed => None,
+            None if self.pending.is_flushed => None,
             None => self.state.find(key),
         }
     }
 
     fn count(self, database: u8) -> KeyCount {
-        let before = match self.place.is_flushed {
+        let before = match self.pending.is_flushed {
             true => KeyCount::default(),
             false => self.state.count(database),
         };
         let sum = |before: usize, change: isize| {
             before.checked_add_signed(change).expect("every change was counted")
         };
-        let keys = sum(before.keys, self.place.keys);
-        KeyCount { keys, with_deadline: sum(before.with_deadline, self.place.with_deadline) }
+        let keys = sum(before.keys, self.pending.keys);
+        KeyCount { keys, with_deadline: sum(before.with_deadline, self.pending.with_deadline) }
     }
 
     /// Visits all keys in byte order.
     fn each(self, each: &mut dyn FnMut(&[u8])) {
-        let mut changes = self.place.changes.iter().peekable();
+        let mut changes = self.pending.changes.iter().peekable();
         let mut count = 0;
         let mut visit = |key: &[u8]| {
             count += 1;
             each(key);
         };
-        if !self.place.is_flushed {
+        if !self.pending.is_flushed {
             self.charge_table();
             self.state.range(b"", None, &mut |key, _| {
                 while let Some((new, change)) = changes.next_if(|(new, _)| &***new < key) {
@@ -138,8 +138,8 @@ impl<'a> Layer<'a> {
                 self.effort.update(|effort| effort + 2 * KEY_EFFORT + key.len());
                 each(key);
             };
-            let changes = &self.place.changes;
-            if !self.place.is_flushed {
+            let changes = &self.pending.changes;
+            if !self.pending.is_flushed {
                 self.charge_table();
                 // A read-only view, which does not sort the keys first.
                 let state = self.state.of(self.state.database());
@@ -147,7 +147,7 @@ impl<'a> Layer<'a> {
             }
             changes.iter().filter(|(_, change)| change.is_some()).for_each(|(key, _)| add(key));
         };
-        self.place.index.get_or_init(|| ScanIndex::new(each_key))
+        self.pending.index.get_or_init(|| ScanIndex::new(each_key))
     }
 
     /// Visits one page, and returns the next cursor. Before cluster version 4 the first page holds
@@ -187,7 +187,7 @@ impl<'a> Layer<'a> {
             return self.index().pick(random).map(Cow::Borrowed);
         }
         let mut first = None;
-        if self.place.changes.is_empty() && !self.place.is_flushed {
+        if self.pending.changes.is_empty() && !self.pending.is_flushed {
             self.charge_keys(self.state.count(self.state.database()).keys);
             return self.state.any();
         }
@@ -231,7 +231,7 @@ pub struct WriteOverlay<'a> {
     /// The database that the script has selected.
     database: u8,
     /// Maps the script's database numbers to the state's, which differ after a `SWAPDB`.
-    places: [u8; DATABASES as usize],
+    db_indexes: [u8; DATABASES as usize],
     changed: Changed,
     swaps: Vec<(u8, u8)>,
     /// In order, each with its database.
@@ -253,13 +253,13 @@ impl<'a> WriteOverlay<'a> {
         seed: u64,
         effort: &'a Cell<usize>,
     ) -> WriteOverlay<'a> {
-        let places = std::array::from_fn(|place| u8::try_from(place).expect("below DATABASES"));
+        let db_indexes = std::array::from_fn(|index| u8::try_from(index).expect("below DATABASES"));
         let (database, changed) = (state.database(), Changed::default());
         let (swaps, notifications, random) = (Vec::new(), Vec::new(), Cell::new(seed));
         WriteOverlay {
             state,
             database,
-            places,
+            db_indexes,
             changed,
             swaps,
             notifications,
@@ -285,22 +285,23 @@ impl<'a> WriteOverlay<'a> {
     }
 
     /// Applies the writes to the state.
-    pub fn keep(self) {
+    pub fn commit(self) {
         let WriteOverlay { state: Base::Write(state), changed, swaps, notifications, .. } = self
         else {
             return;
         };
-        for (number, place) in (0..).zip(changed.0) {
-            let is_changed = |place: &Place| place.is_flushed || !place.changes.is_empty();
-            let Some(place) = place.into_inner().filter(|place| is_changed(place)) else {
+        for (number, pending) in (0..).zip(changed.0) {
+            let is_changed =
+                |pending: &PendingWrites| pending.is_flushed || !pending.changes.is_empty();
+            let Some(pending) = pending.into_inner().filter(|pending| is_changed(pending)) else {
                 continue;
             };
             state.select(number);
-            if place.is_flushed {
+            if pending.is_flushed {
                 state.flush(number);
             }
-            for (key, change) in place.changes {
-                if !place.is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
+            for (key, change) in pending.changes {
+                if !pending.is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
                     state.remove(&key);
                 }
                 if let Some(Value { bytes, deadline, .. }) = change {
@@ -320,13 +321,13 @@ impl<'a> WriteOverlay<'a> {
         }
     }
 
-    fn place(&self) -> usize {
-        usize::from(self.places[usize::from(self.database)])
+    fn db_index(&self) -> usize {
+        usize::from(self.db_indexes[usize::from(self.database)])
     }
 
     fn layer(&self) -> Layer<'_> {
         let (version, effort) = (self.version, self.effort);
-        Layer { place: &self.changed[self.place()], state: &*self.state, version, effort }
+        Layer { pending: &self.changed[self.db_index()], state: &*self.state, version, effort }
     }
 
     /// Records the new value of a key, or its removal.
@@ -334,8 +335,8 @@ impl<'a> WriteOverlay<'a> {
         let before = self.layer().find(key);
         let had_deadline = before.is_some_and(|found| found.deadline.is_some());
         let (existed, created) = (before.is_some(), before.map(|found| found.created));
-        let place = &mut self.changed[usize::from(self.places[usize::from(self.database)])];
-        let earlier = place.changes.get_mut(key);
+        let pending = &mut self.changed[usize::from(self.db_indexes[usize::from(self.database)])];
+        let earlier = pending.changes.get_mut(key);
         let was_new = match &earlier {
             Some(Some(value)) => value.is_new,
             Some(None) => true,
@@ -347,9 +348,9 @@ impl<'a> WriteOverlay<'a> {
             Value { bytes, deadline, created, is_new: was_new }
         });
         let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
-        place.keys += isize::from(value.is_some()) - isize::from(existed);
-        place.with_deadline += isize::from(has_deadline) - isize::from(had_deadline);
-        if let Some(index) = place.index.get_mut().filter(|_| existed != value.is_some()) {
+        pending.keys += isize::from(value.is_some()) - isize::from(existed);
+        pending.with_deadline += isize::from(has_deadline) - isize::from(had_deadline);
+        if let Some(index) = pending.index.get_mut().filter(|_| existed != value.is_some()) {
             index.update(key, !existed);
         }
         let size = |change: &Change| {
@@ -358,7 +359,7 @@ impl<'a> WriteOverlay<'a> {
         let bytes = size(&value);
         let replaced = match earlier {
             Some(change) => Some(std::mem::replace(change, value)),
-            None => place.changes.insert(key.into(), value),
+            None => pending.changes.insert(key.into(), value),
         };
         self.hold(bytes, replaced.as_ref().map_or(0, size));
     }
@@ -382,8 +383,8 @@ impl Keyspace for WriteOverlay<'_> {
     }
 
     fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
-        let place = self.places[usize::from(database)];
-        Box::new(Other { overlay: self, database, state: self.state.of(place) })
+        let db_index = self.db_indexes[usize::from(database)];
+        Box::new(OtherDatabase { overlay: self, database, state: self.state.of(db_index) })
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
@@ -391,8 +392,8 @@ impl Keyspace for WriteOverlay<'_> {
     }
 
     fn count(&self, database: u8) -> KeyCount {
-        let number = self.places[usize::from(database)];
-        Layer { place: &self.changed[usize::from(number)], ..self.layer() }.count(number)
+        let number = self.db_indexes[usize::from(database)];
+        Layer { pending: &self.changed[usize::from(number)], ..self.layer() }.count(number)
     }
 
     fn scan(&self, at: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> Option<u64> {
@@ -428,8 +429,8 @@ impl KeyspaceMut for WriteOverlay<'_> {
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
         let end = at + bytes.len();
-        let place = self.place();
-        if let Some(Some(value)) = self.changed[place].changes.get_mut(key) {
+        let db_index = self.db_index();
+        if let Some(Some(value)) = self.changed[db_index].changes.get_mut(key) {
             // Without a copy: scripts append in loops.
             let growth = end.saturating_sub(value.bytes.len());
             self.effort.set(self.effort.get() + growth);
@@ -460,24 +461,24 @@ impl KeyspaceMut for WriteOverlay<'_> {
     }
 
     fn flush(&mut self, database: u8) {
-        let place = usize::from(self.places[usize::from(database)]);
-        self.changed[place] = Place { is_flushed: true, ..Place::default() };
+        let db_index = usize::from(self.db_indexes[usize::from(database)]);
+        self.changed[db_index] = PendingWrites { is_flushed: true, ..PendingWrites::default() };
     }
 
     fn select(&mut self, database: u8) {
         self.database = database;
-        self.state.select(self.places[usize::from(database)]);
+        self.state.select(self.db_indexes[usize::from(database)]);
     }
 
     fn swap(&mut self, one: u8, other: u8) {
-        self.places.swap(usize::from(one), usize::from(other));
+        self.db_indexes.swap(usize::from(one), usize::from(other));
         self.swaps.push((one, other));
         self.select(self.database);
     }
 
     fn has_locks(&self, database: u8) -> bool {
-        let place = self.places[usize::from(database)];
-        matches!(&self.state, Base::Write(state) if state.has_locks(place))
+        let db_index = self.db_indexes[usize::from(database)];
+        matches!(&self.state, Base::Write(state) if state.has_locks(db_index))
     }
 
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
@@ -502,21 +503,21 @@ impl KeyspaceMut for WriteOverlay<'_> {
 }
 
 /// A read-only view of another database of the overlay.
-struct Other<'a, 'd> {
+struct OtherDatabase<'a, 'd> {
     overlay: &'a WriteOverlay<'d>,
     database: u8,
     state: Box<dyn Keyspace + 'a>,
 }
 
-impl Other<'_, '_> {
+impl OtherDatabase<'_, '_> {
     fn layer(&self) -> Layer<'_> {
-        let place = usize::from(self.overlay.places[usize::from(self.database)]);
+        let db_index = usize::from(self.overlay.db_indexes[usize::from(self.database)]);
         let WriteOverlay { changed, version, effort, .. } = self.overlay;
-        Layer { place: &changed[place], state: &*self.state, version: *version, effort }
+        Layer { pending: &changed[db_index], state: &*self.state, version: *version, effort }
     }
 }
 
-impl Keyspace for Other<'_, '_> {
+impl Keyspace for OtherDatabase<'_, '_> {
     fn time(&self) -> LogTimeMs {
         self.overlay.time()
     }

@@ -12,7 +12,7 @@ use super::{CATEGORIES, DEFAULT, User, modifier_version};
 use crate::admin::command::help;
 use crate::command_error::CommandError;
 use crate::data::leases::owners::Owned;
-use crate::data::scripts::{look_as, run_as};
+use crate::data::scripts::{read_as, run_as};
 use crate::data::string::options::word;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
@@ -36,7 +36,7 @@ const ADMIN: About = About {
 };
 
 /// The metadata of the subcommands that need no admin permission.
-const TELL: About =
+const REPORT: About =
     About { flags: &[Flag::NoScript, Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
 const NAME: Argument = argument("username", Kind::String);
@@ -133,21 +133,21 @@ const ACL: &[CommandSpec] = &[
         arity: 2,
         run: Handler::Barrier(who_am_i),
         summary: "Returns the user of the connection.",
-        about: TELL,
+        about: REPORT,
     },
     CommandSpec {
         name: "acl|cat",
         arity: -2,
         run: Handler::Answer(categories),
         summary: "Returns the categories, or the commands of one.",
-        about: About { arguments: &[optional(argument("category", Kind::String))], ..TELL },
+        about: About { arguments: &[optional(argument("category", Kind::String))], ..REPORT },
     },
     CommandSpec {
         name: "acl|genpass",
         arity: -2,
         run: Handler::Barrier(generate),
         summary: "Returns a random password in hexadecimal.",
-        about: About { arguments: &[optional(argument("bits", Kind::Integer))], ..TELL },
+        about: About { arguments: &[optional(argument("bits", Kind::Integer))], ..REPORT },
     },
     CommandSpec {
         name: "acl|log",
@@ -181,7 +181,7 @@ const ACL: &[CommandSpec] = &[
         arity: 2,
         run: Handler::Answer(help),
         summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], ..TELL },
+        about: About { flags: &[Flag::Loading, Flag::Stale], ..REPORT },
     },
 ];
 
@@ -193,7 +193,7 @@ const NO_FILE: CommandError<'static> = CommandError::Words(
 /// Returns a stored user, or the implicit `default` user.
 pub(crate) fn user_of(keys: &dyn Keyspace, name: &[u8]) -> Option<User> {
     let found = keys.of(USERS).find(name).map(|found| User::parse(found.value));
-    found.or_else(|| (name == DEFAULT.as_bytes()).then(User::anybody))
+    found.or_else(|| (name == DEFAULT.as_bytes()).then(User::unrestricted))
 }
 
 /// All names, in order.
@@ -252,7 +252,7 @@ fn has_administrator(keys: &dyn Keyspace, counted: impl Fn(&[u8]) -> bool) -> bo
     counted.filter_map(|name| user_of(keys, &name)).any(|user| administers(&user))
 }
 
-const NOBODY_LEFT: CommandError<'static> = CommandError::Words(
+const NO_ADMINISTRATOR_LEFT: CommandError<'static> = CommandError::Words(
     "ERR nobody could change users any more: first make a user that can, as with ACL SETUSER admin \
      on >password ~* &* +@all",
 );
@@ -288,7 +288,7 @@ fn set_user<'a>(
         && !administers(&user)
         && !has_administrator(keys, |other| other != name.as_bytes())
     {
-        return Err(NOBODY_LEFT);
+        return Err(NO_ADMINISTRATOR_LEFT);
     }
     within(keys, USERS, |users| users.set(name.as_bytes(), &user.rules(), None));
     reply.simple("OK");
@@ -304,7 +304,7 @@ fn delete_users<'a>(
         return Err(CommandError::Words("ERR The 'default' user cannot be removed"));
     }
     if !has_administrator(keys, |name| !args.from(2).any(|gone| gone == name)) {
-        return Err(NOBODY_LEFT);
+        return Err(NO_ADMINISTRATOR_LEFT);
     }
     let mut removed = 0;
     within(keys, USERS, |users| {
@@ -404,13 +404,13 @@ fn run_reading_script<'a>(
 ) -> Answered<'a> {
     let user = acting(args, keys)?;
     match Owned::of(args, reply.cluster_version) {
-        Some(command) => command.look(&user, keys, reply),
-        None => look_as(&user, args.rest(3), keys, reply),
+        Some(command) => command.read(&user, keys, reply),
+        None => read_as(&user, args.rest(3), keys, reply),
     }
 }
 
-fn who_am_i<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.reply.bulk(scene.facts.client.user.as_bytes());
+fn who_am_i<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.bulk(context.facts.client.user.as_bytes());
     Ok(())
 }
 
@@ -441,7 +441,7 @@ fn categories<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 /// The longest password that `ACL GENPASS` makes, in bits, as in Redis.
 const PASSWORD_BITS_MAX: usize = 4096;
 
-fn generate<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn generate<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let bits = match args.len() {
         2 => 256,
         3 => {
@@ -454,27 +454,27 @@ fn generate<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered
         _ => return Err(wrong_arity(args)),
     };
     let mut bytes = [0; PASSWORD_BITS_MAX / 8];
-    (scene.facts.users.draw)(&mut bytes);
+    (context.facts.users.draw)(&mut bytes);
     let digits = bytes.iter().copied().flat_map(hexadecimal).map(char::from);
     let password: String = digits.take(bits.div_ceil(4)).collect();
-    scene.reply.bulk(password.as_bytes());
+    context.reply.bulk(password.as_bytes());
     Ok(())
 }
 
 /// `ACL LOG [count | RESET]`.
-fn log<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn log<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let count = match args.len() {
         2 => 10,
         3 if is(args.get(2), "RESET") => {
-            scene.after = After::Obey(ServerEffect::ForgetDenials);
-            scene.reply.simple("OK");
+            context.after = After::Effect(ServerEffect::ForgetDenials);
+            context.reply.simple("OK");
             return Ok(());
         }
         3 => usize::try_from(integer(args.get(2))?).unwrap_or(0),
         _ => return Err(wrong_arity(args)),
     };
-    let wall_ms = scene.facts.server.unix_time_us / 1000;
-    scene.facts.users.denials.print(count, wall_ms, &mut scene.reply);
+    let wall_ms = context.facts.server.unix_time_us / 1000;
+    context.facts.users.denials.print(count, wall_ms, &mut context.reply);
     Ok(())
 }
 

@@ -108,14 +108,13 @@ impl fmt::Display for Denial {
 impl Denial {
     /// Appends the reply of `ACL DRYRUN`.
     pub(super) fn explain(&self, reply: &mut Reply<'_>) {
-        let (before, behind): (&str, &str) = match self.reason {
+        let (before, after): (&str, &str) = match self.reason {
             Reason::Command => ("run the '", "' command"),
             Reason::Key => ("access the '", "' key"),
             Reason::Channel => ("access the '", "' channel"),
         };
         let words = "This user has no permissions to ";
-        reply
-            .bulk(&[words.as_bytes(), before.as_bytes(), &self.object, behind.as_bytes()].concat());
+        reply.bulk(&[words.as_bytes(), before.as_bytes(), &self.object, after.as_bytes()].concat());
     }
 
     /// Returns the error that a script receives.

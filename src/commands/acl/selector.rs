@@ -186,7 +186,7 @@ impl Selector {
     fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
         let last = self.rules.iter().rev().find_map(|rule| {
             let (sign, name) = rule.split_at(1);
-            speaks_of(name, row, args).then_some(sign == "+")
+            rule_matches(name, row, args).then_some(sign == "+")
         });
         last.unwrap_or(self.all_commands)
     }
@@ -294,7 +294,7 @@ fn check_rule(allows: bool, name: &str, cluster_version: u16) -> Result<(), Modi
 }
 
 /// Returns whether a rule matches a command with these arguments.
-fn speaks_of(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
+fn rule_matches(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
     let parent = row.parent_name();
     if name.starts_with('@') {
         let parent = || parent.and_then(|parent| find(parent.as_bytes(), NEWEST));

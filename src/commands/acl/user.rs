@@ -91,7 +91,7 @@ impl fmt::Debug for User {
 impl User {
     /// Returns the unrestricted user that applies when no users are configured.
     #[must_use]
-    pub fn anybody() -> User {
+    pub fn unrestricted() -> User {
         let (is_on, needs_no_password, root) = (true, true, Selector::all());
         User { is_on, needs_no_password, root, ..User::default() }
     }
@@ -222,7 +222,7 @@ impl User {
 
     /// Returns whether the user is unrestricted, so that checks can be skipped.
     #[must_use]
-    pub fn may_do_all(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         self.root.allows_all()
     }
 

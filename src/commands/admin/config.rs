@@ -112,27 +112,27 @@ const SUBCOMMANDS: &[CommandSpec] = &[
 ];
 
 /// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
-fn get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let mut settings = settings(scene.facts);
+fn get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let mut settings = settings(context.facts);
     settings.retain(|(name, _)| {
         args.from(2).any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     });
-    scene.reply.map(settings.len());
+    context.reply.map(settings.len());
     for (name, value) in settings {
         // Echo the name in the client's letter case.
         let asked = args.from(2).find(|pattern| is(pattern, name));
-        scene.reply.bulk(asked.unwrap_or(name.as_bytes()));
-        scene.reply.bulk(value.as_bytes());
+        context.reply.bulk(asked.unwrap_or(name.as_bytes()));
+        context.reply.bulk(value.as_bytes());
     }
     Ok(())
 }
 
 /// `CONFIG SET parameter value [parameter value ...]`.
-fn set<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn set<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let settings = settings(scene.facts);
+    let settings = settings(context.facts);
     let (mut names, mut changes) = (Vec::new(), Vec::new());
     for (name, value) in args.pairs_from(2) {
         let setting = settings.iter().find(|(known, _)| is(name, known));
@@ -141,7 +141,7 @@ fn set<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> 
             return Err(CommandError::NoSetting { name, why: "duplicate parameter" });
         }
         names.push(known);
-        let change = change(known, value, scene.facts);
+        let change = change(known, value, context.facts);
         match change.map_err(|why| CommandError::NoSetting { name, why })? {
             Some(change) => changes.push(change),
             // Accept the current value of an immutable setting: tools often set `save` to "".
@@ -151,8 +151,8 @@ fn set<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> 
             }
         }
     }
-    scene.after = After::Obey(ServerEffect::Configure(changes));
-    scene.reply.simple("OK");
+    context.after = After::Effect(ServerEffect::Configure(changes));
+    context.reply.simple("OK");
     Ok(())
 }
 
@@ -248,9 +248,9 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
     }))
 }
 
-fn reset_statistics<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.after = After::Obey(ServerEffect::ResetStatistics);
-    scene.reply.simple("OK");
+fn reset_statistics<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.after = After::Effect(ServerEffect::ResetStatistics);
+    context.reply.simple("OK");
     Ok(())
 }
 

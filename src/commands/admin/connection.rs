@@ -11,8 +11,8 @@ use crate::effects::ServerEffect;
 use crate::stats::facts::{Facts, NodeRole};
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, State, argument,
-    optional, token,
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, StateHandler,
+    argument, optional, token,
 };
 use crate::table::traits::Role;
 use crate::words::{database, is};
@@ -34,7 +34,7 @@ const FOR_ALL: About = About {
 };
 
 /// Ends whatever the connection is doing, so it is allowed in every state.
-const ENDING: About = About {
+const ALWAYS_ALLOWED: About = About {
     flags: &[
         Flag::NoScript,
         Flag::Loading,
@@ -52,7 +52,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "ping",
         arity: -1,
-        run: Handler::Session(ping_subscriber, Some(State::Answer(ping))),
+        run: Handler::Session(ping_subscriber, Some(StateHandler::Answer(ping))),
         summary: "Answers PONG, or the message.",
         about: About {
             flags: &[Flag::Fast, Flag::ForSubscribers],
@@ -74,7 +74,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "select",
         arity: 2,
-        run: Handler::Session(select, Some(State::Answer(selected))),
+        run: Handler::Session(select, Some(StateHandler::Answer(selected))),
         summary: "Chooses a database, from 0 to 15.",
         about: About {
             role: Role::SelectsDatabase,
@@ -104,7 +104,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
                     optional(token("SETNAME", "clientname", Kind::String)),
                 ]),
             ))],
-            secrets: Some(Secrets::Behind { word: b"AUTH", count: 2 }),
+            secrets: Some(Secrets::After { word: b"AUTH", count: 2 }),
             ..FOR_ALL
         },
     },
@@ -127,14 +127,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: -1,
         run: Handler::Barrier(quit),
         summary: "Closes the connection after all replies are sent.",
-        about: ENDING,
+        about: ALWAYS_ALLOWED,
     },
     CommandSpec {
         name: "reset",
         arity: 1,
         run: Handler::Barrier(reset),
         summary: "Returns the connection to its first state.",
-        about: About { role: Role::Reset, since: "6.2.0", ..ENDING },
+        about: About { role: Role::Reset, since: "6.2.0", ..ALWAYS_ALLOWED },
     },
 ];
 
@@ -199,15 +199,15 @@ pub fn credentials<'a>(args: Arguments<'a>) -> Option<(&'a [u8], Password<'a>)> 
     Some((user, Password(password)))
 }
 
-fn auth<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let users = &scene.facts.users;
+fn auth<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let users = &context.facts.users;
     match users.login {
         None => return Err(CommandError::Syntax),
         Some(_) if args.len() == 2 && users.default_is_open => {
             return Err(CommandError::NoPassword);
         }
         Some(false) => return Err(CommandError::WrongPassword),
-        Some(true) => scene.reply.simple("OK"),
+        Some(true) => context.reply.simple("OK"),
     }
     Ok(())
 }
@@ -245,20 +245,20 @@ fn read_hello(args: Arguments<'_>, mut version: Version) -> Result<Hello<'_>, Co
 }
 
 /// Changes nothing unless all arguments are valid and authentication succeeds.
-fn hello<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let Hello { version, name, .. } = read_hello(args, scene.session.version())?;
-    if scene.facts.users.login == Some(false) {
+fn hello<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let Hello { version, name, .. } = read_hello(args, context.session.version())?;
+    if context.facts.users.login == Some(false) {
         return Err(CommandError::WrongPassword);
     }
-    if scene.facts.users.needs_login {
+    if context.facts.users.needs_login {
         return Err(CommandError::HelloBeforeLogin);
     }
-    scene.session.set_version(version);
+    context.session.set_version(version);
     if let Some(name) = name {
-        scene.session.set_name(Name::Connection, name);
+        context.session.set_name(Name::Connection, name);
     }
-    scene.reply.version = version;
-    print_hello(scene.facts, &mut scene.reply);
+    context.reply.version = version;
+    print_hello(context.facts, &mut context.reply);
     Ok(())
 }
 
@@ -286,19 +286,19 @@ pub(crate) fn connection_name(name: &[u8]) -> Result<&str, CommandError<'_>> {
     check_name(name).map_err(|error| CommandError::Name { what: "Client names", error })
 }
 
-fn quit<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.reply.simple("OK");
-    scene.after = After::Close;
+fn quit<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.simple("OK");
+    context.after = After::Close;
     Ok(())
 }
 
-fn reset<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let session = &scene.session;
+fn reset<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let session = &context.session;
     if session.is_subscribed() || session.tracking().is_some() || session.is_monitor() {
-        scene.after = After::Obey(ServerEffect::TellNothing);
+        context.after = After::Effect(ServerEffect::TellNothing);
     }
-    scene.session.reset();
-    scene.reply.version = scene.session.version();
-    scene.reply.simple("RESET");
+    context.session.reset();
+    context.reply.version = context.session.version();
+    context.reply.simple("RESET");
     Ok(())
 }

@@ -197,8 +197,8 @@ const MEMORY: &[CommandSpec] = &[
 ];
 
 /// `SLOWLOG GET [count]`.
-fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let entries = scene.facts.slow_log.entries();
+fn slowlog_get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let entries = context.facts.slow_log.entries();
     let count = match args.len() {
         2 => 10,
         3 => match integer(args.get(2)) {
@@ -211,7 +211,7 @@ fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answe
         },
         _ => return Err(CommandError::WrongArity("slowlog|get")),
     };
-    let reply = &mut scene.reply;
+    let reply = &mut context.reply;
     reply.array(count.min(entries.len()));
     for slow in entries.iter().take(count) {
         reply.array(6);
@@ -226,14 +226,14 @@ fn slowlog_get<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answe
     Ok(())
 }
 
-fn slowlog_len<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.reply.unsigned(scene.facts.slow_log.entries().len() as u64);
+fn slowlog_len<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.unsigned(context.facts.slow_log.entries().len() as u64);
     Ok(())
 }
 
-fn slowlog_reset<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.after = After::Obey(ServerEffect::ForgetSlow);
-    scene.reply.simple("OK");
+fn slowlog_reset<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.after = After::Effect(ServerEffect::ForgetSlow);
+    context.reply.simple("OK");
     Ok(())
 }
 
@@ -299,8 +299,8 @@ fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
 }
 
 /// Reports the subset of Redis's fields that applies to kvorum.
-fn memory_stats<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let stats = &scene.facts.stats;
+fn memory_stats<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let stats = &context.facts.stats;
     let a_key = stats.used_memory.checked_div(stats.keys).unwrap_or(0);
     let figures = [
         ("total.allocated", stats.used_memory),
@@ -308,17 +308,17 @@ fn memory_stats<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answere
         ("keys.bytes-per-key", a_key),
         ("allocator.resident", stats.resident_memory),
     ];
-    scene.reply.map(figures.len());
+    context.reply.map(figures.len());
     for (name, figure) in figures {
-        scene.reply.bulk(name.as_bytes());
-        scene.reply.unsigned(figure);
+        context.reply.bulk(name.as_bytes());
+        context.reply.unsigned(figure);
     }
     Ok(())
 }
 
-fn memory_doctor<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let (used, most) = (scene.facts.stats.used_memory, scene.facts.server.memory_max);
-    scene.reply.verbatim(&match most {
+fn memory_doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let (used, most) = (context.facts.stats.used_memory, context.facts.server.memory_max);
+    context.reply.verbatim(&match most {
         None => format!("{used} bytes are used; there is no limit (--memory-max).\n"),
         Some(most) if used / 9 >= most / 10 => format!(
             "{used} of {most} bytes (--memory-max) are used: writes that need room will be refused \

@@ -37,10 +37,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     },
 ];
 
-fn monitor<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.session.begin_to_monitor();
-    scene.after = After::Obey(ServerEffect::Monitor);
-    scene.reply.simple("OK");
+fn monitor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.session.begin_to_monitor();
+    context.after = After::Effect(ServerEffect::Monitor);
+    context.reply.simple("OK");
     Ok(())
 }
 
@@ -48,19 +48,20 @@ fn monitor<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a>
 const HOT_KEYS_DEFAULT: usize = 10;
 
 /// `HOTKEYS [count]`: replies with each key, its database and its estimated requests per second.
-fn hot_keys<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn hot_keys<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let count = match args.len() {
         1 => HOT_KEYS_DEFAULT,
         2 => usize::try_from(integer(args.get(1))?).map_err(|_| CommandError::Syntax)?,
         _ => return Err(CommandError::WrongArity("hotkeys")),
     };
-    let hottest = scene.facts.hot_keys.hottest(Duration::from_secs(scene.facts.server.uptime_s));
-    scene.reply.array(hottest.len().min(count));
+    let hottest =
+        context.facts.hot_keys.hottest(Duration::from_secs(context.facts.server.uptime_s));
+    context.reply.array(hottest.len().min(count));
     for hot in hottest.iter().take(count) {
-        scene.reply.array(3);
-        scene.reply.bulk(hot.key);
-        scene.reply.unsigned(u64::from(hot.database));
-        scene.reply.unsigned(hot.requests_a_second);
+        context.reply.array(3);
+        context.reply.bulk(hot.key);
+        context.reply.unsigned(u64::from(hot.database));
+        context.reply.unsigned(hot.requests_a_second);
     }
     Ok(())
 }

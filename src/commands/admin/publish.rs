@@ -34,7 +34,7 @@ const PUBLISH: About = About {
     ..ABOUT
 };
 
-const LISTEN: About = About {
+const SUBSCRIBE: About = About {
     flags: &[
         Flag::PubSub,
         Flag::NoScript,
@@ -52,7 +52,7 @@ const LISTEN: About = About {
 /// Unsubscribing needs no channel permission.
 const STOP: About = About {
     flags: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ForSubscribers],
-    ..LISTEN
+    ..SUBSCRIBE
 };
 
 /// Redis Cluster finds the node of a shard channel as it finds that of a key.
@@ -86,21 +86,21 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "subscribe",
         arity: -2,
-        run: Handler::Barrier(|args, scene| listen(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, context| listen(SubscriptionKind::Channel, args, context)),
         summary: "Listens to the messages of channels.",
-        about: LISTEN,
+        about: SUBSCRIBE,
     },
     CommandSpec {
         name: "unsubscribe",
         arity: -1,
-        run: Handler::Barrier(|args, scene| stop(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, context| stop(SubscriptionKind::Channel, args, context)),
         summary: "Undoes SUBSCRIBE, for all channels unless some are named.",
         about: About { arguments: &[optional(many(CHANNEL))], ..STOP },
     },
     CommandSpec {
         name: "psubscribe",
         arity: -2,
-        run: Handler::Barrier(|args, scene| listen(SubscriptionKind::Pattern, args, scene)),
+        run: Handler::Barrier(|args, context| listen(SubscriptionKind::Pattern, args, context)),
         summary: "Listens to the messages of all channels whose names match patterns.",
         about: About {
             flags: &[
@@ -112,27 +112,34 @@ pub(crate) const ROWS: &[CommandSpec] = &[
                 Flag::ChannelPatterns,
             ],
             arguments: &[many(PATTERN)],
-            ..LISTEN
+            ..SUBSCRIBE
         },
     },
     CommandSpec {
         name: "punsubscribe",
         arity: -1,
-        run: Handler::Barrier(|args, scene| stop(SubscriptionKind::Pattern, args, scene)),
+        run: Handler::Barrier(|args, context| stop(SubscriptionKind::Pattern, args, context)),
         summary: "Undoes PSUBSCRIBE, for all patterns unless some are named.",
         about: About { arguments: &[optional(many(PATTERN))], ..STOP },
     },
     CommandSpec {
         name: "ssubscribe",
         arity: -2,
-        run: Handler::Barrier(|args, scene| listen(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, context| {
+            listen(SubscriptionKind::ShardChannel, args, context)
+        }),
         summary: "Listens to the messages of shard channels.",
-        about: About { keys: SHARDED, since: "7.0.0", arguments: &[many(SHARD_CHANNEL)], ..LISTEN },
+        about: About {
+            keys: SHARDED,
+            since: "7.0.0",
+            arguments: &[many(SHARD_CHANNEL)],
+            ..SUBSCRIBE
+        },
     },
     CommandSpec {
         name: "sunsubscribe",
         arity: -1,
-        run: Handler::Barrier(|args, scene| stop(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, context| stop(SubscriptionKind::ShardChannel, args, context)),
         summary: "Undoes SSUBSCRIBE, for all shard channels unless some are named.",
         about: About {
             keys: SHARDED,
@@ -158,48 +165,52 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     },
 ];
 
-const TELL: About = About {
+const REPORT: About = About {
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale],
     since: "2.8.0",
     complexity: "O(N) where N is the number of connections and of what they listen to",
-    ..LISTEN
+    ..SUBSCRIBE
 };
 
 const SUBCOMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "pubsub|channels",
         arity: -2,
-        run: Handler::Barrier(|args, scene| channels(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, context| channels(SubscriptionKind::Channel, args, context)),
         summary: "Returns the channels to which connections of this node listen.",
-        about: About { arguments: &[optional(PATTERN)], ..TELL },
+        about: About { arguments: &[optional(PATTERN)], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|numsub",
         arity: -2,
-        run: Handler::Barrier(|args, scene| numsub(SubscriptionKind::Channel, args, scene)),
+        run: Handler::Barrier(|args, context| numsub(SubscriptionKind::Channel, args, context)),
         summary: "Returns how many connections of this node listen to each channel.",
-        about: About { arguments: &[optional(many(CHANNEL))], ..TELL },
+        about: About { arguments: &[optional(many(CHANNEL))], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|numpat",
         arity: 2,
         run: Handler::Barrier(numpat),
         summary: "Returns how many patterns connections of this node listen to.",
-        about: About { arguments: &[], ..TELL },
+        about: About { arguments: &[], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|shardchannels",
         arity: -2,
-        run: Handler::Barrier(|args, scene| channels(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, context| {
+            channels(SubscriptionKind::ShardChannel, args, context)
+        }),
         summary: "The same as PUBSUB CHANNELS for shard channels.",
-        about: About { since: "7.0.0", arguments: &[optional(PATTERN)], ..TELL },
+        about: About { since: "7.0.0", arguments: &[optional(PATTERN)], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|shardnumsub",
         arity: -2,
-        run: Handler::Barrier(|args, scene| numsub(SubscriptionKind::ShardChannel, args, scene)),
+        run: Handler::Barrier(|args, context| {
+            numsub(SubscriptionKind::ShardChannel, args, context)
+        }),
         summary: "The same as PUBSUB NUMSUB for shard channels.",
-        about: About { since: "7.0.0", arguments: &[optional(many(SHARD_CHANNEL))], ..TELL },
+        about: About { since: "7.0.0", arguments: &[optional(many(SHARD_CHANNEL))], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|help",
@@ -211,7 +222,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
             categories: &["@slow"],
             since: "6.2.0",
             arguments: &[],
-            ..TELL
+            ..REPORT
         },
     },
 ];
@@ -263,14 +274,14 @@ fn check_length(
 fn listen<'a>(
     kind: SubscriptionKind,
     args: Arguments<'a>,
-    scene: &mut CommandContext<'_>,
+    context: &mut CommandContext<'_>,
 ) -> Answered<'a> {
     args.from(1).try_for_each(|name| match kind {
         SubscriptionKind::Pattern => check_length(name, "pattern", CHANNEL_PATTERN_BYTES_MAX),
         SubscriptionKind::Channel | SubscriptionKind::ShardChannel => check_channel(name),
     })?;
     let bytes: usize = args.from(1).map(|name| kind.weight(name)).sum();
-    if bytes > scene.facts.subscription_room_bytes {
+    if bytes > context.facts.subscription_room_bytes {
         return Err(CommandError::Words(
             "ERR the connections of this node listen to as many channels as there is room for; \
              connect to another node, or unsubscribe from some",
@@ -283,19 +294,19 @@ fn listen<'a>(
     };
     let mut names = Vec::new();
     for name in args.from(1) {
-        if scene.session.subscribe(kind, name) {
+        if context.session.subscribe(kind, name) {
             names.push(name.into());
         }
-        confirm(kind, word, Some(name), scene);
+        confirm(kind, word, Some(name), context);
     }
-    scene.after = After::Obey(ServerEffect::Subscribe(kind, names));
+    context.after = After::Effect(ServerEffect::Subscribe(kind, names));
     Ok(())
 }
 
 fn stop<'a>(
     kind: SubscriptionKind,
     args: Arguments<'a>,
-    scene: &mut CommandContext<'_>,
+    context: &mut CommandContext<'_>,
 ) -> Answered<'a> {
     let word = match kind {
         SubscriptionKind::Channel => "unsubscribe",
@@ -303,17 +314,17 @@ fn stop<'a>(
         SubscriptionKind::ShardChannel => "sunsubscribe",
     };
     let names: Vec<Box<[u8]>> = match args.len() {
-        1 => scene.session.subscriptions(kind).map(Box::from).collect(),
+        1 => context.session.subscriptions(kind).map(Box::from).collect(),
         _ => args.from(1).map(Box::from).collect(),
     };
     for name in &names {
-        scene.session.unsubscribe(kind, name);
-        confirm(kind, word, Some(name), scene);
+        context.session.unsubscribe(kind, name);
+        confirm(kind, word, Some(name), context);
     }
     if names.is_empty() {
-        confirm(kind, word, None, scene);
+        confirm(kind, word, None, context);
     }
-    scene.after = After::Obey(ServerEffect::Unsubscribe(kind, names));
+    context.after = After::Effect(ServerEffect::Unsubscribe(kind, names));
     Ok(())
 }
 
@@ -321,47 +332,52 @@ fn confirm(
     kind: SubscriptionKind,
     word: &str,
     name: Option<&[u8]>,
-    scene: &mut CommandContext<'_>,
+    context: &mut CommandContext<'_>,
 ) {
-    scene.reply.push(3);
-    scene.reply.bulk(word.as_bytes());
+    context.reply.push(3);
+    context.reply.bulk(word.as_bytes());
     match name {
-        Some(name) => scene.reply.bulk(name),
-        None => scene.reply.null(),
+        Some(name) => context.reply.bulk(name),
+        None => context.reply.null(),
     }
-    scene.reply.unsigned(scene.session.subscription_count(kind) as u64);
+    context.reply.unsigned(context.session.subscription_count(kind) as u64);
 }
 
 /// Calls `each` for the session of every RESP connection of this node.
-fn each_session(scene: &CommandContext<'_>, each: &mut dyn FnMut(&ConnectionState)) {
-    each(scene.session);
-    (scene.facts.other_clients)(&mut |_: ClientFacts<'_>, session: &ConnectionState| each(session));
+fn each_session(context: &CommandContext<'_>, each: &mut dyn FnMut(&ConnectionState)) {
+    each(context.session);
+    (context.facts.other_clients)(&mut |_: ClientFacts<'_>, session: &ConnectionState| {
+        each(session)
+    });
 }
 
 /// Returns this node's subscribed channels or patterns, with their subscriber counts.
-fn listeners(kind: SubscriptionKind, scene: &CommandContext<'_>) -> BTreeMap<Vec<u8>, u64> {
-    let mut listeners = BTreeMap::new();
-    each_session(scene, &mut |session| {
+fn subscriber_counts(
+    kind: SubscriptionKind,
+    context: &CommandContext<'_>,
+) -> BTreeMap<Vec<u8>, u64> {
+    let mut subscriber_counts = BTreeMap::new();
+    each_session(context, &mut |session| {
         for name in session.subscriptions(kind) {
-            *listeners.entry(name.to_vec()).or_default() += 1;
+            *subscriber_counts.entry(name.to_vec()).or_default() += 1;
         }
     });
-    listeners
+    subscriber_counts
 }
 
 /// `PUBSUB CHANNELS [pattern]`.
 fn channels<'a>(
     kind: SubscriptionKind,
     args: Arguments<'a>,
-    scene: &mut CommandContext<'_>,
+    context: &mut CommandContext<'_>,
 ) -> Answered<'a> {
     if args.len() > 3 {
         return Err(CommandError::SubcommandArity { subcommand: args.get(1), command: "PUBSUB" });
     }
-    let mut names = listeners(kind, scene);
+    let mut names = subscriber_counts(kind, context);
     names.retain(|name, _| args.from(2).all(|pattern| glob::matches(pattern, name)));
-    scene.reply.array(names.len());
-    names.keys().for_each(|name| scene.reply.bulk(name));
+    context.reply.array(names.len());
+    names.keys().for_each(|name| context.reply.bulk(name));
     Ok(())
 }
 
@@ -369,27 +385,27 @@ fn channels<'a>(
 fn numsub<'a>(
     kind: SubscriptionKind,
     args: Arguments<'a>,
-    scene: &mut CommandContext<'_>,
+    context: &mut CommandContext<'_>,
 ) -> Answered<'a> {
     let mut counts = vec![0; args.len() - 2];
-    each_session(scene, &mut |session| {
+    each_session(context, &mut |session| {
         if session.subscription_count(kind) > 0 {
             for (count, name) in counts.iter_mut().zip(args.from(2)) {
                 *count += u64::from(session.has_subscribed(kind, name));
             }
         }
     });
-    scene.reply.array(2 * counts.len());
+    context.reply.array(2 * counts.len());
     for (name, count) in args.from(2).zip(counts) {
-        scene.reply.bulk(name);
-        scene.reply.unsigned(count);
+        context.reply.bulk(name);
+        context.reply.unsigned(count);
     }
     Ok(())
 }
 
-fn numpat<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let patterns = listeners(SubscriptionKind::Pattern, scene).len();
-    scene.reply.unsigned(patterns as u64);
+fn numpat<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let patterns = subscriber_counts(SubscriptionKind::Pattern, context).len();
+    context.reply.unsigned(patterns as u64);
     Ok(())
 }
 

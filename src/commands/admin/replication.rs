@@ -115,22 +115,22 @@ fn wait_for<'a>(
     Ok(Action::Wait { wait: Wait { here, others, timeout_ms }, shape })
 }
 
-fn readonly<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.session.set_read_only(true);
-    scene.reply.simple("OK");
+fn readonly<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.session.set_read_only(true);
+    context.reply.simple("OK");
     Ok(())
 }
 
-fn readwrite<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.session.set_read_only(false);
-    scene.reply.simple("OK");
+fn readwrite<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.session.set_read_only(false);
+    context.reply.simple("OK");
     Ok(())
 }
 
 /// `master`, offset, replicas; or `slave`, the leader's host and port, the state, the offset.
 /// The offset is the commit index.
-fn role<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let (cluster, reply) = (&scene.facts.cluster, &mut scene.reply);
+fn role<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let (cluster, reply) = (&context.facts.cluster, &mut context.reply);
     if cluster.role == NodeRole::Leader {
         reply.array(3);
         reply.bulk(b"master");

@@ -60,34 +60,34 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     },
 ];
 
-fn info<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    info::print(args, scene.facts, &mut scene.reply);
+fn info<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    info::print(args, context.facts, &mut context.reply);
     Ok(())
 }
 
 /// `BGSAVE [SCHEDULE]`. `SCHEDULE` has no effect, because no other job delays a snapshot.
-fn bgsave<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn bgsave<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     if args.len() > 2 || args.from(1).any(|word| !word.eq_ignore_ascii_case(b"SCHEDULE")) {
         return Err(CommandError::Syntax);
     }
-    if scene.facts.stats.snapshots.in_progress {
+    if context.facts.stats.snapshots.in_progress {
         return Err(CommandError::SaveInProgress);
     }
-    scene.reply.simple("Background saving started");
-    scene.after = After::Snapshot;
+    context.reply.simple("Background saving started");
+    context.after = After::Snapshot;
     Ok(())
 }
 
-fn lastsave<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.reply.unsigned(scene.facts.stats.snapshots.saved_at_s);
+fn lastsave<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.unsigned(context.facts.stats.snapshots.saved_at_s);
     Ok(())
 }
 
 /// Seconds, and microseconds of the second.
-fn time<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let now = scene.facts.server.unix_time_us;
-    scene.reply.array(2);
-    scene.reply.bulk((now / 1_000_000).to_string().as_bytes());
-    scene.reply.bulk((now % 1_000_000).to_string().as_bytes());
+fn time<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let now = context.facts.server.unix_time_us;
+    context.reply.array(2);
+    context.reply.bulk((now / 1_000_000).to_string().as_bytes());
+    context.reply.bulk((now % 1_000_000).to_string().as_bytes());
     Ok(())
 }

@@ -21,7 +21,7 @@ use crate::words::database;
 
 /// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Hearing {
+pub(crate) enum ReplyMode {
     #[default]
     All,
     /// Skip the reply to the next command.
@@ -35,7 +35,7 @@ pub(crate) enum Hearing {
 #[derive(Debug, Default)]
 pub struct ConnectionState {
     version: Version,
-    hearing: Hearing,
+    reply_mode: ReplyMode,
     read_only: bool,
     /// The selected database.
     database: u8,
@@ -93,18 +93,18 @@ impl ConnectionState {
     /// Returns whether the reply to the current command is sent (`CLIENT REPLY`).
     #[inline]
     #[must_use]
-    pub fn hears(&self) -> bool {
-        matches!(self.hearing, Hearing::All | Hearing::AllButNext)
+    pub fn wants_reply(&self) -> bool {
+        matches!(self.reply_mode, ReplyMode::All | ReplyMode::AllButNext)
     }
 
-    pub(crate) fn hear(&mut self, hearing: Hearing) {
-        self.hearing = hearing;
+    pub(crate) fn set_reply_mode(&mut self, reply_mode: ReplyMode) {
+        self.reply_mode = reply_mode;
     }
 
     /// `CLIENT REPLY SKIP`, which may itself be skipped, and has no effect after `OFF`.
     pub(crate) fn skip_next(&mut self) {
-        if self.hearing != Hearing::Nothing {
-            self.hearing = Hearing::AllButNext;
+        if self.reply_mode != ReplyMode::Nothing {
+            self.reply_mode = ReplyMode::AllButNext;
         }
     }
 
@@ -124,9 +124,9 @@ impl ConnectionState {
     /// executed or submitted.
     #[inline]
     pub fn end_command(&mut self) {
-        self.hearing = match self.hearing {
-            Hearing::AllButNext => Hearing::AllButThis,
-            Hearing::AllButThis => Hearing::All,
+        self.reply_mode = match self.reply_mode {
+            ReplyMode::AllButNext => ReplyMode::AllButThis,
+            ReplyMode::AllButThis => ReplyMode::All,
             other => other,
         };
         if self.tracking.is_some() && !self.is_in_transaction() {
@@ -220,7 +220,7 @@ impl ConnectionState {
     pub(crate) fn track(&mut self, tracking: Option<Tracking>) {
         self.tracking = tracking.map(Box::new);
         if self.tracking.is_none() {
-            self.caching = Caching::Unsaid;
+            self.caching = Caching::Unspecified;
         }
     }
 
@@ -232,16 +232,16 @@ impl ConnectionState {
     }
 
     /// `CLIENT CACHING`.
-    pub(crate) fn say_caching(&mut self) {
+    pub(crate) fn request_caching(&mut self) {
         self.caching = Caching::Next;
     }
 
-    pub(crate) fn has_said_caching(&self) -> bool {
-        self.caching != Caching::Unsaid
+    pub(crate) fn is_caching_requested(&self) -> bool {
+        self.caching != Caching::Unspecified
     }
 
     /// Carries `CLIENT CACHING` over the current command, which is a `CLIENT` subcommand.
-    pub(crate) fn put_caching_off(&mut self) {
+    pub(crate) fn defer_caching(&mut self) {
         if self.caching == Caching::Now {
             self.caching = Caching::Next;
         }
@@ -324,7 +324,7 @@ impl ConnectionState {
     pub fn end_transaction(&mut self) {
         let chosen = self.queue.take().and_then(|queue| queue.database());
         let chosen = chosen.filter(|chosen| *chosen != self.database);
-        self.queue = chosen.map(|chosen| Box::new(Queue::choosing(chosen)));
+        self.queue = chosen.map(|chosen| Box::new(Queue::selecting(chosen)));
     }
 
     /// Handles the reply to a transaction. Later commands whose database depends on the outcome are
@@ -340,12 +340,12 @@ impl ConnectionState {
 
     /// Returns whether the selected database depends on a pending `EXEC`.
     #[inline]
-    pub(crate) fn is_choosing(&self) -> bool {
+    pub(crate) fn is_selecting(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.chosen().is_some())
     }
 
     pub(crate) fn may_watch(&self, keys: usize) -> bool {
-        self.queue.as_ref().is_none_or(|queue| queue.has_room_for(keys))
+        self.queue.as_ref().is_none_or(|queue| queue.can_watch(keys))
     }
 
     /// Records that the node accepted the `WATCH` in `args`.
@@ -400,8 +400,8 @@ impl ConnectionState {
     /// Redis.
     pub(crate) fn reset(&mut self) {
         self.version = Version::Resp2;
-        if self.hearing != Hearing::AllButThis {
-            self.hearing = Hearing::All;
+        if self.reply_mode != ReplyMode::AllButThis {
+            self.reply_mode = ReplyMode::All;
         }
         self.read_only = false;
         self.database = 0;

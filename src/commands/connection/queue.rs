@@ -11,7 +11,7 @@ use kvorum_protocol::types::LogIndex;
 
 use crate::command_error::CommandError;
 use crate::table::flag::Flag;
-use crate::table::spec::{CommandSpec, State};
+use crate::table::spec::{CommandSpec, StateHandler};
 
 /// A key whose version `WATCH` has asked for.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub(crate) enum Exec<'a> {
 
 impl Queue {
     /// Returns the state that remains while a transaction containing `SELECT` is pending.
-    pub(crate) fn choosing(database: u8) -> Queue {
+    pub(crate) fn selecting(database: u8) -> Queue {
         Queue { chosen: Some(database), ..Queue::default() }
     }
 
@@ -138,7 +138,7 @@ impl Queue {
             return Err(CommandError::TransactionTooLarge);
         }
         commands.database = selected.unwrap_or(commands.database);
-        commands.writes |= matches!(state, State::Change(_));
+        commands.writes |= matches!(state, StateHandler::Write(_));
         transaction.call(commands.database, args.from(0));
         commands.count += 1;
         Ok(())
@@ -187,7 +187,7 @@ impl Queue {
     }
 
     /// Whether `keys` more keys may be watched.
-    pub(crate) fn has_room_for(&self, keys: usize) -> bool {
+    pub(crate) fn can_watch(&self, keys: usize) -> bool {
         self.watched.len() + keys <= CHECKS_MAX
     }
 

@@ -40,7 +40,7 @@ pub struct Tracking {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Caching {
     #[default]
-    Unsaid,
+    Unspecified,
     /// It applies to a later command.
     Next,
     /// It applies to the current command.
@@ -49,7 +49,7 @@ pub(crate) enum Caching {
 
 impl Caching {
     pub(crate) fn end_command(self) -> Caching {
-        if self == Caching::Next { Caching::Now } else { Caching::Unsaid }
+        if self == Caching::Next { Caching::Now } else { Caching::Unspecified }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::table::spec::{
 use crate::table::traits::ScriptWork;
 use crate::words::{database, integer, is, short_integer};
 
-pub(crate) const LOOK: About = About {
+pub(crate) const READ_SLOW: About = About {
     flags: &[Flag::ReadOnly],
     categories: &["@keyspace", "@read", "@slow"],
     arguments: &[],
@@ -33,7 +33,7 @@ const FLUSH: About = About {
         "flush-type",
         Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
     ))],
-    ..LOOK
+    ..READ_SLOW
 };
 
 const PATTERN: Argument = argument("pattern", Kind::Pattern);
@@ -49,7 +49,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             categories: &["@keyspace", "@read", "@slow", "@dangerous"],
             complexity: "O(N) where N is the number of keys",
             arguments: &[PATTERN],
-            ..LOOK
+            ..READ_SLOW
         },
     },
     CommandSpec {
@@ -67,7 +67,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
                 optional(token("COUNT", "count", Kind::Integer)),
                 optional(token("TYPE", "type", Kind::String)),
             ],
-            ..LOOK
+            ..READ_SLOW
         },
     },
     CommandSpec {
@@ -75,7 +75,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 1,
         run: Handler::Read(randomkey),
         summary: "Returns any key.",
-        about: About { script_work: ScriptWork::RandomKey, ..LOOK },
+        about: About { script_work: ScriptWork::RandomKey, ..READ_SLOW },
     },
     CommandSpec {
         name: "dbsize",
@@ -86,7 +86,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             flags: &[Flag::ReadOnly, Flag::Fast],
             categories: &["@keyspace", "@read", "@fast"],
             group: "server",
-            ..LOOK
+            ..READ_SLOW
         },
     },
     CommandSpec {
@@ -113,7 +113,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             categories: &["@keyspace", "@write", "@fast"],
             keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
             arguments: &[KEY, argument("db", Kind::Integer)],
-            ..LOOK
+            ..READ_SLOW
         },
     },
     CommandSpec {
@@ -127,7 +127,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             since: "4.0.0",
             group: "server",
             arguments: &[argument("index1", Kind::Integer), argument("index2", Kind::Integer)],
-            ..LOOK
+            ..READ_SLOW
         },
     },
 ];

@@ -249,15 +249,15 @@ fn persist<'a>(
 
 fn ttl<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     // Rounded, as Redis does.
-    tell(args, keys, reply, |deadline, now| (deadline.saturating_sub(now) + 500) / 1000)
+    report(args, keys, reply, |deadline, now| (deadline.saturating_sub(now) + 500) / 1000)
 }
 
 fn pttl<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    tell(args, keys, reply, |deadline, now| deadline.saturating_sub(now))
+    report(args, keys, reply, |deadline, now| deadline.saturating_sub(now))
 }
 
 fn expiretime<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    tell(args, keys, reply, |deadline, _| (deadline + 500) / 1000)
+    report(args, keys, reply, |deadline, _| (deadline + 500) / 1000)
 }
 
 fn pexpiretime<'a>(
@@ -265,10 +265,10 @@ fn pexpiretime<'a>(
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    tell(args, keys, reply, |deadline, _| deadline)
+    report(args, keys, reply, |deadline, _| deadline)
 }
 
-fn tell<'a>(
+fn report<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,

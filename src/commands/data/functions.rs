@@ -13,7 +13,7 @@
 use kvorum_protocol::limits::FUNCTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_place, kill};
+use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_internal_database, kill};
 use super::string::options::word;
 use crate::acl::User;
 use crate::admin::command::help;
@@ -402,7 +402,7 @@ fn flush<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let refusal = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
-    flush_place(FUNCTIONS, refusal, args, keys, reply)
+    flush_internal_database(FUNCTIONS, refusal, args, keys, reply)
 }
 
 fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {

@@ -14,8 +14,8 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, Quick, State, argument, many,
-    optional, token,
+    ABOUT, About, Answered, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler, argument,
+    many, optional, token,
 };
 use crate::words::{database, is};
 
@@ -40,14 +40,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "del",
         arity: -2,
-        run: Handler::FastPath(QUICK_DELETE, State::Change(delete)),
+        run: Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)),
         summary: "Removes keys, all at one point of the log.",
         about: DELETE,
     },
     CommandSpec {
         name: "unlink",
         arity: -2,
-        run: Handler::FastPath(QUICK_DELETE, State::Change(delete)),
+        run: Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)),
         summary: "The same as DEL.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
@@ -60,8 +60,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "exists",
         arity: -2,
         run: Handler::FastPath(
-            Quick { fits: is_read, request: exists_request },
-            State::Look(exists),
+            FastPath { fits: is_read, request: exists_request },
+            StateHandler::Read(exists),
         ),
         summary: "Counts how many of the keys exist.",
         about: About {
@@ -74,7 +74,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "type",
         arity: 2,
-        run: Handler::FastPath(Quick { fits: is_read, request: kind_request }, State::Look(kind)),
+        run: Handler::FastPath(
+            FastPath { fits: is_read, request: kind_request },
+            StateHandler::Read(kind),
+        ),
         summary: "Returns 'string', or 'none' for an absent key.",
         about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], arguments: &[KEY], ..READ },
     },
@@ -139,8 +142,8 @@ const RENAME: About = About {
 };
 
 /// The fast path of DEL: one log entry that cluster version 1 supports.
-const QUICK_DELETE: Quick =
-    Quick { fits: |count| count <= KEYS_PER_REQUEST_MAX, request: delete_request };
+const FAST_DELETE: FastPath =
+    FastPath { fits: |count| count <= KEYS_PER_REQUEST_MAX, request: delete_request };
 
 fn is_read(count: usize) -> bool {
     count <= KEYS_PER_READ_MAX
@@ -209,7 +212,7 @@ fn copy<'a>(
     if let Some((value, deadline)) = copied {
         keys.select(there);
         keys.set(destination, &value, deadline);
-        note_other(keys, is_free, destination);
+        notify_overwrite(keys, is_free, destination);
         keys.notify(Class::Generic, "copy_to", destination);
         keys.select(here);
     }
@@ -218,7 +221,7 @@ fn copy<'a>(
 }
 
 /// Redis deletes the destination before replacing it, so an overwrite also emits `new`.
-fn note_other(keys: &mut dyn KeyspaceMut, was_free: bool, key: &[u8]) {
+fn notify_overwrite(keys: &mut dyn KeyspaceMut, was_free: bool, key: &[u8]) {
     if !was_free {
         keys.notify(Class::New, "new", key);
     }
@@ -229,7 +232,7 @@ fn rename<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    give_name(args, keys)?;
+    rename_key(args, keys)?;
     reply.simple("OK");
     Ok(())
 }
@@ -241,20 +244,20 @@ fn renamenx<'a>(
 ) -> Answered<'a> {
     let is_free = keys.find(args.get(2)).is_none();
     if is_free || keys.find(args.get(1)).is_none() {
-        give_name(args, keys)?;
+        rename_key(args, keys)?;
     }
     reply.unsigned(u64::from(is_free));
     Ok(())
 }
 
-fn give_name<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut) -> Answered<'a> {
+fn rename_key<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut) -> Answered<'a> {
     let (key, name) = (args.get(1), args.get(2));
     let (value, deadline) = copied(key, keys).ok_or(CommandError::Words("ERR no such key"))?;
     if key != name {
         let is_free = keys.find(name).is_none();
         keys.remove(key);
         keys.set(name, &value, deadline);
-        note_other(keys, is_free, name);
+        notify_overwrite(keys, is_free, name);
         keys.notify(Class::Generic, "rename_from", key);
         keys.notify(Class::Generic, "rename_to", name);
     }

@@ -214,7 +214,7 @@ fn accepting<'a>(
     let id = id(word)?;
     keys.lease_owner(id).ok_or(ENDED)?;
     let leases = leases(keys)?;
-    if !leases.has_room(id, added.len()) {
+    if !leases.has_capacity(id, added.len()) {
         return Err(CommandError::Words(
             "ERR at most 65536 keys belong to one lease; grant another one for the rest",
         ));

@@ -84,15 +84,15 @@ const SUBCOMMANDS: &[CommandSpec] = &[
 /// The longest string with Redis's `embstr` encoding.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-/// Replies with null for a missing key, and otherwise calls `tell` with its value.
+/// Replies with null for a missing key, and otherwise calls `report` with its value.
 fn about<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-    tell: impl FnOnce(&[u8], &mut Reply<'_>) -> Answered<'a>,
+    report: impl FnOnce(&[u8], &mut Reply<'_>) -> Answered<'a>,
 ) -> Answered<'a> {
     match keys.find(args.get(2)) {
-        Some(found) => tell(found.value, reply),
+        Some(found) => report(found.value, reply),
         None => {
             reply.null();
             Ok(())

@@ -6,7 +6,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
-use super::databases::LOOK;
+use super::databases::READ_SLOW;
 use crate::command_error::CommandError;
 use crate::keyspace::Keyspace;
 use crate::table::flag::Flag;
@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
             optional(token("AFTER", "key", Kind::String)),
             optional(token("WITHVALUES", "withvalues", Kind::PureToken)),
         ],
-        ..LOOK
+        ..READ_SLOW
     },
 }];
 

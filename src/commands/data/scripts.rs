@@ -214,13 +214,13 @@ fn key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 
-/// Calls `look` with a stored script's source. `kinds` are the two key prefixes, the likelier one
+/// Calls `inspect` with a stored script's source. `kinds` are the two key prefixes, the likelier one
 /// first.
-fn look_at_source<R>(
+fn with_source<R>(
     keys: &dyn Keyspace,
     name: &str,
     kinds: &[u8; 2],
-    look: impl FnOnce(&[u8]) -> R,
+    inspect: impl FnOnce(&[u8]) -> R,
 ) -> Option<R> {
     let library = keys.of(LIBRARY);
     let mut key = [0; 1 + NAME_BYTES];
@@ -229,11 +229,11 @@ fn look_at_source<R>(
         key[0] = *kind;
         library.find(&key)
     });
-    found.map(|found| look(found.value))
+    found.map(|found| inspect(found.value))
 }
 
 fn is_kept(keys: &dyn Keyspace, name: &str) -> bool {
-    look_at_source(keys, name, b"el", |_| ()).is_some()
+    with_source(keys, name, b"el", |_| ()).is_some()
 }
 
 /// A script that a client calls.
@@ -254,7 +254,7 @@ impl<'a> Called<'a> {
     fn kept(args: Arguments<'_>, keys: &dyn Keyspace) -> Result<Called<'a>, CommandError<'static>> {
         let name = name_in(args.get(1)).ok_or(NO_SCRIPT)?;
         let count = count_keys(args)?;
-        let source = look_at_source(keys, &name, b"le", <[u8]>::to_vec).ok_or(NO_SCRIPT)?;
+        let source = with_source(keys, &name, b"le", <[u8]>::to_vec).ok_or(NO_SCRIPT)?;
         Ok(Called { name, source: source.into(), keys: count })
     }
 
@@ -364,12 +364,12 @@ pub(crate) fn run_as<'a>(
         "eval" => eval_as(Some(user), args, keys, reply),
         "evalsha" => evalsha_as(Some(user), args, keys, reply),
         "fcall" => fcall_as(Some(user), args, keys, reply),
-        _ => look_as(user, args, keys, reply),
+        _ => read_as(user, args, keys, reply),
     }
 }
 
 /// Like `run_as`, for read-only scripts and functions.
-pub(crate) fn look_as<'a>(
+pub(crate) fn read_as<'a>(
     user: &User,
     args: Arguments<'a>,
     keys: &dyn Keyspace,
@@ -425,12 +425,12 @@ fn flush<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let refusal = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
-    flush_place(LIBRARY, refusal, args, keys, reply)
+    flush_internal_database(LIBRARY, refusal, args, keys, reply)
 }
 
 /// Flushes the internal database of scripts or functions. `refusal` is the error for an invalid
 /// option.
-pub(crate) fn flush_place<'a>(
+pub(crate) fn flush_internal_database<'a>(
     place: u8,
     refusal: &'static str,
     args: Arguments<'a>,

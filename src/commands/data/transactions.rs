@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::run::watch_stamp;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, State, many};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, StateHandler, many};
 
 const TRANSACTION: About = About {
     flags: &[
@@ -71,7 +71,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "watch",
         arity: -2,
-        run: Handler::SessionRequest(watch, Some(State::Look(versions))),
+        run: Handler::SessionRequest(watch, Some(StateHandler::Read(versions))),
         summary: "Lets EXEC do nothing if one of the keys has changed by then.",
         about: About {
             keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
@@ -84,7 +84,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "unwatch",
         arity: 1,
-        run: Handler::Session(unwatch, Some(State::Answer(done))),
+        run: Handler::Session(unwatch, Some(StateHandler::Answer(done))),
         summary: "Forgets the watched keys.",
         about: About {
             flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],

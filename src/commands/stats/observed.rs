@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Arguments;
 
-use crate::table::spec::{CommandSpec, Secrets, State};
+use crate::table::spec::{CommandSpec, Secrets, StateHandler};
 use crate::table::traits::{Role, Targets};
 use crate::table::{NUMBERS, by_number, resolve};
 
@@ -100,14 +100,14 @@ impl CommandStats {
     /// Records the duration of a sampled call, weighted by the command's calls since the last
     /// sample. The sum is thus monotonic, and its rate gives the mean.
     pub fn time(&mut self, command: CommandNumber, work: Work, took: Duration) {
-        let calls = self.carried_out(command.index());
+        let calls = self.executed(command.index());
         let timed = &mut self.timed[work as usize][command.index()];
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         timed.nanos = timed.nanos.saturating_add(nanos.saturating_mul(calls - timed.calls));
         timed.calls = calls;
     }
 
-    fn carried_out(&self, index: usize) -> u64 {
+    fn executed(&self, index: usize) -> u64 {
         self.calls[index] - self.refused[index]
     }
 
@@ -116,7 +116,7 @@ impl CommandStats {
         let sent = by_number().zip(1..).filter(|(_, index)| self.calls[*index] > 0);
         sent.map(|(row, index)| CommandUse {
             name: row.name,
-            calls: self.carried_out(index),
+            calls: self.executed(index),
             refused: self.refused[index],
             took: self.timed.iter().map(|timed| Duration::from_nanos(timed[index].nanos)).sum(),
         })
@@ -125,7 +125,7 @@ impl CommandStats {
 
 /// A command's category for auditing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum AuditClass {
     /// Authentication.
     Login,
     /// Changes data or publishes a message.
@@ -149,7 +149,7 @@ pub struct Observed<'a> {
 enum Is {
     Command(&'static CommandSpec),
     /// A request without a RESP equivalent.
-    Verb(&'static str, Deed),
+    Verb(&'static str, AuditClass),
     Unknown,
 }
 
@@ -162,7 +162,7 @@ impl<'a> Observed<'a> {
 
     /// Describes a request of another protocol that has no RESP equivalent.
     #[must_use]
-    pub fn verb(name: &'static str, deed: Deed, args: Arguments<'a>) -> Observed<'a> {
+    pub fn verb(name: &'static str, deed: AuditClass, args: Arguments<'a>) -> Observed<'a> {
         Observed { is: Is::Verb(name, deed), args }
     }
 
@@ -182,24 +182,24 @@ impl<'a> Observed<'a> {
 
     /// Returns the audit category.
     #[must_use]
-    pub fn deed(&self) -> Deed {
+    pub fn deed(&self) -> AuditClass {
         let row = match self.is {
             Is::Command(row) => row,
             Is::Verb(_, deed) => return deed,
-            Is::Unknown => return Deed::Other,
+            Is::Unknown => return AuditClass::Other,
         };
         // An export copies all keys, so the audit log records its start, like that of a backup.
         let is_begin = |word: &[u8]| word.eq_ignore_ascii_case(b"BEGIN");
         let starts_export = row.about.role == Role::Exports && self.args.from(1).any(is_begin);
         if row.is_for_administrators() || starts_export {
-            Deed::Administration
+            AuditClass::Administration
         } else if self.first_secret().is_some() {
-            Deed::Login
+            AuditClass::Login
         } else {
             match row.run.state() {
-                Some(State::Change(_)) => Deed::Change,
-                Some(State::Look(_)) => Deed::Read,
-                Some(State::Answer(_)) | None => Deed::Other,
+                Some(StateHandler::Write(_)) => AuditClass::Change,
+                Some(StateHandler::Read(_)) => AuditClass::Read,
+                Some(StateHandler::Answer(_)) | None => AuditClass::Other,
             }
         }
     }
@@ -248,7 +248,7 @@ impl<'a> Observed<'a> {
             None => false,
             Some(Secrets::All) => at > 0,
             Some(Secrets::From(first)) => at >= first,
-            Some(Secrets::Behind { word, count }) => (at.saturating_sub(count)..at)
+            Some(Secrets::After { word, count }) => (at.saturating_sub(count)..at)
                 .any(|before| before > 0 && self.args.get(before).eq_ignore_ascii_case(word)),
         }
     }
@@ -258,7 +258,7 @@ impl<'a> Observed<'a> {
     ///
     /// `at_us` is the Unix time in microseconds.
     pub fn monitor_line(&self, at_us: u64, database: u8, address: &str, out: &mut Vec<u8>) {
-        if self.deed() == Deed::Administration {
+        if self.deed() == AuditClass::Administration {
             return;
         }
         let (seconds, micros) = (at_us / 1_000_000, at_us % 1_000_000);
@@ -306,10 +306,10 @@ mod tests {
 
     use super::*;
 
-    fn observe<R>(words: &[&[u8]], look: impl FnOnce(Observed<'_>) -> R) -> R {
+    fn observe<R>(words: &[&[u8]], run_read: impl FnOnce(Observed<'_>) -> R) -> R {
         let mut call = Vec::new();
         Call::encode(0, words.iter().copied(), &mut call);
-        look(Observed::new(Args::new().load(Call::written(&call))))
+        run_read(Observed::new(Args::new().load(Call::written(&call))))
     }
 
     fn line(words: &[&[u8]]) -> String {
@@ -318,7 +318,7 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// What Redis 7.0 shows.
+    /// The output of Redis 7.0.
     #[test]
     fn monitors_see_what_redis_shows_and_no_passwords() {
         for (words, expected) in [
@@ -343,16 +343,16 @@ mod tests {
     #[test]
     fn deeds_and_keys_follow_from_the_table() {
         for (words, deed, keys) in [
-            (&[&b"GET"[..], b"k"][..], Deed::Read, 1),
-            (&[b"MSET", b"a", b"1", b"b", b"2"], Deed::Change, 2),
-            (&[b"PUBLISH", b"c", b"m"], Deed::Change, 0),
-            (&[b"EVAL", b"return 1", b"1", b"k", b"x"], Deed::Change, 1),
-            (&[b"CONFIG", b"GET", b"*"], Deed::Administration, 0),
-            (&[b"EXPORT", b"BEGIN"], Deed::Administration, 0),
-            (&[b"AUTH", b"pw"], Deed::Login, 0),
-            (&[b"HELLO", b"3", b"AUTH", b"u", b"pw"], Deed::Login, 0),
-            (&[b"HELLO", b"3"], Deed::Other, 0),
-            (&[b"NOPE"], Deed::Other, 0),
+            (&[&b"GET"[..], b"k"][..], AuditClass::Read, 1),
+            (&[b"MSET", b"a", b"1", b"b", b"2"], AuditClass::Change, 2),
+            (&[b"PUBLISH", b"c", b"m"], AuditClass::Change, 0),
+            (&[b"EVAL", b"return 1", b"1", b"k", b"x"], AuditClass::Change, 1),
+            (&[b"CONFIG", b"GET", b"*"], AuditClass::Administration, 0),
+            (&[b"EXPORT", b"BEGIN"], AuditClass::Administration, 0),
+            (&[b"AUTH", b"pw"], AuditClass::Login, 0),
+            (&[b"HELLO", b"3", b"AUTH", b"u", b"pw"], AuditClass::Login, 0),
+            (&[b"HELLO", b"3"], AuditClass::Other, 0),
+            (&[b"NOPE"], AuditClass::Other, 0),
         ] {
             let seen = observe(words, |seen| (seen.deed(), seen.keys().len()));
             assert_eq!(seen, (deed, keys), "{}", words[0].escape_ascii());

@@ -5,7 +5,7 @@ use std::fs;
 
 use super::key_spec::KeySpec;
 use super::rows;
-use super::spec::{CommandSpec, Handler, State};
+use super::spec::{CommandSpec, Handler, StateHandler};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../protocol/src/catalog/entries.rs");
 
@@ -17,7 +17,7 @@ fn write_entries<'a>(text: &mut String, rows: impl Iterator<Item = &'a CommandSp
     for row in rows {
         let access = match (row.run, row.run.state()) {
             (Handler::Alone(_), _) => "WriteAlone",
-            (_, Some(State::Change(_))) => "Write",
+            (_, Some(StateHandler::Write(_))) => "Write",
             _ => "Read",
         };
         let keys = row.about.keys.iter().filter_map(KeySpec::fixed_range);

@@ -79,24 +79,24 @@ const COUNT: usize = {
 const HEAD_BYTES: usize = size_of::<u64>();
 
 /// The load factor is at most one half, so most lookups need one probe.
-const PLACES: usize = (2 * COUNT).next_power_of_two();
+const SLOTS: usize = (2 * COUNT).next_power_of_two();
 
 /// A hash table with linear probing, built at compile time. Each slot holds the [`head`] of a
 /// command's name, its number and its `CommandSpec`.
-static INDEX: [Option<(u64, u16, &CommandSpec)>; PLACES] = INDEX_VALUE;
-const INDEX_VALUE: [Option<(u64, u16, &CommandSpec)>; PLACES] = {
-    let mut index = [None; PLACES];
+static INDEX: [Option<(u64, u16, &CommandSpec)>; SLOTS] = INDEX_VALUE;
+const INDEX_VALUE: [Option<(u64, u16, &CommandSpec)>; SLOTS] = {
+    let mut index = [None; SLOTS];
     let (mut number, mut family) = (1, 0);
     while family < FAMILIES.len() {
         let rows = FAMILIES[family];
         let mut at = 0;
         while at < rows.len() {
             let name = rows[at].name.as_bytes();
-            let mut place = place(head(name));
-            while index[place].is_some() {
-                place = (place + 1) % PLACES;
+            let mut slot = slot(head(name));
+            while index[slot].is_some() {
+                slot = (slot + 1) % SLOTS;
             }
-            index[place] = Some((head(name), number, &rows[at]));
+            index[slot] = Some((head(name), number, &rows[at]));
             // Subcommands are numbered after their parent.
             #[allow(clippy::cast_possible_truncation, reason = "there are some hundreds")]
             let numbers = 1 + rows[at].about.subcommands.len() as u16;
@@ -121,8 +121,8 @@ const fn head(name: &[u8]) -> u64 {
 
 /// Returns the first slot to probe for this head, by Fibonacci hashing.
 #[inline]
-const fn place(head: u64) -> usize {
-    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % PLACES
+const fn slot(head: u64) -> usize {
+    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % SLOTS
 }
 
 /// All commands, without their subcommands.
@@ -154,8 +154,8 @@ pub(crate) fn by_number() -> impl Iterator<Item = &'static CommandSpec> {
 /// The number of the command with this name, which has no `|`.
 pub(crate) const fn number_of(name: &str) -> CommandNumber {
     let name = name.as_bytes();
-    let mut place = place(head(name));
-    while let Some((_, number, row)) = INDEX_VALUE[place] {
+    let mut slot = slot(head(name));
+    while let Some((_, number, row)) = INDEX_VALUE[slot] {
         let (known, mut at) = (row.name.as_bytes(), 0);
         while known.len() == name.len()
             && at < name.len()
@@ -166,7 +166,7 @@ pub(crate) const fn number_of(name: &str) -> CommandNumber {
         if known.len() == name.len() && at == name.len() {
             return CommandNumber(number);
         }
-        place = (place + 1) % PLACES;
+        slot = (slot + 1) % SLOTS;
     }
     panic!("there is no such command")
 }
@@ -217,16 +217,16 @@ fn command(name: &[u8]) -> Option<&'static CommandSpec> {
 #[inline]
 fn numbered(name: &[u8]) -> Option<(u16, &'static CommandSpec)> {
     let head = head(name);
-    let mut place = place(head);
+    let mut slot = slot(head);
     loop {
-        let (known, number, row) = INDEX[place]?;
+        let (known, number, row) = INDEX[slot]?;
         if known == head
             && row.name.len() == name.len()
             && (name.len() <= HEAD_BYTES || row.name.as_bytes().eq_ignore_ascii_case(name))
         {
             return Some((number, row));
         }
-        place = (place + 1) % PLACES;
+        slot = (slot + 1) % SLOTS;
     }
 }
 

@@ -31,25 +31,25 @@ pub(crate) struct CommandSpec {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Handler {
     /// Reads the keyspace.
-    Read(Look),
+    Read(ReadFn),
     /// Writes the keyspace. The command becomes a log entry and runs on every node. A failed
     /// command changes nothing.
-    Write(Change),
-    /// Like `Change`, but not allowed in transactions or scripts.
-    Alone(Change),
-    /// Like `Change`, for a pub/sub message. The reply is the number of receivers on this node.
-    Publish(Change),
+    Write(WriteFn),
+    /// Like `Write`, but not allowed in transactions or scripts.
+    Alone(WriteFn),
+    /// Like `Write`, for a pub/sub message. The reply is the number of receivers on this node.
+    Publish(WriteFn),
     /// Runs on the keyspace, with a fast path for the most common form.
-    FastPath(Quick, State),
+    FastPath(FastPath, StateHandler),
     /// Becomes another kind of request to the node.
     Request(MakeRequest),
     /// Replies immediately, without node or connection state.
     Answer(Answer),
     /// Changes only the connection state. In a transaction the second handler, if any, runs
     /// instead.
-    Session(ChangeSession, Option<State>),
+    Session(ChangeSession, Option<StateHandler>),
     /// Becomes a request that depends on the connection state.
-    SessionRequest(MakeSessionRequest, Option<State>),
+    SessionRequest(MakeSessionRequest, Option<StateHandler>),
     /// Reads node state or changes connection state, so it waits until all earlier commands of the
     /// connection are answered.
     Barrier(for<'a> fn(Arguments<'a>, &mut CommandContext<'_>) -> Answered<'a>),
@@ -57,9 +57,9 @@ pub(crate) enum Handler {
     Subcommand,
 }
 
-pub(crate) type Look = for<'a> fn(Arguments<'a>, &dyn Keyspace, &mut Reply<'_>) -> Answered<'a>;
+pub(crate) type ReadFn = for<'a> fn(Arguments<'a>, &dyn Keyspace, &mut Reply<'_>) -> Answered<'a>;
 
-pub(crate) type Change =
+pub(crate) type WriteFn =
     for<'a> fn(Arguments<'a>, &mut dyn KeyspaceMut, &mut Reply<'_>) -> Answered<'a>;
 
 pub(crate) type Answer = for<'a> fn(Arguments<'a>, &mut Reply<'_>) -> Answered<'a>;
@@ -80,16 +80,16 @@ pub(crate) type MakeSessionRequest = for<'a> fn(
 
 /// A handler that runs on the keyspace, including in transactions.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum State {
-    Look(Look),
-    Change(Change),
+pub(crate) enum StateHandler {
+    Read(ReadFn),
+    Write(WriteFn),
     Answer(Answer),
 }
 
 /// A dedicated request for database 0, which is cheaper than a call and is supported by cluster
 /// version 1.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Quick {
+pub(crate) struct FastPath {
     /// Whether the fast path applies to this argument count, including the name.
     pub(crate) fits: fn(usize) -> bool,
     pub(crate) request: MakeRequest,
@@ -98,21 +98,21 @@ pub(crate) struct Quick {
 impl Handler {
     /// Returns the keyspace handler for a command that is sent on its own.
     #[inline]
-    pub(crate) fn state_alone(&self) -> Option<State> {
+    pub(crate) fn state_alone(&self) -> Option<StateHandler> {
         match *self {
-            Handler::Alone(run) => Some(State::Change(run)),
+            Handler::Alone(run) => Some(StateHandler::Write(run)),
             _ => self.state(),
         }
     }
 
     /// Returns the keyspace handler, if the command has one for transactions and scripts.
     #[inline]
-    pub(crate) fn state(&self) -> Option<State> {
+    pub(crate) fn state(&self) -> Option<StateHandler> {
         match *self {
-            Handler::Read(run) => Some(State::Look(run)),
-            Handler::Write(run) | Handler::Publish(run) => Some(State::Change(run)),
+            Handler::Read(run) => Some(StateHandler::Read(run)),
+            Handler::Write(run) | Handler::Publish(run) => Some(StateHandler::Write(run)),
             Handler::FastPath(_, state) => Some(state),
-            Handler::Answer(run) => Some(State::Answer(run)),
+            Handler::Answer(run) => Some(StateHandler::Answer(run)),
             Handler::Session(_, state) | Handler::SessionRequest(_, state) => state,
             Handler::Alone(_) | Handler::Request(_) | Handler::Barrier(_) | Handler::Subcommand => {
                 None
@@ -168,7 +168,7 @@ pub(crate) enum Secrets {
     /// All from this one on.
     From(usize),
     /// The `count` arguments after `word`.
-    Behind { word: &'static [u8], count: usize },
+    After { word: &'static [u8], count: usize },
 }
 
 /// One argument, as redis-cli shows it while a command is typed.

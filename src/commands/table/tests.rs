@@ -1,4 +1,4 @@
-//! What holds for every row of the table, also for those to come.
+//! Invariants of every row of the table.
 
 use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS};
 use kvorum_protocol::limits::Limits;
@@ -40,7 +40,7 @@ fn every_row_is_found_by_its_name_in_any_case() {
     }
 }
 
-/// A subcommand is two words, also for whoever has read COMMAND DOCS.
+/// A subcommand is two words, although COMMAND DOCS prints it as one.
 #[test]
 fn the_full_name_of_a_subcommand_is_no_command() {
     with_args(&[b"client|id", b"x"], |args| assert!(resolve(args).is_err()));

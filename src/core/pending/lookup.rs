@@ -1,7 +1,7 @@
 //! Executes reads against the state.
 
 use kvorum_commands::keyspace::Keyspace;
-use kvorum_commands::{look, look_at_all};
+use kvorum_commands::{run_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
@@ -85,9 +85,9 @@ fn run_into(state: &State, read: &Read<'_>, out: &mut Vec<u8>) -> Result<(), Ref
     let start = out.len();
     let mut args = Args::new();
     match read {
-        Read::Call(call) => look(&state.view(call.database()), *call, &mut args, out),
+        Read::Call(call) => run_read(&state.view(call.database()), *call, &mut args, out),
         Read::Transaction(transaction) => {
-            look_at_all(&state.view(0), *transaction, &mut args, out);
+            run_read_transaction(&state.view(0), *transaction, &mut args, out);
         }
         Read::Get(_) | Read::GetMany(_) | Read::Exists(_) | Read::Length(_) => {
             unreachable!("no command")

@@ -128,7 +128,7 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.limited(|| settings::script_steps_max(self.store)).look(script, self, reply);
+        self.scripts.limited(|| settings::script_steps_max(self.store)).read(script, self, reply);
     }
 }
 
@@ -356,7 +356,7 @@ impl Keyspace for KeyspaceWriter<'_> {
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
         self.scripts
             .limited(|| settings::script_steps_max(self.store))
-            .look_in_entry(script, self, reply);
+            .read_in_entry(script, self, reply);
     }
 
     fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {

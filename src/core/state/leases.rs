@@ -185,7 +185,7 @@ impl Leases for KeyspaceWriter<'_> {
         exists
     }
 
-    fn has_room(&self, id: LogIndex, keys: usize) -> bool {
+    fn has_capacity(&self, id: LogIndex, keys: usize) -> bool {
         self.store.lease_has_room(id, keys)
     }
 

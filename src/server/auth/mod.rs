@@ -45,7 +45,7 @@ pub struct Access {
 
 impl Access {
     fn new(account: Option<Rc<Account>>, has_logged_in: bool) -> Access {
-        let is_judged = account.as_ref().is_none_or(|account| !account.user.may_do_all());
+        let is_judged = account.as_ref().is_none_or(|account| !account.user.is_unrestricted());
         Access { account, has_logged_in, is_judged, share: None }
     }
 
@@ -128,7 +128,7 @@ impl Users {
         if self.is_decided(node) {
             self.awaited = LogIndex(0);
         }
-        let default = Account { name: DEFAULT.into(), user: User::anybody() };
+        let default = Account { name: DEFAULT.into(), user: User::unrestricted() };
         let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
         store.each(USERS, |item| {
             let name: Box<str> = String::from_utf8_lossy(item.key()).into();

@@ -224,7 +224,7 @@ impl RespSide {
                     turn.server.observers.commands.refuse(self.state.command());
                     turn.server.latencies.refuse_with(code);
                 }
-                if self.state.hears() {
+                if self.state.wants_reply() {
                     if self.state.is_in_transaction() && self.slots.is_empty() {
                         self.queued_bytes += reply.len();
                     }
@@ -262,7 +262,7 @@ impl RespSide {
             return;
         }
         let answer = match self.slots.newest() {
-            _ if !self.state.hears() => Some(&b""[..]),
+            _ if !self.state.wants_reply() => Some(&b""[..]),
             None => Some(printed),
             Some(answer) => answer,
         };
@@ -293,7 +293,7 @@ impl RespSide {
     /// Returns the RESP version for the current reply, or `None` if it is suppressed.
     #[inline]
     fn listener(&self) -> Option<Version> {
-        self.state.hears().then_some(self.state.version())
+        self.state.wants_reply().then_some(self.state.version())
     }
 
     #[inline]

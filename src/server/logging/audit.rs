@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kvorum_commands::{Deed, Observed};
+use kvorum_commands::{AuditClass, Observed};
 use kvorum_protocol::text::Escaped;
 use serde_json::json;
 
@@ -107,9 +107,9 @@ impl AuditLog {
     pub fn note(&mut self, entry: &Entry<'_>) {
         let is_refused = !matches!(entry.outcome, "done" | "accepted");
         let is_audited = match entry.command.deed() {
-            Deed::Login | Deed::Change | Deed::Administration => true,
-            Deed::Read => self.has_reads || is_refused,
-            Deed::Other => is_refused,
+            AuditClass::Login | AuditClass::Change | AuditClass::Administration => true,
+            AuditClass::Read => self.has_reads || is_refused,
+            AuditClass::Other => is_refused,
         };
         if !is_audited {
             return;

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Write as _};
 
-use kvorum_commands::{CommandNumber, tell_of_node};
+use kvorum_commands::{CommandNumber, describe_node};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
 
@@ -58,7 +58,7 @@ pub const ABOUT_NODE: [CommandNumber; 2] =
 #[cold]
 pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) -> Response<'t> {
     let mut reply = Vec::new();
-    with_facts(client, ["", ""], turn, None, true, |facts| tell_of_node(call, facts, &mut reply));
+    with_facts(client, ["", ""], turn, None, true, |facts| describe_node(call, facts, &mut reply));
     *turn.scratch = reply;
     Response::Reply { version: turn.node.applied(), reply: turn.scratch }
 }

@@ -32,7 +32,7 @@ const SEEDS: u64 = 8;
 const BATCHES: usize = 150;
 
 /// The logs use so many databases.
-const PLACES: u8 = 3;
+const DB_SLOTS: u8 = 3;
 
 const CLUSTER: ClusterId = ClusterId(1);
 
@@ -53,7 +53,7 @@ struct Seen {
 
 fn keys_of(state: &State) -> Vec<Key> {
     let mut keys = Vec::new();
-    for place in (0..PLACES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
+    for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
         state.store.each(place, |item| {
             let (key, value) = (item.key().to_vec(), item.value().to_vec());
             keys.push((place, key, item.version(), item.fields(), value));
@@ -61,14 +61,14 @@ fn keys_of(state: &State) -> Vec<Key> {
     }
     keys.sort_unstable_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let mut listed = keys.iter();
-    for place in 0..PLACES {
+    for place in 0..DB_SLOTS {
         state.store.range(place, b"", None, |item| {
             let next = listed.next().map(|(place, key, ..)| (*place, &key[..]));
             assert_eq!(Some((place, item.key())), next, "the index is as the table");
             ControlFlow::Continue(())
         });
     }
-    assert!(listed.next().is_none_or(|(place, ..)| *place >= PLACES), "a key is not listed");
+    assert!(listed.next().is_none_or(|(place, ..)| *place >= DB_SLOTS), "a key is not listed");
     keys
 }
 
@@ -107,7 +107,7 @@ fn work(state: &mut State, rng: &mut SmallRng) {
     match rng.random_range(0..8) {
         0..3 => state.store.do_maintenance(),
         3 => state.store.rekey(HashSecret(rng.random())),
-        4 => _ = state.store.order(rng.random_range(0..PLACES)),
+        4 => _ = state.store.order(rng.random_range(0..DB_SLOTS)),
         5 => state.slice.set_keys_max(rng.random_range(1..4)),
         _ => {}
     }

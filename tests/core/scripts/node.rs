@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use kvorum::core::SessionBounds;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
-use kvorum_commands::look;
+use kvorum_commands::run_read;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::Call;
@@ -68,7 +68,7 @@ impl Node {
         Call::encode(0, command.iter().copied(), &mut bytes);
         let call = Call::written(&bytes);
         if is_read(call) {
-            look(&self.state.view(0), call, &mut args, &mut reply);
+            run_read(&self.state.view(0), call, &mut args, &mut reply);
         } else {
             self.apply(Op::Call(call));
             reply.clone_from(&self.state.reply);

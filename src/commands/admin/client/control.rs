@@ -4,7 +4,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{CLIENT, TYPES};
 use crate::command_error::CommandError;
-use crate::connection::{ConnectionState, Hearing};
+use crate::connection::{ConnectionState, ReplyMode};
 use crate::data::string::options::word;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
@@ -183,31 +183,31 @@ impl<'a> Victims<'a> {
 }
 
 /// `CLIENT KILL address`, or `CLIENT KILL [ID id] [TYPE type] [ADDR address] ... [SKIPME yes|no]`.
-fn kill<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn kill<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let victims = Victims::read(args)?;
-    if let Some(user) = victims.user.filter(|user| !(scene.facts.users.has)(user)) {
+    if let Some(user) = victims.user.filter(|user| !(context.facts.users.has)(user)) {
         return Err(CommandError::NoUser(user));
     }
     let mut ids = Vec::new();
-    (scene.facts.other_clients)(&mut |client: ClientFacts<'_>, session: &ConnectionState| {
+    (context.facts.other_clients)(&mut |client: ClientFacts<'_>, session: &ConnectionState| {
         if victims.take(&client, session) {
             ids.push(client.id);
         }
     });
-    if victims.takes_own && victims.take(&scene.facts.client, scene.session) {
-        ids.push(scene.facts.client.id);
+    if victims.takes_own && victims.take(&context.facts.client, context.session) {
+        ids.push(context.facts.client.id);
     }
     match args.len() {
         3 if ids.is_empty() => return Err(CommandError::Words("ERR No such client")),
-        3 => scene.reply.simple("OK"),
-        _ => scene.reply.unsigned(ids.len() as u64),
+        3 => context.reply.simple("OK"),
+        _ => context.reply.unsigned(ids.len() as u64),
     }
-    scene.after = After::Obey(ServerEffect::Kill(ids));
+    context.after = After::Effect(ServerEffect::Kill(ids));
     Ok(())
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE|ALL]`.
-fn pause<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn pause<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let writes_only = match args.len() {
         3 => false,
         4 if is(args.get(3), "ALL") => false,
@@ -218,14 +218,14 @@ fn pause<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a
     let timeout = integer(args.get(2)).map_err(|_| CommandError::Timeout)?;
     let for_ms =
         u64::try_from(timeout).map_err(|_| CommandError::Words("ERR timeout is negative"))?;
-    scene.after = After::Obey(ServerEffect::Pause { for_ms, writes_only });
-    scene.reply.simple("OK");
+    context.after = After::Effect(ServerEffect::Pause { for_ms, writes_only });
+    context.reply.simple("OK");
     Ok(())
 }
 
-fn unpause<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.after = After::Obey(ServerEffect::Unpause);
-    scene.reply.simple("OK");
+fn unpause<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.after = After::Effect(ServerEffect::Unpause);
+    context.reply.simple("OK");
     Ok(())
 }
 
@@ -245,10 +245,10 @@ fn reply<'a>(
 ) -> Answered<'a> {
     match args.get(2) {
         word if is(word, "ON") => {
-            session.hear(Hearing::All);
+            session.set_reply_mode(ReplyMode::All);
             reply.simple("OK");
         }
-        word if is(word, "OFF") => session.hear(Hearing::Nothing),
+        word if is(word, "OFF") => session.set_reply_mode(ReplyMode::Nothing),
         word if is(word, "SKIP") => {
             session.skip_next();
         }

@@ -143,23 +143,23 @@ pub(crate) const TYPES: &[Argument] = &[
     token("PUBSUB", "pubsub", Kind::PureToken),
 ];
 
-fn set_name<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.session.set_name(Name::Connection, connection_name(args.get(2))?);
-    scene.reply.simple("OK");
+fn set_name<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.session.set_name(Name::Connection, connection_name(args.get(2))?);
+    context.reply.simple("OK");
     Ok(())
 }
 
 /// `CLIENT GETNAME`: null when there is none.
-fn get_name<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    match scene.session.name() {
-        "" => scene.reply.null(),
-        name => scene.reply.bulk(name.as_bytes()),
+fn get_name<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    match context.session.name() {
+        "" => context.reply.null(),
+        name => context.reply.bulk(name.as_bytes()),
     }
     Ok(())
 }
 
 /// `CLIENT SETINFO LIB-NAME|LIB-VER value`.
-fn set_info<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn set_info<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let attribute = args.get(2);
     let (which, what) = if attribute.eq_ignore_ascii_case(b"LIB-NAME") {
         (Name::Library, "lib-name")
@@ -169,25 +169,25 @@ fn set_info<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered
         return Err(CommandError::ClientAttribute(attribute));
     };
     let value = check_name(args.get(3)).map_err(|error| CommandError::Name { what, error })?;
-    scene.session.set_name(which, value);
-    scene.reply.simple("OK");
+    context.session.set_name(which, value);
+    context.reply.simple("OK");
     Ok(())
 }
 
-fn id<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.reply.unsigned(scene.facts.client.id);
+fn id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.unsigned(context.facts.client.id);
     Ok(())
 }
 
-fn info<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let mut text = String::new();
-    push_line(&mut text, &scene.facts.client, scene.session);
-    scene.reply.verbatim(&text);
+    push_line(&mut text, &context.facts.client, context.session);
+    context.reply.verbatim(&text);
     Ok(())
 }
 
 /// `CLIENT LIST [TYPE normal|master|replica|pubsub] [ID id ...]`.
-fn list<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn list<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let filter = Filter::read(args)?;
     let mut text = String::new();
     let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {
@@ -195,9 +195,9 @@ fn list<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a>
             push_line(&mut text, &client, session);
         }
     };
-    visit(scene.facts.client, scene.session);
-    (scene.facts.other_clients)(&mut visit);
-    scene.reply.verbatim(&text);
+    visit(context.facts.client, context.session);
+    (context.facts.other_clients)(&mut visit);
+    context.reply.verbatim(&text);
     Ok(())
 }
 

@@ -68,7 +68,7 @@ pub(crate) const TRACKINGINFO: CommandSpec = CommandSpec {
 };
 
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
-fn tracking<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn tracking<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let (mut redirect, mut prefixes) = (None, Vec::new());
     let (mut broadcasts, mut opts_in, mut opts_out, mut skips_own) = (false, false, false, false);
     let mut words = args.from(3);
@@ -79,7 +79,7 @@ fn tracking<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered
                     let words = "ERR A client can only redirect to a single other client";
                     return Err(CommandError::Words(words));
                 }
-                redirect = Some(redirection(words.next().unwrap_or_default(), scene)?);
+                redirect = Some(redirection(words.next().unwrap_or_default(), context)?);
             }
             word if is(word, "PREFIX") && words.len() > 0 => {
                 prefixes.push(words.next().unwrap_or_default());
@@ -92,14 +92,14 @@ fn tracking<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered
         }
     }
     let tracking = if is(args.get(2), "ON") {
-        let before = scene.session.tracking();
+        let before = context.session.tracking();
         let options = [broadcasts, opts_in, opts_out];
         let mode = mode(before.map(|before| before.mode), !prefixes.is_empty(), options)?;
         let before = before.map(|before| before.prefixes.clone());
         match all_prefixes(before.unwrap_or_default(), &prefixes, mode) {
             Ok(prefixes) => Some(Tracking { mode, skips_own, redirect, prefixes }),
             Err(words) => {
-                scene.reply.error(&words);
+                context.reply.error(&words);
                 return Ok(());
             }
         }
@@ -108,23 +108,23 @@ fn tracking<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered
     } else {
         return Err(CommandError::Syntax);
     };
-    scene.session.track(tracking.clone());
-    scene.after = After::Obey(ServerEffect::Track(tracking));
-    scene.reply.simple("OK");
+    context.session.track(tracking.clone());
+    context.after = After::Effect(ServerEffect::Track(tracking));
+    context.reply.simple("OK");
     Ok(())
 }
 
 /// Parses the id of an existing connection.
-fn redirection<'a>(word: &'a [u8], scene: &CommandContext<'_>) -> Result<u64, CommandError<'a>> {
+fn redirection<'a>(word: &'a [u8], context: &CommandContext<'_>) -> Result<u64, CommandError<'a>> {
     let number = u64::try_from(integer(word)?).ok();
     number
-        .filter(|number| is_there(*number, scene))
+        .filter(|number| is_there(*number, context))
         .ok_or(CommandError::Words("ERR The client ID you want redirect to does not exist"))
 }
 
-fn is_there(number: u64, scene: &CommandContext<'_>) -> bool {
-    let mut is_there = scene.facts.client.id == number;
-    (scene.facts.other_clients)(&mut |client: ClientFacts<'_>, _: &ConnectionState| {
+fn is_there(number: u64, context: &CommandContext<'_>) -> bool {
+    let mut is_there = context.facts.client.id == number;
+    (context.facts.other_clients)(&mut |client: ClientFacts<'_>, _: &ConnectionState| {
         is_there |= client.id == number;
     });
     is_there
@@ -171,8 +171,8 @@ fn all_prefixes(
     }
     let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
     let refuse = |prefix: &[u8], other: &[u8], which: &[u8]| {
-        let behind = b"'. Prefixes for a single client must not overlap.";
-        Err([b"ERR Prefix '", prefix, b"' overlaps with ", which, b" '", other, behind].concat())
+        let after = b"'. Prefixes for a single client must not overlap.";
+        Err([b"ERR Prefix '", prefix, b"' overlaps with ", which, b" '", other, after].concat())
     };
     for (at, prefix) in new.iter().enumerate() {
         if let Some(other) = before.iter().find(|other| overlap(prefix, other)) {
@@ -190,8 +190,8 @@ fn all_prefixes(
 }
 
 /// `CLIENT CACHING YES|NO`.
-fn caching<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    let Some(Tracking { mode, .. }) = scene.session.tracking() else {
+fn caching<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let Some(Tracking { mode, .. }) = context.session.tracking() else {
         return Err(CommandError::Words(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
              or OPTOUT mode enabled",
@@ -205,8 +205,8 @@ fn caching<'a>(args: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         }
         word if is(word, "YES") || is(word, "NO") => {
-            scene.session.say_caching();
-            scene.reply.simple("OK");
+            context.session.request_caching();
+            context.reply.simple("OK");
             return Ok(());
         }
         _ => return Err(CommandError::Syntax),
@@ -220,18 +220,18 @@ pub(crate) fn redirected_to(session: &ConnectionState) -> i64 {
     redirect.map_or(-1, |number| i64::try_from(number).expect("connections are counted"))
 }
 
-fn getredir<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
-    scene.reply.signed(redirected_to(scene.session));
+fn getredir<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.signed(redirected_to(context.session));
     Ok(())
 }
 
-fn trackinginfo<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answered<'a> {
+fn trackinginfo<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let none = Tracking::default();
-    let tracking = scene.session.tracking();
-    let has_said = scene.session.has_said_caching();
+    let tracking = context.session.tracking();
+    let has_said = context.session.is_caching_requested();
     let is_broken = tracking
         .and_then(|tracking| tracking.redirect)
-        .is_some_and(|number| !is_there(number, scene));
+        .is_some_and(|number| !is_there(number, context));
     let (is_on, tracking) = (tracking.is_some(), tracking.unwrap_or(&none));
     let flags = [
         ("off", !is_on),
@@ -245,14 +245,14 @@ fn trackinginfo<'a>(_: Arguments<'a>, scene: &mut CommandContext<'_>) -> Answere
         ("broken_redirect", is_broken),
     ];
     let flags: Vec<&str> = flags.iter().filter(|(_, is)| *is).map(|(flag, _)| *flag).collect();
-    scene.reply.map(3);
-    scene.reply.bulk(b"flags");
-    scene.reply.set(flags.len());
-    flags.iter().for_each(|flag| scene.reply.bulk(flag.as_bytes()));
-    scene.reply.bulk(b"redirect");
-    scene.reply.signed(redirected_to(scene.session));
-    scene.reply.bulk(b"prefixes");
-    scene.reply.array(tracking.prefixes.len());
-    tracking.prefixes.iter().for_each(|prefix| scene.reply.bulk(prefix));
+    context.reply.map(3);
+    context.reply.bulk(b"flags");
+    context.reply.set(flags.len());
+    flags.iter().for_each(|flag| context.reply.bulk(flag.as_bytes()));
+    context.reply.bulk(b"redirect");
+    context.reply.signed(redirected_to(context.session));
+    context.reply.bulk(b"prefixes");
+    context.reply.array(tracking.prefixes.len());
+    tracking.prefixes.iter().for_each(|prefix| context.reply.bulk(prefix));
     Ok(())
 }

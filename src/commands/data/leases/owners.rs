@@ -68,7 +68,7 @@ impl<'a> Owned<'a> {
         keys: &mut dyn KeyspaceMut,
         reply: &mut Reply<'_>,
     ) -> Answered<'a> {
-        let Handler::Write(run) = self.row.run else { return self.look(user, keys, reply) };
+        let Handler::Write(run) = self.row.run else { return self.read(user, keys, reply) };
         self.authorize(user, keys)?;
         run(self.args, keys, reply)?;
         if self.grants() {
@@ -79,7 +79,7 @@ impl<'a> Owned<'a> {
     }
 
     /// Executes the command if it only reads.
-    pub(crate) fn look(
+    pub(crate) fn read(
         &self,
         user: &User,
         keys: &dyn Keyspace,

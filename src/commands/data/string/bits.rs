@@ -218,8 +218,8 @@ impl<'v> Bits<'v> {
     }
 
     fn count(self) -> usize {
-        let (before, bytes, behind) = self.split();
-        let single = before.chain(behind).filter(|at| bit(self.value, *at)).count();
+        let (before, bytes, after) = self.split();
+        let single = before.chain(after).filter(|at| bit(self.value, *at)).count();
         let (words, rest) = bytes.as_chunks::<8>();
         let whole: u32 = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones()).sum();
         single + (whole + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()) as usize
@@ -227,14 +227,14 @@ impl<'v> Bits<'v> {
 
     /// Returns the position of the first bit that equals `wanted`.
     fn position(self, wanted: bool) -> Option<usize> {
-        let (mut before, bytes, mut behind) = self.split();
+        let (mut before, bytes, mut after) = self.split();
         let is_wanted = |at: &usize| bit(self.value, *at) == wanted;
         let first = before.end;
         let boring = if wanted { 0 } else { 0xff };
         before.find(is_wanted).or_else(|| {
             let at = bytes.iter().position(|byte| *byte != boring);
             let in_byte = |at: usize| (first + 8 * at..first + 8 * at + 8).find(is_wanted);
-            at.and_then(in_byte).or_else(|| behind.find(is_wanted))
+            at.and_then(in_byte).or_else(|| after.find(is_wanted))
         })
     }
 }

@@ -40,7 +40,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "digest",
         arity: 2,
-        run: Handler::Read(tell_digest),
+        run: Handler::Read(digest_command),
         summary: "Returns 64 bits of XXH3 of a value, in hexadecimal.",
         about: About {
             script_work: ScriptWork::Values,
@@ -95,7 +95,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     },
 ];
 
-fn tell_digest<'a>(
+fn digest_command<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,

@@ -79,9 +79,9 @@ fn finite(digits: &str) -> Option<X87DoubleExtended> {
         true => byte.is_ascii_hexdigit(),
         false => byte.is_ascii_digit(),
     };
-    let (before, behind) = digits.split_once('.').unwrap_or((digits, ""));
+    let (before, after) = digits.split_once('.').unwrap_or((digits, ""));
     let are_digits = |text: &str| text.bytes().all(is_digit);
-    if !are_digits(before) || !are_digits(behind) || before.len() + behind.len() == 0 {
+    if !are_digits(before) || !are_digits(after) || before.len() + after.len() == 0 {
         return None;
     }
     let exponent = exponent.unwrap_or("0");
@@ -89,12 +89,12 @@ fn finite(digits: &str) -> Option<X87DoubleExtended> {
     if amount.is_empty() || !amount.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let is_zero = [before, behind].concat().bytes().all(|byte| byte == b'0');
+    let is_zero = [before, after].concat().bytes().all(|byte| byte == b'0');
     if is_zero {
         return Some(X87DoubleExtended::ZERO);
     }
     let prefix = if is_hexadecimal { "0x" } else { "" };
-    let text = format!("{prefix}0{before}.{behind}0{mark}{exponent}");
+    let text = format!("{prefix}0{before}.{after}0{mark}{exponent}");
     let read = X87DoubleExtended::from_str_r(&text, Round::NearestTiesToEven).ok()?;
     let is_lost = read.status.contains(Status::OVERFLOW) || read.value.is_zero();
     (!is_lost).then_some(read.value)
@@ -148,7 +148,7 @@ mod tests {
         one.plus(other).map(Extended::print)
     }
 
-    /// What Redis 7.0 answers on x86-64.
+    /// The replies of Redis 7.0 on x86-64.
     #[test]
     fn sums_are_printed_as_redis_prints_them() {
         for (one, other, expected) in [

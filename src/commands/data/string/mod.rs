@@ -26,8 +26,8 @@ use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, Quick, State, argument,
-    many, optional,
+    ABOUT, About, Answered, Argument, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler,
+    argument, many, optional,
 };
 use crate::table::traits::ScriptWork;
 use crate::words::{Unit, deadline, integer, is};
@@ -62,7 +62,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "get",
         arity: 2,
-        run: Handler::FastPath(Quick { fits: |_| true, request: get_request }, State::Look(get)),
+        run: Handler::FastPath(
+            FastPath { fits: |_| true, request: get_request },
+            StateHandler::Read(get),
+        ),
         summary: "Returns the value of a key.",
         about: READ,
     },
@@ -70,8 +73,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "set",
         arity: -3,
         run: Handler::FastPath(
-            Quick { fits: |count| count == 3, request: set_request },
-            State::Change(set),
+            FastPath { fits: |count| count == 3, request: set_request },
+            StateHandler::Write(set),
         ),
         summary: "Stores a value under a key.",
         about: About {
@@ -160,8 +163,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "mget",
         arity: -2,
         run: Handler::FastPath(
-            Quick { fits: |count| count <= KEYS_PER_READ_MAX, request: mget_request },
-            State::Look(mget),
+            FastPath { fits: |count| count <= KEYS_PER_READ_MAX, request: mget_request },
+            StateHandler::Read(mget),
         ),
         summary: "Returns the values of several keys at one point of the log.",
         about: About {
@@ -175,8 +178,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "mset",
         arity: -3,
         run: Handler::FastPath(
-            Quick { fits: |count| count <= 2 * KEYS_PER_REQUEST_MAX, request: mset_request },
-            State::Change(mset),
+            FastPath { fits: |count| count <= 2 * KEYS_PER_REQUEST_MAX, request: mset_request },
+            StateHandler::Write(mset),
         ),
         summary: "Stores several values atomically.",
         about: MSET,
@@ -192,8 +195,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "strlen",
         arity: 2,
         run: Handler::FastPath(
-            Quick { fits: |_| true, request: strlen_request },
-            State::Look(strlen),
+            FastPath { fits: |_| true, request: strlen_request },
+            StateHandler::Read(strlen),
         ),
         summary: "Returns the length of a value in bytes.",
         about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], since: "2.2.0", ..READ },
@@ -412,7 +415,7 @@ fn getex<'a>(
             keys.set_deadline(key, deadline);
             keys.notify(Class::Generic, "expire", key);
         }
-        None if had_deadline && lifetime != Lifetime::Unsaid => {
+        None if had_deadline && lifetime != Lifetime::Unspecified => {
             keys.set_deadline(key, None);
             keys.notify(Class::Generic, "persist", key);
         }

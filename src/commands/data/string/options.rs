@@ -89,7 +89,7 @@ fn digest_in(word: &[u8]) -> Result<u64, CommandError<'static>> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifetime<'a> {
     /// No expiry option was given.
-    Unsaid,
+    Unspecified,
     /// Keeps the expiry time (`KEEPTTL`).
     Kept,
     /// Removes the expiry time (`PERSIST`).
@@ -112,7 +112,7 @@ impl<'a> Lifetime<'a> {
         before: Option<LogTimeMs>,
     ) -> Result<Option<LogTimeMs>, CommandError<'a>> {
         match self {
-            Lifetime::Unsaid | Lifetime::Endless => Ok(None),
+            Lifetime::Unspecified | Lifetime::Endless => Ok(None),
             Lifetime::Kept => Ok(before),
             Lifetime::Until(unit, number) => deadline(command, unit, number, now).map(Some),
         }
@@ -148,7 +148,7 @@ impl<'a> Options<'a> {
         known: Known,
     ) -> Result<Options<'a>, CommandError<'a>> {
         let mut options =
-            Options { condition: Condition::Always, lifetime: Lifetime::Unsaid, gets: false };
+            Options { condition: Condition::Always, lifetime: Lifetime::Unspecified, gets: false };
         let mut words = args.from(first);
         while let Some(word) = words.next() {
             if let Some(lifetime) = lifetime_in(word, known) {
@@ -185,7 +185,7 @@ impl<'a> Options<'a> {
 
     fn take_lifetime(&mut self, lifetime: Lifetime<'a>) -> Result<(), CommandError<'a>> {
         let is_same_kind = match (self.lifetime, lifetime) {
-            (Lifetime::Unsaid, _) => true,
+            (Lifetime::Unspecified, _) => true,
             (Lifetime::Until(one, _), Lifetime::Until(other, _)) => one == other,
             (one, other) => one == other,
         };

@@ -38,7 +38,7 @@ const DIFFERENCES_MAX: usize = 12;
 
 /// The differences that are meant: what a reply of Redis begins with, and what kvorum says instead.
 /// `RESP.md` has the reasons.
-const MEANT: &[(&str, &str)] = &[
+const INTENDED: &[(&str, &str)] = &[
     // OBJECT REFCOUNT of a small number, which Redis shares.
     (":2147483647\r\n", ":1\r\n"),
     // Redis quotes an argument up to its first zero byte.
@@ -389,7 +389,7 @@ fn difference(redis: &mut Redis, version: &str, sequence: &[Command]) -> Option<
             _ => (theirs, ours),
         };
         is_timed |= name.ends_with(b"TTL") || name.ends_with(b"TIME");
-        if theirs == ours || is_meant(&theirs, &ours) {
+        if theirs == ours || is_intended(&theirs, &ours) {
             continue;
         }
         let read = |reply: &[u8]| read_reply(reply).map(|(value, _)| value);
@@ -431,8 +431,8 @@ fn ordered(reply: &[u8]) -> Vec<u8> {
     lines.concat()
 }
 
-fn is_meant(theirs: &[u8], ours: &[u8]) -> bool {
-    MEANT.iter().any(|(redis, kvorum)| {
+fn is_intended(theirs: &[u8], ours: &[u8]) -> bool {
+    INTENDED.iter().any(|(redis, kvorum)| {
         theirs.starts_with(redis.as_bytes()) && ours.starts_with(kvorum.as_bytes())
     })
 }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
 use kvorum_protocol::cluster_version::NEWEST;
-use kvorum_protocol::limits::PLACES;
+use kvorum_protocol::limits::DB_SLOTS;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 struct Item {
@@ -30,7 +30,7 @@ pub struct Model {
 impl Model {
     pub fn new() -> Model {
         Model {
-            databases: (0..PLACES).map(|_| BTreeMap::new()).collect(),
+            databases: (0..DB_SLOTS).map(|_| BTreeMap::new()).collect(),
             database: 0,
             version: LogIndex(1),
             time: LogTimeMs(0),

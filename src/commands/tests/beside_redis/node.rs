@@ -2,7 +2,8 @@
 
 use kvorum_commands::keyspace::{Keyspace, KeyspaceMut};
 use kvorum_commands::{
-    Action, ConnectionState, dispatch, execute, look, look_at_all, run, run_transaction,
+    Action, ConnectionState, dispatch, execute, run, run_read, run_read_transaction,
+    run_transaction,
 };
 use kvorum_protocol::command::Op;
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, encode};
@@ -39,8 +40,8 @@ impl Node {
                 if shape == Shape::Watch {
                     self.session.watch(args);
                 }
-                let mut room = Vec::new();
-                let response = carry_out(&mut self.model, &request, &mut room);
+                let mut buffer = Vec::new();
+                let response = execute_request(&mut self.model, &request, &mut buffer);
                 match shape {
                     Shape::Watch => assert!(self.session.watched(&response)),
                     Shape::Exec => {
@@ -69,10 +70,10 @@ pub fn encoded(command: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-fn carry_out<'a>(
+fn execute_request<'a>(
     model: &'a mut Model,
     request: &Request<'_>,
-    room: &'a mut Vec<u8>,
+    buffer: &'a mut Vec<u8>,
 ) -> Response<'a> {
     let (version, mut args) = (model.version, Args::new());
     // Commands that are no calls are about database 0.
@@ -91,23 +92,23 @@ fn carry_out<'a>(
             }
             Op::Call(call) => {
                 model.select(call.database());
-                run(model, call, &mut args, room);
-                return Response::Reply { version, reply: room };
+                run(model, call, &mut args, buffer);
+                return Response::Reply { version, reply: buffer };
             }
             Op::Transaction(transaction) => {
-                run_transaction(model, transaction, &mut args, room);
-                return Response::Reply { version, reply: room };
+                run_transaction(model, transaction, &mut args, buffer);
+                return Response::Reply { version, reply: buffer };
             }
             op => panic!("no client asks for {op:?}"),
         },
-        Request::Read(read) => return answer(model, &read, room),
+        Request::Read(read) => return answer(model, &read, buffer),
         Request::Snapshot => return Response::Number(version.0),
         request => panic!("no command asks for {request:?}"),
     }
     Response::Written { version }
 }
 
-fn answer<'a>(model: &'a Model, read: &Read<'_>, room: &'a mut Vec<u8>) -> Response<'a> {
+fn answer<'a>(model: &'a Model, read: &Read<'_>, buffer: &'a mut Vec<u8>) -> Response<'a> {
     let (version, mut args) = (model.version, Args::new());
     match *read {
         Read::Get(key) => match model.find(key) {
@@ -115,12 +116,12 @@ fn answer<'a>(model: &'a Model, read: &Read<'_>, room: &'a mut Vec<u8>) -> Respo
             None => Response::NotFound,
         },
         Read::GetMany(keys) => {
-            let mut values = ValueListBuilder::new(u32::try_from(keys.len()).unwrap(), room);
+            let mut values = ValueListBuilder::new(u32::try_from(keys.len()).unwrap(), buffer);
             for key in keys.iter() {
                 let found = model.find(key);
                 values.push(found.map(|found| (found.version, found.value))).unwrap();
             }
-            Response::Values(kvorum_protocol::ValueList::decode(room).unwrap())
+            Response::Values(kvorum_protocol::ValueList::decode(buffer).unwrap())
         }
         Read::Exists(keys) => {
             Response::Number(keys.iter().filter(|key| model.find(key).is_some()).count() as u64)
@@ -129,12 +130,12 @@ fn answer<'a>(model: &'a Model, read: &Read<'_>, room: &'a mut Vec<u8>) -> Respo
             Response::Number(model.find(key).map_or(0, |found| found.value.len()) as u64)
         }
         Read::Call(call) => {
-            look(&*model.of(call.database()), call, &mut args, room);
-            Response::Reply { version, reply: room }
+            run_read(&*model.of(call.database()), call, &mut args, buffer);
+            Response::Reply { version, reply: buffer }
         }
         Read::Transaction(transaction) => {
-            look_at_all(model, transaction, &mut args, room);
-            Response::Reply { version, reply: room }
+            run_read_transaction(model, transaction, &mut args, buffer);
+            Response::Reply { version, reply: buffer }
         }
     }
 }

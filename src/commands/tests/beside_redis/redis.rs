@@ -29,11 +29,11 @@ impl Redis {
 
     pub fn ask(&mut self, command: &[Vec<u8>]) -> Vec<u8> {
         self.stream.write_all(&encoded(command)).expect("Redis reads");
-        let (mut reply, mut room) = (Vec::new(), vec![0; 1 << 16]);
+        let (mut reply, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
         loop {
-            let count = self.stream.read(&mut room).expect("Redis answers");
+            let count = self.stream.read(&mut buffer).expect("Redis answers");
             assert!(count > 0, "Redis has closed the connection");
-            reply.extend_from_slice(&room[..count]);
+            reply.extend_from_slice(&buffer[..count]);
             if let Some((_, rest)) = read_reply(&reply) {
                 assert!(rest.is_empty(), "a command has two replies");
                 return reply;

@@ -1,7 +1,7 @@
 //! Loads an empty store in parallel. Each loader owns a contiguous range of shards.
 
 use kvorum_protocol::LogTimeMs;
-use kvorum_protocol::limits::PLACES;
+use kvorum_protocol::limits::DB_SLOTS;
 
 use super::databases::Database;
 use super::hasher::{KeyHash, KeyHasher};
@@ -23,7 +23,7 @@ pub struct ShardLoader<'a> {
 #[derive(Debug, Default)]
 #[must_use = "the store has to be told"]
 pub struct Loaded {
-    databases: [Database; PLACES],
+    databases: [Database; DB_SLOTS],
     item_bytes: usize,
     table_bytes: usize,
     deadlines: Vec<(LogTimeMs, KeyHash)>,

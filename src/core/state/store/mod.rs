@@ -11,7 +11,7 @@
 //! *flushed* with its database is invisible too, and is removed in the background
 //! ([`maintenance`]).
 
-use kvorum_protocol::limits::{DATABASES, PLACES};
+use kvorum_protocol::limits::{DATABASES, DB_SLOTS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::state::digest::{self, Sum};
@@ -73,7 +73,7 @@ pub struct Store {
     previous_time: LogTimeMs,
     /// Whether an item keeps the entry that created its key: from cluster version 2 on.
     keeps_creation: bool,
-    databases: [Database; PLACES],
+    databases: [Database; DB_SLOTS],
     /// Every item with a deadline has an entry here, unless it is a lease.
     deadlines: Deadlines,
     /// Ordered indexes of the databases whose keys have been listed.
@@ -109,7 +109,7 @@ impl Store {
             time: LogTimeMs(0),
             previous_time: LogTimeMs(0),
             keeps_creation: false,
-            databases: [Database::default(); PLACES],
+            databases: [Database::default(); DB_SLOTS],
             deadlines: Deadlines::default(),
             orders: Orders::default(),
             leases: Leases::default(),

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::limits::PLACES;
+use kvorum_protocol::limits::DB_SLOTS;
 
 use crate::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
 
@@ -27,7 +27,7 @@ pub(super) struct Walk {
     /// The snapshot index. Higher versions are newer than the snapshot.
     cut: LogIndex,
     /// Per database: items with earlier versions were flushed before the cut.
-    flushed: [LogIndex; PLACES],
+    flushed: [LogIndex; DB_SLOTS],
     /// The current shard; `SHARDS` when the walk is complete.
     shard: usize,
     /// The next bucket to visit in that shard.

@@ -42,7 +42,7 @@ impl RespSide {
         };
         if login == Some(Login::TooMany) {
             turn.server.latencies.refuse_with(ErrorCode::Busy);
-            if self.state.hears() {
+            if self.state.wants_reply() {
                 out.extend_from_slice(refusal(b"*", ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes());
             }
             return Ok(());
@@ -62,9 +62,9 @@ impl RespSide {
         // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
         let is_told = matches!(
             after,
-            After::Obey(ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..))
+            After::Effect(ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..))
         );
-        if !self.state.hears() && !is_told {
+        if !self.state.wants_reply() && !is_told {
             out.truncate(start);
         }
         if role_of(args.get(0)) == Role::Reset {
@@ -73,11 +73,11 @@ impl RespSide {
         }
         match after {
             After::Continue => Ok(()),
-            After::Obey(ServerEffect::Configure(settings)) if needs_entry(&settings, turn) => {
+            After::Effect(ServerEffect::Configure(settings)) if needs_entry(&settings, turn) => {
                 out.truncate(start);
                 self.replicate_settings(client, turn, settings, out)
             }
-            After::Obey(order) => obey(client, turn, order),
+            After::Effect(order) => obey(client, turn, order),
             After::Snapshot => {
                 turn.save_snapshot();
                 Ok(())

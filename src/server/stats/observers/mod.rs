@@ -8,7 +8,7 @@ mod timing;
 use std::time::Duration;
 
 use kvorum_commands::{
-    CommandNumber, CommandStats, Deed, HotKeys, Observed, REQUESTS_PER_SAMPLE, Work,
+    AuditClass, CommandNumber, CommandStats, HotKeys, Observed, REQUESTS_PER_SAMPLE, Work,
 };
 use kvorum_protocol::resp::Args;
 
@@ -138,7 +138,7 @@ impl Observers {
             self.next_sample = request + rand::random_range(1..2 * REQUESTS_PER_SAMPLE);
             self.settle();
         }
-        if !carried.is_refused || carried.command.deed() == Deed::Login {
+        if !carried.is_refused || carried.command.deed() == AuditClass::Login {
             self.monitors.show(now.wall_ms, client.peer, carried);
         }
         if let Some(audit) = &mut self.audit {

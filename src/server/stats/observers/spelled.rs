@@ -1,6 +1,6 @@
 //! Translates binary and text requests to their RESP commands, for the observers.
 
-use kvorum_commands::{Deed, Observed, Spelled};
+use kvorum_commands::{AuditClass, Observed, Spelled};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
@@ -48,8 +48,8 @@ fn each_command(request: &Request<'_>, visit: &mut dyn FnMut(Observed<'_>, u8)) 
 }
 
 /// Names a request that has no RESP command by its text protocol verb.
-fn verb<'a>(request: &Request<'a>) -> Option<(&'static str, Vec<&'a [u8]>, Deed)> {
-    let administration = |verb, words| Some((verb, words, Deed::Administration));
+fn verb<'a>(request: &Request<'a>) -> Option<(&'static str, Vec<&'a [u8]>, AuditClass)> {
+    let administration = |verb, words| Some((verb, words, AuditClass::Administration));
     match request {
         Request::Transfer { .. } => administration("transfer", Vec::new()),
         Request::ChangeMembers { change, .. } => {
@@ -58,10 +58,10 @@ fn verb<'a>(request: &Request<'a>) -> Option<(&'static str, Vec<&'a [u8]>, Deed)
         Request::Snapshot => administration("snapshot", Vec::new()),
         // A backup reads all data in parts; report only the first.
         Request::SnapshotRead(read) if read.offset == 0 => administration("backup", Vec::new()),
-        Request::Watch(watch) => Some(("watch", vec![watch.prefix], Deed::Read)),
-        Request::WhoIsLeader => Some(("who_is_leader", Vec::new(), Deed::Other)),
-        Request::Status => Some(("status", Vec::new(), Deed::Other)),
-        Request::Members => Some(("members", Vec::new(), Deed::Other)),
+        Request::Watch(watch) => Some(("watch", vec![watch.prefix], AuditClass::Read)),
+        Request::WhoIsLeader => Some(("who_is_leader", Vec::new(), AuditClass::Other)),
+        Request::Status => Some(("status", Vec::new(), AuditClass::Other)),
+        Request::Members => Some(("members", Vec::new(), AuditClass::Other)),
         _ => None,
     }
 }

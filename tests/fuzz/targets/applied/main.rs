@@ -23,7 +23,7 @@ use kvorum_protocol::command::{Call, Reason, Removal, Removed, Transaction, Tran
 use kvorum_protocol::limits::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS, DATABASES};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
 use kvorum_protocol::catalog::is_read;
-use kvorum_commands::look;
+use kvorum_commands::run_read;
 use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
 use libfuzzer_sys::fuzz_target;
 
@@ -142,7 +142,7 @@ fn encoded(database: u8, command: &Words) -> Vec<u8> {
 
 fn read(state: &State, database: u8, command: &Words) -> Vec<u8> {
     let (bytes, mut reply) = (encoded(database, command), Vec::new());
-    look(&state.view(database), Call::written(&bytes), &mut Args::new(), &mut reply);
+    run_read(&state.view(database), Call::written(&bytes), &mut Args::new(), &mut reply);
     check_reply(&reply);
     reply
 }
