@@ -72,7 +72,8 @@ impl fmt::Display for PrefaceError {
             PrefaceError::NotKvorum => f.write_str("this is not the kvorum binary protocol"),
             PrefaceError::Version(theirs) => write!(
                 f,
-                "the other side speaks version {theirs} of the binary protocol, this one {VERSION}"
+                "the peer uses version {theirs} of the binary protocol, but this side uses \
+                 version {VERSION}"
             ),
         }
     }
@@ -143,11 +144,11 @@ impl fmt::Display for FrameError {
             FrameError::TooLong { length, limit } => {
                 write!(f, "a frame length of {length} is over the limit of {limit}")
             }
-            FrameError::Checksum => f.write_str("the checksum of a frame does not match"),
+            FrameError::Checksum => f.write_str("frame checksum mismatch"),
             FrameError::ReservedId => {
                 write!(f, "request id {CONNECTION_ID} is reserved for the connection")
             }
-            FrameError::Response(error) => write!(f, "a response cannot be understood: {error}"),
+            FrameError::Response(error) => write!(f, "invalid response: {error}"),
         }
     }
 }

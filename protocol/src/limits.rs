@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The longest key, in bytes: `key_length` is a `u16`.
 pub const KEY_BYTES_MAX: usize = 65_535;
 
-/// The longest value unless `--value-bytes-max` says otherwise.
+/// The default of `--value-bytes-max`.
 pub const VALUE_BYTES_DEFAULT: usize = 8 << 20;
 
 /// The longest value that `--value-bytes-max` may allow.
@@ -268,7 +268,7 @@ impl Limits {
         (self.key_bytes_max + self.value_bytes_max + 64).max(1 << 20)
     }
 
-    /// The most bytes of a RESP command with so many arguments, as it is sent.
+    /// Returns the maximum encoded size of a RESP command with this many arguments.
     #[inline]
     #[must_use]
     pub fn resp_command_bytes_max(&self, args: usize) -> usize {

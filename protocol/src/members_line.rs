@@ -22,7 +22,7 @@ use crate::types::{ClusterId, LogIndex, NodeId};
 pub struct MembersLine {
     /// The node that answers.
     pub id: NodeId,
-    /// The leader, if it knows one.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     /// All members, including this node.
     pub members: MemberList,

@@ -48,7 +48,7 @@ pub enum Role {
     Learner,
 }
 
-/// One node of a cluster, as the whole cluster knows it.
+/// One member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The node id.
@@ -131,13 +131,12 @@ pub enum MembershipError {
 impl fmt::Display for MembershipError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MembershipError::Shape => f.write_str(
-                "a member is written ID=CLIENT/PEER, such as 1=127.0.0.1:6381/127.0.0.1:7381",
-            ),
-            MembershipError::Change => f.write_str(
-                "a change of the members is written add ID=CLIENT/PEER, remove ID, promote ID or \
-                 demote ID",
-            ),
+            MembershipError::Shape => {
+                f.write_str("expected ID=CLIENT/PEER, such as 1=127.0.0.1:6381/127.0.0.1:7381")
+            }
+            MembershipError::Change => {
+                f.write_str("expected add ID=CLIENT/PEER, remove ID, promote ID or demote ID")
+            }
             MembershipError::Id => f.write_str("the id of a member is a number from 1 to 65535"),
             MembershipError::Address(id) => write!(
                 f,
@@ -149,7 +148,10 @@ impl fmt::Display for MembershipError {
                 write!(f, "member {id} has the peer address of another member")
             }
             MembershipError::NoPeer(id) => {
-                write!(f, "member {id} needs a peer address: it is not alone")
+                write!(
+                    f,
+                    "member {id} needs a peer address, because the cluster has several members"
+                )
             }
             MembershipError::Voters(count) => {
                 write!(f, "a cluster has 1 to {VOTERS_MAX} voters, not {count}")

@@ -37,7 +37,7 @@ pub enum Request<'a> {
     Ping,
     /// Asks for the node's state in one line.
     Status,
-    /// Asks who is in the cluster, in one line.
+    /// Requests the member list, as one line.
     Members,
     /// Asks the node for a snapshot of at least its present state, on its own disk.
     Snapshot,

@@ -157,7 +157,7 @@ impl Cluster {
 
     /// Requests a new connection, which [`opened`](Cluster::opened) later returns.
     pub(crate) fn order(&self, index: usize, server: usize) {
-        self.orders.send((index, server)).expect("the thread lives as long as this");
+        self.orders.send((index, server)).expect("the thread runs until this is dropped");
     }
 
     /// The next connection that is ready, or has failed.

@@ -91,14 +91,14 @@ impl fmt::Display for Comparison {
         }
         writeln!(f, "{}", data(&self.sides[0]))?;
         let [rate, p50, p99, cpu] = ["per s", "p50 us", "p99 us", "server CPU us"];
-        writeln!(f, "{:<4}{rate:>12}{p50:>10}{p99:>10}{cpu:>15} a request", "")?;
+        writeln!(f, "{:<4}{rate:>12}{p50:>10}{p99:>10}{cpu:>15} per request", "")?;
         for (name, medians) in NAMES.iter().zip(&self.medians) {
             let Figures { per_second, p50_us, p99_us, cpu_us } = medians;
             let cpu = cpu_us.map_or("unknown".to_owned(), |us| format!("{us:.3}"));
             let per_second = thousands(*per_second);
             writeln!(f, "{name:<4}{per_second:>12}{p50_us:>10.1}{p99_us:>10.1}{cpu:>15}")?;
         }
-        writeln!(f, "A / B in {} rounds, median (least to most):", self.rounds.len())?;
+        writeln!(f, "A / B over {} rounds, median (min to max):", self.rounds.len())?;
         writeln!(f, "rate        {}", self.rates)?;
         match self.cpu {
             Some(cpu) => writeln!(f, "server CPU  {cpu}"),

@@ -217,7 +217,7 @@ impl Connection {
     ) -> io::Result<Received> {
         let kept = self.kept;
         if kept > REPLY_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a reply has no end"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a reply is not terminated"));
         }
         match kept {
             ..INPUT_BYTES => put_in_front(buffer, &self.partial[..kept]),
@@ -355,7 +355,7 @@ fn greet(stream: &mut Waiting, home: &Home) -> io::Result<String> {
 fn no_introduction(failure: client::Failure) -> io::Error {
     match failure {
         client::Failure::Preface(PrefaceError::NotKvorum) => io::Error::other(format!(
-            "{failure}; a Redis needs --protocol resp, or --beside-protocol resp"
+            "{failure}; for Redis, use --protocol resp or --beside-protocol resp"
         )),
         failure => io::Error::other(failure),
     }

@@ -40,8 +40,8 @@ impl CpuTimes {
         CpuTimes { threads }
     }
 
-    /// What was used since `earlier`; `None` when there was nothing to read. Threads that ended
-    /// in between are not seen.
+    /// Returns the CPU time used since `earlier`, or `None` if it cannot be read. Threads that
+    /// ended in between are not counted.
     #[must_use]
     pub fn since(&self, earlier: &CpuTimes) -> Option<CpuUse> {
         let used = |(id, ns): (&u32, &u64)| {

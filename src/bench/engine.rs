@@ -53,7 +53,7 @@ pub(crate) struct Plan {
     pub(crate) spin: bool,
     /// How long to run before the measurement begins.
     pub(crate) warmup: Duration,
-    /// What to measure.
+    /// The length of the measurement.
     pub(crate) amount: Amount,
     /// Whether values must be those that the generator stores.
     pub(crate) check: bool,
@@ -491,7 +491,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What the reply to a WAIT means for the writes before it.
+/// Returns the outcome of the writes before a WAIT, given its reply.
 fn confirmation(reply: Outcome<'_>, wanted: Option<u8>) -> Outcome<'_> {
     match reply {
         Outcome::Count(count) if count >= usize::from(wanted.unwrap_or(0)) => Outcome::Done,

@@ -60,10 +60,10 @@ impl InFlight {
     /// Adds a request and returns its id.
     ///
     /// # Panics
-    /// When there is no room.
+    /// If the table is full.
     #[inline]
     pub(crate) fn push(&mut self, request: Sent) -> u32 {
-        let index = self.free.pop_front().expect("the caller asked for room");
+        let index = self.free.pop_front().expect("the caller checked the capacity");
         let slot = &mut self.slots[index as usize];
         slot.id = slot.id.wrapping_add(self.id_step);
         slot.request = Some(request);

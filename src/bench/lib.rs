@@ -135,7 +135,7 @@ pub enum BenchError {
         /// The cause.
         source: Box<BenchError>,
     },
-    /// The keys are too short to tell all of them apart.
+    /// The key length is too small for the key space.
     KeyBytes {
         /// Length of a key.
         key_bytes: u16,
@@ -175,7 +175,7 @@ impl fmt::Display for BenchError {
         match self {
             BenchError::Access(error) => error.fmt(f),
             BenchError::Resolve { server, source } => {
-                write!(f, "cannot find the address of {server}: {source}")
+                write!(f, "cannot resolve {server}: {source}")
             }
             BenchError::Connect { server, source } => {
                 write!(f, "cannot connect to {server}: {source}")
@@ -197,7 +197,7 @@ impl fmt::Display for BenchError {
             BenchError::Side { flag, source } => write!(f, "{flag}: {source}"),
             BenchError::KeyBytes { key_bytes, key_space } => write!(
                 f,
-                "{key_bytes} bytes are too few for the names of {key_space} keys; raise \
+                "--key-bytes {key_bytes} is too small for {key_space} distinct keys; raise \
                  --key-bytes or lower --key-space"
             ),
             BenchError::EmptyMix => {
@@ -210,13 +210,13 @@ impl fmt::Display for BenchError {
             BenchError::TooFewConnections => {
                 f.write_str("--spread-reads with reads and writes needs --connections 2 or more")
             }
-            BenchError::NoLeader => f.write_str("none of the servers has led for 10 seconds"),
+            BenchError::NoLeader => f.write_str("no server has been the leader for 10 seconds"),
             BenchError::Picture { path, source } => {
                 write!(f, "cannot write {}: {source}", path.display())
             }
             BenchError::Window { bytes } => write!(
                 f,
-                "{bytes} bytes in flight on each connection are more than {WINDOW_BYTES_MAX}; \
+                "{bytes} bytes in flight per connection exceed the limit of {WINDOW_BYTES_MAX}; \
                  lower --pipeline or --value-bytes"
             ),
             BenchError::Poll(source) => write!(f, "cannot wait for events: {source}"),

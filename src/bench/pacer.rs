@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How much is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Amount {
-    /// For so long, in nanoseconds.
+    /// A duration, in nanoseconds.
     Time(u64),
     /// A number of requests.
     Requests(u64),
@@ -18,7 +18,7 @@ pub(crate) struct Span {
     pub(crate) start_ns: u64,
     /// The warm-up ends here.
     pub(crate) measured_from_ns: u64,
-    /// What is sent from then on.
+    /// The length of the run after that.
     pub(crate) amount: Amount,
 }
 

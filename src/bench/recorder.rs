@@ -121,7 +121,7 @@ impl Recorder {
         }
     }
 
-    /// What was recorded of `kind`, as of the last [`flush`](Recorder::flush).
+    /// Returns the measurements of `kind`, as of the last [`flush`](Recorder::flush).
     pub(crate) fn kind(&self, kind: Kind) -> &KindRecord {
         &self.kinds[kind as usize]
     }

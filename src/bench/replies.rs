@@ -66,8 +66,8 @@ impl fmt::Display for Failure<'_> {
             Failure::Line(line) => String::from_utf8_lossy(line).fmt(f),
             Failure::Code(code, message) => write!(f, "{} {message}", code.word()),
             Failure::NotLeader(leader) => write!(f, "NOT_LEADER leader={leader}"),
-            Failure::TooFewReplicas(count) => write!(f, "WAIT counts {count} replicas"),
-            Failure::Unexpected => f.write_str("a reply of a kind that was not asked for"),
+            Failure::TooFewReplicas(count) => write!(f, "WAIT returned only {count} replicas"),
+            Failure::Unexpected => f.write_str("unexpected reply type"),
         }
     }
 }
@@ -89,12 +89,14 @@ impl fmt::Display for ReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReplyError::Frame(error) => error.fmt(f),
-            ReplyError::Farewell(message) => write!(f, "the server took leave: {message}"),
+            ReplyError::Farewell(message) => {
+                write!(f, "the server closed the connection: {message}")
+            }
             ReplyError::NotAReply(start) => write!(
                 f,
-                "this is no reply of the protocol: '{start}'; is it another kind of server?"
+                "invalid reply '{start}'; check that the server supports the chosen --protocol"
             ),
-            ReplyError::Unasked => f.write_str("a reply came for which there was no request"),
+            ReplyError::Unasked => f.write_str("received a reply without a request"),
         }
     }
 }

@@ -63,7 +63,7 @@ impl<'a> Report<'a> {
     pub(crate) fn to_svg(&self) -> Option<String> {
         let title = format!("kvorum bench: {}", self.args.servers.join(", "));
         let subtitle = format!(
-            "{} requests in {:.1} s, {} failed ({} of them open); {}",
+            "{} requests in {:.1} s, {} failed ({} with unknown outcome); {}",
             thousands(self.requests() as f64),
             self.measurement.elapsed.as_secs_f64(),
             thousands(self.errors() as f64),
@@ -261,7 +261,7 @@ impl fmt::Display for Report<'_> {
 /// How requests were sent, in one line.
 pub(crate) fn load(args: &Args) -> String {
     let pace = match (args.rate, args.refill, args.wait) {
-        (Some(rate), ..) => format!("open loop at {rate} a second"),
+        (Some(rate), ..) => format!("open loop at {rate} per second"),
         (None, false, None) => "closed loop".to_owned(),
         (None, false, Some(replicas)) => format!("closed loop with WAIT {replicas}"),
         (None, true, _) => "closed loop, refilled".to_owned(),
@@ -343,7 +343,7 @@ fn write_timeline(f: &mut fmt::Formatter<'_>, timeline: &Timeline) -> fmt::Resul
 pub(crate) fn progress_line(name: &str, progress: &Progress<'_>) -> String {
     let mut line = format!("{:>6.1} s {name}", progress.elapsed.as_secs_f64());
     let per_second = thousands(progress.per_second);
-    write!(line, "  {per_second:>11} per s").expect("a String takes everything");
+    write!(line, "  {per_second:>11} per s").expect("writing to a String cannot fail");
     if progress.is_warmup {
         line.push_str("  (warm-up)");
         return line;

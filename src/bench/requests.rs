@@ -108,7 +108,7 @@ impl Requests {
         out.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n");
         for number in [u32::from(replicas), WAIT_TIMEOUT_MS] {
             let digits = number.to_string();
-            write!(out, "${}\r\n{digits}\r\n", digits.len()).expect("a Vec takes everything");
+            write!(out, "${}\r\n{digits}\r\n", digits.len()).expect("writing to a Vec cannot fail");
         }
     }
 

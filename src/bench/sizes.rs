@@ -45,7 +45,7 @@ impl ValueSizes {
             rest = rest.saturating_sub(weight);
             is_it
         };
-        self.sizes.iter().position(is_it).expect("it is below the sum of the weights")
+        self.sizes.iter().position(is_it).expect("the draw is below the sum of the weights")
     }
 
     /// The mean length of the values of many keys.

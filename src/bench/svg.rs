@@ -13,7 +13,7 @@ const RIGHT: f64 = 932.0;
 /// Where the first panel begins.
 const TOP: f64 = 100.0;
 
-/// Between two panels: room for a heading.
+/// The space for a heading between two panels.
 const BETWEEN: f64 = 48.0;
 
 /// Below the last panel: the times.
@@ -89,7 +89,7 @@ const WRITES: Kind =
 /// The picture of `timeline` as an SVG document.
 pub(crate) fn render(timeline: &Timeline, title: &str, subtitle: &str) -> String {
     let mut svg = String::new();
-    write_picture(&mut svg, timeline, title, subtitle).expect("a String takes everything");
+    write_picture(&mut svg, timeline, title, subtitle).expect("writing to a String cannot fail");
     svg
 }
 
@@ -259,7 +259,7 @@ fn write_gap_lengths(
             x if x > RIGHT - 80.0 => (end - 4.0, "end"),
             x => (x, "middle"),
         };
-        let words = format!("no answer for {} s", short(gap.len() as f64 * time.interval_s));
+        let words = format!("no reply for {} s", short(gap.len() as f64 * time.interval_s));
         write_text(svg, (x, panel.y(0.3)), anchor, "lost", &words)?;
     }
     Ok(())
@@ -511,7 +511,7 @@ mod tests {
             "Writes per second",
             "Latency, logarithmic",
             "time (s)",
-            "no answer for 0.2 s",
+            "no reply for 0.2 s",
             "some requests failed",
             ">p99<",
         ] {

@@ -449,7 +449,7 @@ fn both_sides_of_a_comparison_get_the_same_work() {
         assert_eq!(sets("a"), sets("b"));
     }
     let text = comparison.to_string();
-    assert!(text.contains("A / B in 3 rounds"), "{text}");
+    assert!(text.contains("A / B over 3 rounds"), "{text}");
 }
 
 #[test]
@@ -490,7 +490,7 @@ fn whoever_does_not_speak_the_binary_protocol_may_be_a_redis() {
     });
     let server = Server { protocol: Protocol::Binary, address, store: Store::default() };
     let error = server.measure("--get=1").unwrap_err().to_string();
-    assert!(error.contains("a Redis needs --protocol resp"), "{error}");
+    assert!(error.contains("for Redis, use --protocol resp"), "{error}");
 }
 
 #[test]

@@ -61,7 +61,9 @@ impl Client {
     ) -> Result<(Client, Vec<String>), Error> {
         let servers: Vec<String> = servers.into_iter().map(|s| s.as_ref().to_owned()).collect();
         if servers.is_empty() || servers.len() > NODES_MAX / 2 {
-            return Err(Error::wrong_usage("give one server of the cluster, or some of them"));
+            return Err(Error::wrong_usage(
+                "the server list is empty or too long; pass one or a few servers of the cluster",
+            ));
         }
         // A random seed, so that programs started together do not retry in lockstep.
         let seed = RandomState::new().build_hasher().finish();
@@ -99,7 +101,7 @@ impl Client {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.expect("there is a server"))
+        Err(last.expect("the server list is not empty"))
     }
 
     fn learn(&self, server: &str, line: &str) {

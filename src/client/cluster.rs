@@ -340,7 +340,7 @@ impl Trouble {
     fn said(at: Arc<Pool>, reply: Reply) -> Trouble {
         let message = match reply {
             Reply::Error { message, .. } => Some(message),
-            Reply::NotLeader { leader } => Some(format!("the last one named {leader}")),
+            Reply::NotLeader { leader } => Some(format!("the last redirect was to {leader}")),
             _ => None,
         };
         Trouble { at, failure: None, message }

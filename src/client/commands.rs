@@ -287,7 +287,7 @@ impl<'a> Calls<'a> {
         words: &[W],
     ) -> Result<(LogIndex, Value), Error> {
         if words.is_empty() {
-            return Err(Error::wrong_usage("a command has a name"));
+            return Err(Error::wrong_usage("the command is empty"));
         }
         with_scratch(|scratch| {
             scratch.clear();

@@ -265,7 +265,7 @@ impl fmt::Display for Reason {
         match self {
             Reason::Io(error) => error.fmt(f),
             Reason::Closed => f.write_str("the server closed the connection"),
-            Reason::Deadline => f.write_str("no answer in time"),
+            Reason::Deadline => f.write_str("timed out waiting for a reply"),
             Reason::Preface(error) => error.fmt(f),
             Reason::Frame(error) => error.fmt(f),
             Reason::Refused(words) => f.write_str(words),
@@ -380,7 +380,7 @@ mod tests {
         for (greeting, expected) in [
             (&b"ERROR BUSY too many connections\n"[..], "BUSY too many connections"),
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "this is not the kvorum binary protocol"),
-            (b"\x89KVORM\x02\x0a", "the other side speaks version 2"),
+            (b"\x89KVORM\x02\x0a", "the peer uses version 2"),
             (b"", "the server closed the connection"),
         ] {
             let (address, server) = server(move |mut stream| {

@@ -231,10 +231,10 @@ impl fmt::Display for Cause {
             {
                 return failure.fmt(f);
             }
-            Cause::NoServer(failure) => return write!(f, "no server can be reached: {failure}"),
+            Cause::NoServer(failure) => return write!(f, "no server is reachable: {failure}"),
             Cause::Lost(failure) => return write!(f, "the connection was lost: {failure}"),
             Cause::NoLeader => "NO_LEADER the servers do not agree on a leader",
-            Cause::Timeout => "no answer in time",
+            Cause::Timeout => "timed out waiting for a reply",
             Cause::Quorum => "QUORUM_TIMEOUT",
             Cause::LeaderChanged => "LEADER_CHANGED",
             Cause::Busy => "BUSY",
@@ -246,9 +246,9 @@ impl fmt::Display for Cause {
             Cause::SessionExpired => "SESSION_EXPIRED",
             Cause::Denied => "DENIED",
             Cause::LoginRequired => "LOGIN_REQUIRED",
-            Cause::WrongAnswer => "the server's answer does not belong to the request",
-            Cause::CommandFailed => "the command has failed",
-            Cause::ReplyGone => "the answer is lost",
+            Cause::WrongAnswer => "the server's reply does not match the request",
+            Cause::CommandFailed => "the command failed",
+            Cause::ReplyGone => "the reply is no longer available",
         };
         f.write_str(words)
     }
@@ -268,7 +268,9 @@ impl fmt::Display for Error {
         }
         match kind {
             ErrorKind::NotApplied => f.write_str("; nothing was applied"),
-            ErrorKind::OutcomeUnknown => f.write_str("; the write may or may not be applied"),
+            ErrorKind::OutcomeUnknown => {
+                f.write_str("; the write may or may not have been applied")
+            }
             ErrorKind::WrongUsage => Ok(()),
         }
     }

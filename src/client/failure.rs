@@ -113,25 +113,26 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Io(kind) => kind.fmt(f),
-            Failure::Unresolved => f.write_str("the name can not be resolved"),
+            Failure::Unresolved => f.write_str("cannot resolve the host name"),
             Failure::Closed => f.write_str("the server closed the connection"),
-            Failure::Silent => f.write_str("the server gives no sign of life"),
+            Failure::Silent => f.write_str("the server is not responding"),
             Failure::Tls(words) => f.write_str(words),
-            Failure::NoTls => {
-                f.write_str("the server has not answered in TLS: it may serve without TLS only")
-            }
+            Failure::NoTls => f.write_str(
+                "the server did not answer the TLS handshake; it may not have TLS enabled",
+            ),
             Failure::Preface(error) => error.fmt(f),
             Failure::Frame(error) => error.fmt(f),
-            Failure::Unasked => f.write_str("the server answered what was not asked"),
-            Failure::Unanswered => f.write_str("the server leaves too much unanswered"),
+            Failure::Unasked => f.write_str("the server sent an unexpected reply"),
+            Failure::Unanswered => f.write_str("too many requests to the server are unanswered"),
             Failure::OtherCluster { began_at } => write!(
                 f,
-                "this is another cluster than that of {began_at}, where this client began; if it \
-                 was restored from a backup, start the program again"
+                "the server belongs to another cluster, not that of {began_at}, to which this \
+                 client first connected; if the cluster was restored from a backup, restart this \
+                 program"
             ),
             Failure::NotIntroduced => f.write_str(
-                "the server has not shown yet that it belongs to the cluster that this client \
-                 began with",
+                "the server has not yet confirmed that it belongs to the cluster to which this \
+                 client first connected",
             ),
             Failure::Refused { code: Some(code), message } => {
                 write!(f, "{} {message}", code.word())

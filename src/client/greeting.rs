@@ -134,7 +134,8 @@ impl Home {
                     return Err(Failure::Refused { code: Some(ErrorCode::Denied), message });
                 }
                 Response::Error { code: ErrorCode::UnknownCommand, .. } => {
-                    let message = "this server is of a release without users: do not log in";
+                    let message = "this server's release does not support users; connect without a user and \
+                         password";
                     let code = Some(ErrorCode::Denied);
                     return Err(Failure::Refused { code, message: message.into() });
                 }

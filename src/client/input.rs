@@ -66,7 +66,7 @@ impl Input {
     /// Consumes the first `count` bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.start += count;
-        assert!(self.start <= self.end, "only what is there can be dealt with");
+        assert!(self.start <= self.end, "consumed more bytes than were received");
     }
 
     /// Returns free space for the next read.
@@ -94,7 +94,7 @@ impl Input {
     /// Records that `count` bytes were read into the free space.
     pub(super) fn filled(&mut self, count: usize) {
         self.end += count;
-        assert!(self.end <= self.buffer.len(), "only the room can be filled");
+        assert!(self.end <= self.buffer.len(), "filled more bytes than the buffer holds");
     }
 }
 

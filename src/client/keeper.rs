@@ -166,7 +166,7 @@ impl Keeper {
             let started = thread::Builder::new().name("kvorum-leases".into()).spawn(run);
             if let Err(error) = started {
                 state.leases.pop();
-                let words = format!("no thread can be started that renews leases: {error}");
+                let words = format!("cannot start the thread that renews leases: {error}");
                 return Err(Error::wrong_usage(&words));
             }
             state.runs = true;

@@ -84,7 +84,7 @@
 mod access;
 mod calls;
 mod check;
-#[expect(clippy::module_inception, reason = "it is the handle itself")]
+#[expect(clippy::module_inception, reason = "the module defines `Client`")]
 mod client;
 mod cluster;
 mod commands;

@@ -102,7 +102,7 @@ impl Client {
     /// As [`Calls::command`](super::Calls::command).
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
         let lock = self.lock_with(name, LockOptions::default())?;
-        Ok(lock.expect("it waits for as long as it takes"))
+        Ok(lock.expect("there is no time limit"))
     }
 
     /// Acquires a lock if it is free.
@@ -149,7 +149,7 @@ impl Client {
     /// As [`Calls::command`](super::Calls::command).
     pub fn elect(&self, name: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<Lock, Error> {
         let lock = self.lock_with(name, LockOptions::default().value(value))?;
-        Ok(lock.expect("it waits for as long as it takes"))
+        Ok(lock.expect("there is no time limit"))
     }
 
     /// Returns the value of the current election winner, if any. Its version is the lock's token.

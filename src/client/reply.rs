@@ -54,7 +54,7 @@ pub enum Reply {
         /// The leader's client address.
         leader: String,
     },
-    /// The request failed; the code says what is known of its outcome.
+    /// The request failed. The code determines whether a write may have been applied.
     Error {
         /// The error code.
         code: ErrorCode,
@@ -79,7 +79,7 @@ impl From<Response<'_>> for Reply {
                     .collect(),
             ),
             Response::Number(number) => Reply::Number(number),
-            Response::Copies(_) => unreachable!("no frame holds copies"),
+            Response::Copies(_) => unreachable!("the binary protocol has no reply to WAIT"),
             Response::Leader(leader) => Reply::Leader(leader.map(str::to_owned)),
             Response::Status(line) => Reply::Status(line.to_owned()),
             Response::Members(line) => Reply::Members(line.to_owned()),
@@ -91,7 +91,7 @@ impl From<Response<'_>> for Reply {
             | Response::Progress { .. }
             | Response::Behind { .. } => Reply::Error {
                 code: ErrorCode::BadRequest,
-                message: "a watch has many answers: use `Client::watch`".to_owned(),
+                message: "a watch has many replies; use `Client::watch`".to_owned(),
             },
             Response::NotLeader { leader } => Reply::NotLeader { leader: leader.to_owned() },
             Response::Error { code, message } => Reply::Error { code, message: message.to_owned() },

@@ -111,7 +111,7 @@ impl Script {
     }
 
     fn known(&self) -> MutexGuard<'_, Option<Loaded>> {
-        self.loaded.lock().expect("nobody panics with it")
+        self.loaded.lock().expect("no thread panics while it holds the lock")
     }
 
     fn load(&self) -> Result<Loaded, Error> {

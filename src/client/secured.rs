@@ -76,7 +76,7 @@ impl Secured {
         }
         session.flush(&mut socket)?;
         let mut sent = std::mem::take(held);
-        assert!(sent <= bytes.len(), "what was not sent is sent first");
+        assert!(sent <= bytes.len(), "a retry starts with the unsent bytes");
         while sent < bytes.len() {
             let record = &bytes[sent..bytes.len().min(sent + RECORD_BYTES_MAX)];
             match session.write(&mut socket, record) {
@@ -198,8 +198,8 @@ mod tests {
         let tls = Some(Tls { authority: Some(authority), ..Tls::default() });
         let home = Home::new(&Options { tls, ..Options::default() }).unwrap();
         for (said, expected) in [
-            (&b"ERROR BAD_REQUEST what is that?\n"[..], "the other side does not speak TLS"),
-            (b"", "the server has not answered in TLS"),
+            (&b"ERROR BAD_REQUEST what is that?\n"[..], "the peer is not using TLS"),
+            (b"", "the server did not answer the TLS handshake"),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap().to_string();

@@ -132,7 +132,7 @@ impl Command {
 
     pub(super) fn add_to(&self, builder: &mut TransactionBuilder) -> Result<(), Error> {
         if self.words.is_empty() {
-            return Err(Error::wrong_usage("a command has a name"));
+            return Err(Error::wrong_usage("the command is empty"));
         }
         builder.call(0, self.words.iter().map(Vec::as_slice));
         Ok(())

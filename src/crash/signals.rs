@@ -71,8 +71,8 @@ extern "C" fn handle(signal: c_int, info: &siginfo_t, _context: *mut c_void) {
     }
     take_suspect(|suspect| report::write(suspect, FATAL[at].1, installed.is_json));
     if info.si_code > 0 && [SIGSEGV, SIGBUS].contains(&signal) {
-        // The instruction faults again. The standard library's handler then tells a stack overflow
-        // from other faults.
+        // The instruction faults again, and the standard library's handler then reports a stack
+        // overflow as such.
         swap_action(signal, Some(&installed.previous[at]));
     } else {
         swap_action(signal, Some(&default_action()));

@@ -30,7 +30,7 @@ pub struct LogNews {
     pub log_bytes: u64,
 }
 
-/// Writes groups, one after the other.
+/// Writes one group at a time.
 pub struct GroupWriter {
     writer: Writer,
     fsync: Fsync,

@@ -39,7 +39,7 @@ pub struct LogTail {
     pub last: LogIndex,
 }
 
-/// Records on their way to the disk. One group is written at a time.
+/// Records waiting to be written. One group is written at a time.
 #[derive(Debug)]
 pub struct LogQueue {
     /// Records not yet in a group, with consecutive LSNs.

@@ -109,7 +109,10 @@ impl SnapshotWork {
             SnapshotJob::Begin { head, bytes, secret } => {
                 // Compaction after this snapshot may drop the log entry that holds the secret.
                 if let Err(error) = hash_secret::keep(&*self.disk, secret) {
-                    log::warn!("can not keep the order of the keys for SCAN: {error}");
+                    log::warn!(
+                        "cannot save the hash secret, so SCAN cursors may not survive a restart: \
+                         {error}"
+                    );
                 }
                 // Drop the old writer first: both use the same file name.
                 self.writer = None;
@@ -138,7 +141,10 @@ impl SnapshotWork {
                 }
             }
             SnapshotJob::Load(info, secret) => {
-                log::info!("the snapshot of index {} is being loaded; reads wait", info.index);
+                log::info!(
+                    "loading the snapshot at index {}; reads wait until it is loaded",
+                    info.index
+                );
                 let (disk, cluster) = (&*self.disk, Some(self.cluster));
                 let loaded = snapshot::load(disk, &info, cluster, THREADS, secret, self.sessions);
                 tell(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
@@ -200,7 +206,10 @@ impl SnapshotWork {
     ) -> Result<(), SnapshotError> {
         if self.arrivals.is_beginning(part) {
             let mib = part.total_bytes >> 20;
-            log::info!("node {from} sends its snapshot of index {}, {mib} MiB", part.index);
+            log::info!(
+                "receiving the snapshot at index {} ({mib} MiB) from node {from}",
+                part.index
+            );
             // Free the space of any partly received snapshot.
             self.arrivals.give_up();
             self.check_space(part.total_bytes)?;

@@ -316,7 +316,11 @@ impl Snapshots {
         match done {
             SnapshotDone::Took => self.chunks -= 1,
             SnapshotDone::Written(snapshot) => {
-                log::info!("snapshot of index {}: {} bytes", snapshot.index, snapshot.bytes);
+                log::info!(
+                    "saved the snapshot at index {} ({} bytes)",
+                    snapshot.index,
+                    snapshot.bytes
+                );
                 if self.is_making(snapshot.index) {
                     let answer = Answer::Number(snapshot.index.0);
                     replies.extend(self.waiting.drain(..).map(|to| Reply { to, answer }));
@@ -331,11 +335,11 @@ impl Snapshots {
                 self.compact_at = now.monotonic;
             }
             SnapshotDone::Failed { index, error } if self.is_making(index) => {
-                log::error!("no snapshot, the log grows on: {error}");
+                log::error!("snapshot failed, so the log cannot be compacted: {error}");
                 self.fail(now, node, replies);
             }
             SnapshotDone::Failed { index, error } => {
-                log::debug!("the snapshot of index {index} was given up before: {error}");
+                log::debug!("ignoring an error of the aborted snapshot at index {index}: {error}");
             }
             SnapshotDone::Kept { index, file, offset } => node.snapshot_kept(index, file, offset),
             SnapshotDone::Loaded(index, loaded) => {
@@ -356,7 +360,7 @@ impl Snapshots {
                 self.compact_at = now.monotonic;
             }
             SnapshotDone::Lost { from, error } => {
-                log::error!("the snapshot of node {from} can not be kept: {error}");
+                log::error!("cannot store the snapshot from node {from}: {error}");
             }
         }
     }
@@ -432,7 +436,10 @@ impl Snapshots {
         let Phase::Walking(walking) = &mut self.phase else { return };
         if self.chunks >= CHUNKS_MAX {
             if node.stray_bytes() > STRAY_BYTES_MAX {
-                log::error!("no snapshot, the log grows on: the disk is too slow for it");
+                log::error!(
+                    "snapshot failed, so the log cannot be compacted: the disk cannot keep up \
+                     with the write rate"
+                );
                 self.fail(now, node, replies);
             }
             return;

@@ -21,7 +21,7 @@ pub struct Validity {
     not_after: ASN1Time,
 }
 
-/// Why a certificate may not be usable now, or soon.
+/// A warning about a certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
     /// The certificate is not valid yet.
@@ -89,10 +89,10 @@ impl fmt::Display for Concern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Concern::NotYetValid(from) => {
-                write!(f, "is not valid before {from}: clients refuse it; check the clock")
+                write!(f, "is not valid before {from}, so clients reject it; check the clock")
             }
             Concern::Expired(until) => {
-                write!(f, "has expired at {until}: clients refuse it; replace the file")
+                write!(f, "expired at {until}, so clients reject it; replace the file")
             }
             Concern::EndsSoon(until, days) => {
                 write!(f, "expires in {days} days, at {until}; replace the file")
@@ -191,7 +191,7 @@ mod tests {
             (now - day..now + 365 * day, None),
             (now - day..now + 31 * day, None),
             (now - day..now + 12 * day - day / 2, Some("expires in 11 days")),
-            (now - 9 * day..now - day, Some("has expired")),
+            (now - 9 * day..now - day, Some("expired at")),
             (now + day..now + 365 * day, Some("is not valid before")),
         ] {
             let certified = authority.certify(Subject::User("ada"), valid).unwrap();

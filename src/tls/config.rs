@@ -59,7 +59,7 @@ pub struct ClientFiles {
 }
 
 /// Returns the `ring` crypto provider, which needs only a C compiler to build.
-#[expect(deprecated, reason = "it has no post-quantum algorithms, which is known")]
+#[expect(deprecated, reason = "ring's lack of post-quantum algorithms is accepted")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -71,7 +71,8 @@ impl ServerFiles {
     /// A file is unreadable or invalid.
     pub fn load(&self) -> Result<(Arc<ServerConfig>, Validity), FileError> {
         let builder = ServerConfig::builder_with_provider(provider());
-        let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
+        let builder =
+            builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
         let builder = match &self.authority {
             None => builder.with_no_client_auth(),
             Some(authority) => {
@@ -112,13 +113,14 @@ impl ClientFiles {
         paths(self.identity.as_ref(), self.authority.as_ref())
     }
 
-    /// Reads the files. Connections of one configuration resume each other's sessions.
+    /// Reads the files. Connections that share a configuration resume each other's sessions.
     ///
     /// # Errors
-    /// A file that cannot be used.
+    /// A file is unreadable or invalid.
     pub fn load(&self) -> Result<Arc<ClientConfig>, FileError> {
         let builder = ClientConfig::builder_with_provider(provider());
-        let builder = builder.with_safe_default_protocol_versions().expect("ring has both");
+        let builder =
+            builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
         let trust = match &self.authority {
             Some(authority) => Trust::load(authority)?,
             None => system_authorities()?,

@@ -9,7 +9,7 @@ use super::certificate::Role;
 
 pub(super) const SUPPORTED_KEYS: &str = "RSA with 2048 to 4096 bits, P-256, P-384 and Ed25519";
 
-/// What is wrong with a certificate.
+/// A reason why a certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
     /// Its key is of this unsupported type.
@@ -48,12 +48,12 @@ impl fmt::Display for Defective {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.defect {
             Defect::Key(key) => {
-                write!(f, "has an unsupported key ({key}); supported are {SUPPORTED_KEYS}")?;
+                write!(f, "has an unsupported key ({key}); supported keys are {SUPPORTED_KEYS}")?;
             }
             Defect::IssuerKey(key) => write!(
                 f,
-                "is signed by a CA with an unsupported key ({key}); supported are \
-                 {SUPPORTED_KEYS}; make a new CA with `kvorum certificates new`"
+                "is signed by a CA with an unsupported key ({key}); supported keys are \
+                 {SUPPORTED_KEYS}; create a new CA with `kvorum certificates new`"
             )?,
             Defect::Signature => f.write_str(
                 "is signed with an unsupported algorithm, such as SHA-1, or ECDSA with SHA-512",

@@ -47,22 +47,18 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Error::InvalidCertificate(error) => {
-                write!(f, "the certificate of the other side {}", certificate(error))
+                write!(f, "the peer's certificate {}", certificate(error))
             }
             Error::NoCertificatesPresented => f.write_str(
-                "the other side has shown no certificate, and one is required; a client offers \
-                 none if its own is server-only or has an unsupported key",
+                "the peer presented no certificate, but one is required; a client presents none \
+                 if its certificate is server-only or has an unsupported key",
             ),
             Error::AlertReceived(alert) => refusal(*alert, f),
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-                f.write_str("the other side does not speak TLS")
+                f.write_str("the peer is not using TLS")
             }
             Error::PeerIncompatible(reason) => {
-                write!(
-                    f,
-                    "the two sides have no TLS version or cipher in common: {}",
-                    words(reason)
-                )
+                write!(f, "no TLS version or cipher in common with the peer: {}", words(reason))
             }
             other => write!(f, "TLS: {other}"),
         }
@@ -77,8 +73,8 @@ fn certificate(error: &CertificateError) -> String {
     match error {
         // The signature is bad when two CAs have the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is from a certificate authority that is not trusted here; add that CA, or the \
-             certificate itself if it is self-signed, to --tls-ca-cert-file"
+            "is signed by an untrusted CA; add that CA, or the certificate itself if it is \
+             self-signed, to --tls-ca-cert-file"
                 .to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -88,7 +84,8 @@ fn certificate(error: &CertificateError) -> String {
             "is not valid yet; check the clocks".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "is not for {}, but for {}; connect to that name, or give it as --tls-server-name",
+            "is not valid for {}, only for {}; connect to that name, or set it with \
+             --tls-server-name",
             expected.to_str(),
             presented.iter().map(|name| plain(name)).collect::<Vec<_>>().join(", ")
         ),
@@ -123,11 +120,11 @@ fn refusal(alert: AlertDescription, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let why = match alert {
         // The other side sends `DecryptError` if it trusts a different CA with the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it does not trust the certificate authority of our certificate"
+            "it does not trust the CA of our certificate"
         }
         AlertDescription::CertificateExpired => "our certificate has expired",
         AlertDescription::CertificateRequired => {
-            "it wants a certificate with the extended key usage clientAuth (--tls-cert-file, \
+            "it requires a certificate with the extended key usage clientAuth (--tls-cert-file, \
              --tls-key-file)"
         }
         AlertDescription::BadCertificate
@@ -135,8 +132,8 @@ fn refusal(alert: AlertDescription, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         | AlertDescription::UnsupportedCertificate => {
             "it does not accept our certificate; its log has the reason"
         }
-        AlertDescription::ProtocolVersion => "it speaks another version of TLS",
-        other => return write!(f, "the other side has ended TLS: {}", words(&other)),
+        AlertDescription::ProtocolVersion => "it requires another TLS version",
+        other => return write!(f, "the peer aborted the TLS connection: {}", words(&other)),
     };
-    write!(f, "the other side has ended TLS: {why}")
+    write!(f, "the peer aborted the TLS connection: {why}")
 }

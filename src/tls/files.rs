@@ -41,7 +41,7 @@ pub(super) enum Fault {
     Refused(Failure),
 }
 
-/// What a file should hold.
+/// The expected contents of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
     Certificate,
@@ -59,7 +59,7 @@ impl fmt::Display for FileError {
         let path = self.path.display();
         match &self.fault {
             Fault::Read(error) => write!(f, "{path}: cannot be read: {error}"),
-            Fault::Long => write!(f, "{path}: too long for a file of certificates or keys"),
+            Fault::Long => write!(f, "{path}: too large for a certificate or key file"),
             Fault::Empty => write!(f, "{path}: the file is empty"),
             Fault::Lacks(Wanted::Certificate) => write!(
                 f,
@@ -93,7 +93,7 @@ impl fmt::Display for FileError {
                 certificate.display()
             ),
             Fault::Refused(failure) => {
-                write!(f, "{path}: the other nodes would refuse it: {}", failure.of_own())
+                write!(f, "{path}: the other nodes would reject it: {}", failure.of_own())
             }
             Fault::Unusable(failure) => write!(f, "{path}: {}", failure.of_own()),
         }

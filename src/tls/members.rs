@@ -71,7 +71,7 @@ impl MemberConfigs {
     /// # Errors
     /// Not expected with a loaded configuration.
     pub fn dial(&self) -> Result<Session, Failure> {
-        // A name has to be given, and is neither sent nor compared.
+        // rustls requires a server name, which is neither sent nor verified here.
         Session::client(&self.dialing, "node")
     }
 }

@@ -51,7 +51,7 @@ impl Session {
     pub fn client(config: &Arc<ClientConfig>, host: &str) -> Result<Session, Failure> {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(bare.to_owned())
-            .map_err(|_| rustls::Error::General(format!("{host} is no name of a host")))?;
+            .map_err(|_| rustls::Error::General(format!("{host} is not a valid host name")))?;
         Ok(Session::new(ClientConnection::new(Arc::clone(config), name)?.into()))
     }
 

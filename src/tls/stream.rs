@@ -82,7 +82,7 @@ impl<S> Stream<S> {
 }
 
 impl<S: Read + Write + AsFd> Stream<S> {
-    /// How many bytes [`read_onto`](Stream::read_onto) would take at most.
+    /// Returns the most bytes that [`read_onto`](Stream::read_onto) would read.
     pub fn space_in(&self, bytes: &Vec<u8>) -> usize {
         let spare = bytes.capacity() - bytes.len();
         if self.session.is_some() { spare.min(SECURED_READ_BYTES) } else { spare }
@@ -95,7 +95,7 @@ impl<S: Read + Write + AsFd> Stream<S> {
     /// As [`Read::read`].
     pub fn read_onto(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
         let (start, space) = (bytes.len(), self.space_in(bytes));
-        assert!(space > 0, "a read of nothing would look like the end");
+        assert!(space > 0, "an empty read is indistinguishable from end of stream");
         let Some(session) = &mut self.session else {
             return Ok(rustix::io::read(&self.socket, spare_capacity(bytes))?);
         };

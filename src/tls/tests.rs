@@ -268,8 +268,8 @@ fn who_is_not_trusted_is_told_why() {
             files.server(false),
             "is not for example.com, but for localhost, 127.0.0.1, ::1",
         ),
-        (others.client(None, "localhost"), files.server(false), "that is not trusted here"),
-        (files.client(None, "localhost"), files.server(true), "has shown no certificate"),
+        (others.client(None, "localhost"), files.server(false), "is signed by an untrusted CA"),
+        (files.client(None, "localhost"), files.server(true), "presented no certificate"),
         (others.client(Some("ada"), "localhost"), others.server(true), ""),
     ] {
         let words_met = meet(client, server, usize::MAX).err().map(|error| error.to_string());
@@ -279,7 +279,7 @@ fn who_is_not_trusted_is_told_why() {
     let mut server = End(files.server(false), Wire::with_step(usize::MAX));
     server.1.incoming.extend(b"GET k\n");
     let error = server.read(100).unwrap_err();
-    assert_eq!(error.to_string(), "the other side does not speak TLS");
+    assert_eq!(error.to_string(), "the peer is not using TLS");
 }
 
 #[test]

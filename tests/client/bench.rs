@@ -70,7 +70,7 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     assert!(report["open"].as_u64() <= report["errors"].as_u64(), "{report}");
     let marks = timeline["marks"].as_array().expect("marks");
     let words = marks.last().expect("a new leader")["words"].as_str().unwrap();
-    assert!(words.contains(" leads in term ") && !words.contains(cluster.address(leader)));
+    assert!(words.contains(" is the leader in term ") && !words.contains(cluster.address(leader)));
 
     let well_formed = "import sys, xml.dom.minidom; xml.dom.minidom.parse(sys.argv[1])";
     tool("python3", &["-c", well_formed, picture]);

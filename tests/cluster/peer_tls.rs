@@ -100,7 +100,7 @@ fn stays_outside(certificates: &Certificates, third: &[String], said: [&str; 2])
 
 #[test]
 fn a_node_without_tls_stays_outside_and_hears_why() {
-    let said = ["speaks TLS only with its peers", "speaks TLS only with its peers"];
+    let said = ["requires TLS from its peers", "requires TLS from its peers"];
     stays_outside(&Certificates::new(), &[], said);
 }
 
@@ -109,7 +109,7 @@ fn a_node_with_a_certificate_of_another_authority_stays_outside_and_hears_why() 
     let strangers = Certificates::new();
     let others = flags(&strangers, "node", "required");
     // Whichever of the two calls first: the other one says that it is not trusted.
-    stays_outside(&Certificates::new(), &others, ["authority that is not trusted", "authority"]);
+    stays_outside(&Certificates::new(), &others, ["is signed by an untrusted CA", "authority"]);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_certificate_of_a_user_makes_no_node() {
     let exit = cluster.start_in_vain(1);
     assert_eq!(exit.code, Some(1));
     let said = exit.last_words();
-    assert!(said.contains("ada.crt: the other nodes would refuse it"), "{said}");
+    assert!(said.contains("ada.crt: the other nodes would reject it"), "{said}");
 }
 
 /// A user of the cluster is trusted as a client. The peer port is another matter.
@@ -136,7 +136,7 @@ fn strangers_and_users_at_the_peer_port_harm_nobody() {
         let mut socket = std::net::TcpStream::connect(cluster.peer_address(1)).unwrap();
         session.write(&mut socket, b"not a word of this arrives").unwrap();
         let error = session.read(&mut socket, &mut [0; 100]).unwrap_err().to_string();
-        assert!(error.contains("the other side has ended TLS"), "{error}");
+        assert!(error.contains("the peer aborted the TLS connection"), "{error}");
     }
     let crowd: Vec<Raw> = (0..60)
         .map(|at| {

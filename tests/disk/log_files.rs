@@ -304,7 +304,7 @@ fn verify_tells_a_torn_tail_from_damage() {
     let summary = wal::verify(temp.path(), &mut text).unwrap();
     assert_eq!((summary.last_lsn, summary.tail.offset), (Lsn(3), 12288));
     assert!(summary.tail.torn.is_some());
-    assert!(String::from_utf8(text).unwrap().contains("torn (the record body's checksum"));
+    assert!(String::from_utf8(text).unwrap().contains("torn (record body checksum mismatch"));
     // In the first one.
     flip(4096 + 150);
     let error = wal::verify(temp.path(), &mut Vec::new()).err().unwrap();

@@ -204,7 +204,10 @@ fn what_can_not_be_repaired_is_left_as_it_is() {
     let before = image(&data);
     let (code, words) = repair(&data);
     assert_eq!(code, Some(1), "{words}");
-    assert!(words.contains("nothing behind that tells how the node has voted"), "{words}");
+    assert!(
+        words.contains("the node's last vote and acknowledged entries are not recorded"),
+        "{words}"
+    );
     assert!(words.contains("kvorum member remove"), "{words}");
     assert_eq!(image(&data), before);
     // Nothing is made where no node ever was.

@@ -86,7 +86,7 @@ fn a_flipped_bit_anywhere_is_refused() {
         let [Err(verified), Err(loaded)] = [verified, loaded] else { panic!("byte {at}") };
         let (verified, loaded) = (verified.to_string(), loaded.to_string());
         assert!(verified.contains(&name) && !verified.contains('\n'), "{verified}");
-        let is_body = loaded.contains("checksum") || loaded.contains("no snapshot");
+        let is_body = loaded.contains("checksum") || loaded.contains("not a kvorum snapshot");
         assert!(is_body || loaded == verified, "{loaded}; {verified}");
     }
 }
@@ -340,13 +340,13 @@ fn the_command_says_what_a_snapshot_is_or_what_is_wrong_with_it() {
         std::fs::write(&file, bytes).unwrap();
         file.as_path()
     };
-    refused(with(&good[..good.len() / 2]), "ends too early");
+    refused(with(&good[..good.len() / 2]), "the file is truncated");
     let mut changed = good.clone();
     changed[5000] ^= 1;
     refused(with(&changed), "corrupt at offset 4096");
-    refused(with(b""), "no snapshot");
-    refused(with(b"#!/bin/sh\necho this is a script\n"), "no snapshot");
-    refused(with(&[7; 10_000]), "no snapshot");
-    refused(temp.path(), "no snapshot");
+    refused(with(b""), "not a kvorum snapshot");
+    refused(with(b"#!/bin/sh\necho this is a script\n"), "not a kvorum snapshot");
+    refused(with(&[7; 10_000]), "not a kvorum snapshot");
+    refused(temp.path(), "not a kvorum snapshot");
     refused(&temp.path().join("nothing"), "check the path");
 }

@@ -111,7 +111,7 @@ pub fn decode_request<'a>(
         return Ok(None);
     };
     let (&[_, _, _, _, i0, i1, i2, i3, level, reserved, t0, t1], operation) =
-        frame.split_first_chunk::<HEAD_BYTES>().expect("take_frame was given the least length");
+        frame.split_first_chunk::<HEAD_BYTES>().expect("take_frame checked the minimum length");
     let id = u32::from_le_bytes([i0, i1, i2, i3]);
     if id == CONNECTION_ID {
         return Err(FrameError::ReservedId);

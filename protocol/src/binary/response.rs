@@ -112,7 +112,7 @@ pub fn encode_response_at(
         }
         Response::Reply { version, reply } => (status::OK, kind::REPLY, version, reply),
         Response::Ok => (status::OK, kind::NONE, none, &[]),
-        Response::Copies(_) => unreachable!("no request of the binary protocol asks for copies"),
+        Response::Copies(_) => unreachable!("the binary protocol has no WAIT"),
         Response::Leader(leader) => {
             (status::OK, kind::LEADER, none, leader.unwrap_or_default().as_bytes())
         }
@@ -204,7 +204,7 @@ pub fn decode_response(input: &[u8]) -> Result<Option<(ResponseFrame<'_>, usize)
         return Ok(None);
     };
     let (header, body) =
-        frame.split_first_chunk::<HEADER_BYTES>().expect("take_frame was given the least length");
+        frame.split_first_chunk::<HEADER_BYTES>().expect("take_frame checked the minimum length");
     let [_, _, _, _, i0, i1, i2, i3, status, kind, _, _, version @ ..] = *header;
     let id = u32::from_le_bytes([i0, i1, i2, i3]);
     let version = LogIndex(u64::from_le_bytes(version));

@@ -240,7 +240,7 @@ impl TransactionBuilder {
         self.checks.bytes.len() + self.calls.bytes.len() + self.otherwise.bytes.len()
     }
 
-    /// Appends the transaction. What is over a limit is found when it is decoded.
+    /// Appends the transaction. Limits are checked when it is decoded.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.checks.encode(out);
         self.calls.encode(out);

@@ -108,8 +108,8 @@ impl fmt::Display for ChangeError {
             }
             ChangeError::Unreachable(id) => write!(
                 f,
-                "member {id} is alone and has no peer address, so nobody could join it: restart \
-                 it with --listen and --peer-listen, then try again"
+                "member {id} is a single node without a peer address, so no node can join it; \
+                 restart it with --listen and --peer-listen, then try again"
             ),
             ChangeError::Unknown(id) => write!(f, "there is no member {id}"),
             ChangeError::IsVoter(id) => write!(f, "member {id} is a voter already"),
@@ -170,7 +170,7 @@ impl MemberList {
         for member in members.iter_mut().filter(|member| member.id == id) {
             (member.client, member.peer) = (client.to_owned(), peer.to_owned());
         }
-        let list = MemberList::new(members).expect("addresses of its own");
+        let list = MemberList::new(members).expect("the added addresses are unique");
         MemberList { retired: self.retired.clone(), ..list }
     }
 

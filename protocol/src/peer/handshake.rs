@@ -244,7 +244,7 @@ impl Dialer {
     /// # Panics
     /// If no peer is awaiting authorization.
     pub fn accept(&mut self, out: &mut Vec<u8>) {
-        assert!(matches!(self.state, DialerState::Judging), "nobody is to be judged");
+        assert!(matches!(self.state, DialerState::Judging), "no peer awaits admission");
         self.transcript.put_proof(DIALER, out);
         self.state = DialerState::AwaitReady;
     }
@@ -359,7 +359,7 @@ impl Acceptor {
     /// # Panics
     /// If no peer is awaiting authorization.
     pub fn accept(&mut self, out: &mut Vec<u8>) {
-        assert!(matches!(self.state, AcceptorState::Judging), "nobody is to be judged");
+        assert!(matches!(self.state, AcceptorState::Judging), "no peer awaits admission");
         let start = frame::begin(out, kind::READY, 0);
         frame::finish(out, start, 0);
         self.state = AcceptorState::Over;

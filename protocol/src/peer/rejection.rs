@@ -91,8 +91,8 @@ impl Rejection {
         Rejection::new(
             Reason::Amnesia,
             format!(
-                "the data directory of node {theirs} is empty or older than what node {own} knows \
-                 of it, so it may have forgotten votes and entries"
+                "the data directory of node {theirs} is empty or older than the state that node \
+                 {own} recorded for it, so it may have lost votes and entries"
             ),
         )
     }
@@ -102,7 +102,7 @@ impl Rejection {
     pub fn removed(own: NodeId, theirs: NodeId) -> Rejection {
         Rejection::new(
             Reason::Removed,
-            format!("node {theirs} was removed from the cluster, says node {own}"),
+            format!("node {own} reports that node {theirs} was removed from the cluster"),
         )
     }
 
@@ -112,8 +112,8 @@ impl Rejection {
         Rejection::new(
             Reason::NeedsTls,
             format!(
-                "node {own} speaks TLS only with its peers: give the other one --peer-tls and a \
-                 certificate of the cluster's authority, too"
+                "node {own} requires TLS from its peers; give the other node --peer-tls and a \
+                 certificate signed by the cluster's CA"
             ),
         )
     }
@@ -123,7 +123,7 @@ impl Rejection {
     pub fn replaced(own: NodeId, theirs: NodeId) -> Rejection {
         Rejection::new(
             Reason::Replaced,
-            format!("node {own} has a newer connection of node {theirs}"),
+            format!("node {own} has a newer connection from node {theirs}"),
         )
     }
 
@@ -131,8 +131,8 @@ impl Rejection {
         Rejection::new(
             Reason::Version,
             format!(
-                "node {own} speaks versions {VERSION_MIN} to {VERSION} of the peer protocol and \
-                 the other side version {theirs}: run the same release on all nodes"
+                "node {own} supports versions {VERSION_MIN} to {VERSION} of the peer protocol, \
+                 but its peer uses version {theirs}; run the same release on all nodes"
             ),
         )
     }
@@ -142,7 +142,7 @@ impl Rejection {
         Rejection::new(
             Reason::Secret,
             format!(
-                "nodes {own} and {theirs} have different cluster secrets: give both the same \
+                "nodes {own} and {theirs} have different cluster secrets; give both the same \
                  --cluster-secret-file"
             ),
         )
@@ -157,7 +157,7 @@ impl Rejection {
             return Some(Rejection::new(
                 Reason::Secret,
                 format!(
-                    "node {with} has a cluster secret and node {without} has none: give both the \
+                    "node {with} has a cluster secret and node {without} has none; give both the \
                      same --cluster-secret-file"
                 ),
             ));
@@ -167,8 +167,8 @@ impl Rejection {
             return Some(Rejection::new(
                 Reason::WrongNode,
                 format!(
-                    "node {answers} answers where node {called} was called: an address in the \
-                     member list is another node's"
+                    "node {answers} answered at the address of node {called}; check the peer \
+                     addresses in the member list"
                 ),
             ));
         }
@@ -198,7 +198,7 @@ impl Rejection {
             return Some(Rejection::new(
                 Reason::NotMember,
                 format!(
-                    "node {other} is not in the member list of node {me}: add it with kvorum \
+                    "node {other} is not in the member list of node {me}; add it with kvorum \
                      member add"
                 ),
             ));

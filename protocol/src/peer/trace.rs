@@ -15,8 +15,8 @@ pub struct Trace<'a> {
 }
 
 impl Message {
-    /// The message as a line, such as `HEARTBEAT term=5 leader=1 commit=12 round=3`. A message
-    /// itself does not know who sends it.
+    /// Formats the message as one line, such as `HEARTBEAT term=5 leader=1 commit=12 round=3`. The
+    /// caller supplies the sender, which the message does not contain.
     #[must_use]
     pub fn trace(&self, from: NodeId) -> Trace<'_> {
         Trace { message: self, from }

@@ -92,11 +92,11 @@ pub fn encode(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Resp
         Response::Leader(Some(address)) => reply.bulk(address.as_bytes()),
         Response::Leader(None) => reply.null(),
         Response::Status(line) | Response::Members(line) => reply.bulk(line.as_bytes()),
-        Response::SnapshotPart { .. } => unreachable!("no command asks for a part of a snapshot"),
+        Response::SnapshotPart { .. } => unreachable!("no RESP command requests a snapshot part"),
         Response::Watching { .. }
         | Response::Changed(_)
         | Response::Progress { .. }
-        | Response::Behind { .. } => unreachable!("WATCH is another command in RESP"),
+        | Response::Behind { .. } => unreachable!("RESP has no key watches"),
         Response::NotLeader { .. } if shape.is_wait() => {
             reply.error(b"ERR WAIT cannot be used with replica instances.");
         }

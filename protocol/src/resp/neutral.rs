@@ -20,7 +20,7 @@ fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
         let end =
             behind.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines") + 1;
         let (line, mut rest) = behind.split_at(end);
-        let word = line.strip_suffix(b"\r\n").expect("a line ends so");
+        let word = line.strip_suffix(b"\r\n").expect("a line ends with CRLF");
         match kind {
             b'$' | b'=' => {
                 let length = count(word);

@@ -206,7 +206,7 @@ impl<'a> Call<'a> {
             Call::List { prefix, limit, after } => {
                 let bytes = |word| {
                     let mut bytes = Vec::new();
-                    read_word(word, &mut bytes).expect("it was read before");
+                    read_word(word, &mut bytes).expect("the word was validated when it was parsed");
                     bytes
                 };
                 let (prefix, after) = (bytes(prefix), after.map(bytes));
@@ -216,7 +216,7 @@ impl<'a> Call<'a> {
                 read(&words, scratch)
             }
             Call::Watch { prefix, from } => {
-                read_word(prefix, scratch).expect("it was read before");
+                read_word(prefix, scratch).expect("the word was validated when it was parsed");
                 Request::Watch(Watch { database: 0, prefix: scratch, is_whole_key: false, from })
             }
         }

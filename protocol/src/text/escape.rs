@@ -41,7 +41,8 @@ pub(super) fn put_word(out: &mut Vec<u8>, key: &[u8]) {
     for byte in key {
         match byte {
             b' ' | b'\n' | b'\r' | b'\\' => {
-                write_hex(&mut super::reply::Appender(out), &[*byte]).expect("a vector grows");
+                write_hex(&mut super::reply::Appender(out), &[*byte])
+                    .expect("writing to a Vec cannot fail");
             }
             plain => out.push(*plain),
         }

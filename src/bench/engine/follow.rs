@@ -61,7 +61,7 @@ impl Run<'_> {
         let leader = view.leader();
         if let Some(leader) = leader.filter(|_| leader != self.leader) {
             let address = cluster.address(leader.server);
-            let words = format!("{address} leads in term {}", leader.term);
+            let words = format!("{address} is the leader in term {}", leader.term);
             self.recorder.mark(now_ns, words);
             self.leader = Some(leader);
         }

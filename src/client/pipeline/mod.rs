@@ -213,7 +213,7 @@ impl Pipeline {
     /// Waits for the next reply, in arrival order. Returns `None` if no reply is ready and nothing
     /// is in flight.
     #[inline]
-    #[expect(clippy::should_implement_trait, reason = "what it yields borrows from it")]
+    #[expect(clippy::should_implement_trait, reason = "the items borrow from the pipeline")]
     pub fn next(&mut self) -> Option<(Ticket, Result<Outcome<'_>, Error>)> {
         self.release();
         loop {
@@ -281,7 +281,7 @@ impl Pipeline {
         };
         match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => self.events.clear(),
-            polled => polled.expect("the system waits for the events of open sockets"),
+            polled => polled.expect("polling open sockets cannot fail"),
         }
         let now = Instant::now();
         let events = std::mem::replace(&mut self.events, Events::with_capacity(0));

@@ -107,7 +107,7 @@ pub struct Call<'a> {
     /// A piggybacked request, whose reply is delivered as [`Answer::news`] to this call or a later
     /// one.
     pub along: Option<&'a Request<'a>>,
-    /// When to give up.
+    /// The request's deadline.
     pub deadline: Instant,
 }
 

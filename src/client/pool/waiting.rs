@@ -140,7 +140,7 @@ impl Waiting {
 
     fn position(&self, id: u32) -> usize {
         let is_it = |waiter: &Waiter| waiter.id == id && waiter.wanted == Wanted::ByCaller;
-        self.waiters.iter().position(is_it).expect("a caller takes its answer once")
+        self.waiters.iter().position(is_it).expect("a caller takes its reply only once")
     }
 }
 

@@ -21,7 +21,7 @@ pub enum Kind {
     },
 }
 
-/// What to do next.
+/// The next action of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Send the request to this server, then report the result.
@@ -118,7 +118,7 @@ impl RetryState {
         self.deadline
     }
 
-    /// What to do now. After [`Step::Send`] the router counts a request in flight.
+    /// Returns the next action. After [`Step::Send`] the router counts a request in flight.
     pub fn next(&mut self, router: &mut Router, now: Instant) -> Step {
         if now >= self.deadline {
             // The cause of an unknown outcome is more informative than later rejections.

@@ -194,7 +194,7 @@ impl Router {
     /// Records a reply. `round_trip` is given only if it reflects the network latency.
     pub fn answered(&mut self, node: NodeIndex, round_trip: Option<Duration>) {
         let node = &mut self.nodes[node.0];
-        node.in_flight = node.in_flight.checked_sub(1).expect("an answer follows a request");
+        node.in_flight = node.in_flight.checked_sub(1).expect("a reply follows a request");
         node.failures = 0;
         node.rests_until = None;
         if let Some(new) = round_trip {
@@ -237,7 +237,7 @@ impl Router {
     /// Records that a request was abandoned.
     pub fn abandoned(&mut self, node: NodeIndex) {
         let node = &mut self.nodes[node.0];
-        node.in_flight = node.in_flight.checked_sub(1).expect("an end follows a request");
+        node.in_flight = node.in_flight.checked_sub(1).expect("a failure follows a request");
     }
 
     /// Records a leader hint. The hint may be stale, so it does not end that server's backoff.

@@ -81,9 +81,12 @@ impl Sequences {
         if self.session != Some(number.session) {
             return;
         }
-        let at = number.sequence.checked_sub(self.first).expect("it is resolved once");
+        let at = number
+            .sequence
+            .checked_sub(self.first)
+            .expect("a sequence number is resolved only once");
         let at = usize::try_from(at).expect("within the window");
-        assert!(!self.resolved[at], "it is resolved once");
+        assert!(!self.resolved[at], "a sequence number is resolved only once");
         self.resolved[at] = true;
         while self.resolved.pop_front_if(|resolved| *resolved).is_some() {
             self.first += 1;

@@ -54,10 +54,10 @@ pub enum Told {
 }
 
 impl Link {
-    /// Connects to a server and begins the watch there.
+    /// Connects to a server and starts the watch there.
     ///
     /// # Errors
-    /// It can not be reached, or belongs to another cluster.
+    /// The server is unreachable or belongs to another cluster.
     pub fn open(
         address: &str,
         home: &Home,
@@ -88,7 +88,8 @@ impl Link {
 
     fn send(&self, id: u32, request: &Request<'_>, deadline: Instant) -> Result<(), Failure> {
         let mut bytes = Vec::new();
-        let timeout_ms = u16::try_from(PATIENCE.as_millis()).expect("it is short") / 2;
+        let timeout_ms =
+            u16::try_from(PATIENCE.as_millis()).expect("the timeout fits in 16 bits") / 2;
         encode_request(&mut bytes, &RequestHead { id, timeout_ms, ..Default::default() }, request);
         self.socket.send_all(&bytes, deadline)
     }
@@ -136,7 +137,7 @@ impl Link {
     fn ask(&mut self, now: Instant) -> Result<(), Failure> {
         let mut scratch = Vec::new();
         let nothing = KeyList::encode(std::iter::empty(), &Limits::MAX, &mut scratch);
-        let question = Request::Read(Read::Exists(nothing.expect("it is empty")));
+        let question = Request::Read(Read::Exists(nothing.expect("an empty list is valid")));
         self.send(QUESTION_ID, &question, now + PATIENCE)?;
         self.asked_at = Some(now);
         Ok(())

@@ -27,7 +27,7 @@ use super::socket::Socket;
 /// The delay before a failed page request is retried.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What a watch yields.
+/// An event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchEvent {
@@ -347,7 +347,7 @@ impl Watch {
                 self.told.get_or_insert(from);
             }
             Told::Changed { event, version, is_last } => {
-                let key = key_of(&event).expect("the server tells of keys");
+                let key = key_of(&event).expect("a change has a key");
                 if !self.ahead.iter().any(|page| page.shows(key, version)) {
                     self.entry.push(event);
                 }
@@ -364,7 +364,7 @@ impl Watch {
                 }
             }
             Told::Behind => {
-                let link = self.link.take().expect("it has told this");
+                let link = self.link.take().expect("the message came from the link");
                 self.router.answered(link.node, None);
                 self.is_behind = true;
             }
@@ -394,7 +394,7 @@ impl Watch {
 
     /// Asks for the next page of keys.
     fn list(&mut self) -> Result<(), Error> {
-        let pages = self.pages.as_mut().expect("it was looked at");
+        let pages = self.pages.as_mut().expect("checked by the caller");
         let calls = self.client.calls();
         let page = match pages.next(calls, &self.prefix, self.is_whole_key, &mut self.events) {
             Ok(page) => page,

@@ -1,4 +1,5 @@
-//! The node state that commands can report: [its status](kvorum_protocol::facts) and its RESP connections.
+//! The node state that commands can report: [its status](kvorum_protocol::facts) and its RESP
+//! connections.
 
 use kvorum_protocol::notices::Notices;
 
@@ -60,8 +61,8 @@ pub struct Facts<'a> {
 /// The inputs of authentication and ACL commands.
 #[derive(Clone, Copy)]
 pub struct UserFacts<'a> {
-    /// Whether the [`credentials`](crate::admin::connection::credentials) in the command are right; `None`: it has
-    /// none.
+    /// Whether the [`credentials`](crate::admin::connection::credentials) in the command are right;
+    /// `None`: it has none.
     pub login: Option<bool>,
     /// Whether the connection must still authenticate.
     pub needs_login: bool,

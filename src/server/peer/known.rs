@@ -92,8 +92,8 @@ impl Known {
     }
 
     /// Records a promotion to voter, which fixes the member's incarnation. Its learner record is
-    /// kept only if it is connected (`is_connected`), since it may be outdated otherwise. Returns whether
-    /// the table must be persisted.
+    /// kept only if it is connected (`is_connected`), since it may be outdated otherwise. Returns
+    /// whether the table must be persisted.
     pub fn promote(&mut self, member: NodeId, is_connected: bool) -> bool {
         let before = self.text();
         self.voters.remove(&member);

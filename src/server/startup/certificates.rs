@@ -77,8 +77,8 @@ impl Certificates {
         Ok(Loaded { clients, peers })
     }
 
-    /// Watches the files on a separate thread, which may block on the disk. A message on `reload_requests`
-    /// forces a reload. The thread ends when that channel closes.
+    /// Watches the files on a separate thread, which may block on the disk. A message on
+    /// `reload_requests` forces a reload. The thread ends when that channel closes.
     pub fn watch(mut self, reload_requests: Receiver<()>, node: ToNode) {
         let watch = move || loop {
             self.warn_about_validity(SystemTime::now());

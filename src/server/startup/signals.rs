@@ -158,8 +158,8 @@ impl Signals {
         }
     }
 
-    /// Returns how long to wait for a node that was asked to stop at `stop_requested_at`, or ends the
-    /// process if its time is over.
+    /// Returns how long to wait for a node that was asked to stop at `stop_requested_at`, or ends
+    /// the process if its time is over.
     fn time_left(&self, stop_requested_at: Instant) -> Duration {
         let left = |since: Instant| STOP_MAX.checked_sub(since.elapsed());
         if let Some(left) = left(stop_requested_at) {

@@ -42,8 +42,8 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
         {
             SAID.call_once(|| {
                 log::warn!(
-                    "{}: its file system does not sync directories ({error}): whether a new file \
-                     survives a power cut is left to it",
+                    "{}: the file system cannot sync directories ({error}); new files may not \
+                     survive a power failure",
                     path.display()
                 );
             });
@@ -64,7 +64,7 @@ pub(super) fn open_direct(path: &Path, options: &mut OpenOptions) -> io::Result<
     }
 }
 
-/// Writes all of `bytes`, through the page cache if need be.
+/// Writes all of `bytes`, falling back to the page cache if direct I/O fails.
 pub(super) fn write_all(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     match file.write_all_at(bytes, offset) {
         Err(error) if gives_up_direct_io(file, &error) => file.write_all_at(bytes, offset),
@@ -72,7 +72,7 @@ pub(super) fn write_all(file: &File, bytes: &[u8], offset: u64) -> io::Result<()
     }
 }
 
-/// Reads some bytes, through the page cache if need be.
+/// Reads some bytes, falling back to the page cache if direct I/O fails.
 pub(super) fn read(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
     match file.read_at(bytes, offset) {
         Err(error) if gives_up_direct_io(file, &error) => file.read_at(bytes, offset),
@@ -92,8 +92,8 @@ fn gives_up_direct_io(file: &File, error: &io::Error) -> bool {
     }
     SAID.call_once(|| {
         log::warn!(
-            "the file system of the data directory has no direct I/O, though it says so ({error}): \
-             the log goes through the page cache"
+            "the file system of the data directory rejects direct I/O ({error}); using the page \
+             cache for the log"
         );
     });
     true
@@ -111,7 +111,7 @@ pub(super) fn overwrite_in_place(file: &File) {
     }
 }
 
-/// The contents of a file that cannot be mapped.
+/// Reads a whole file, for file systems without `mmap`.
 pub(super) fn read_whole(mut file: &File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
@@ -132,7 +132,7 @@ pub(super) fn read_around_faults(file: &File) -> io::Result<Vec<u8>> {
         }
     }
     if lost_bytes > 0 {
-        log::warn!("{lost_bytes} of {length} bytes can not be read from the medium");
+        log::warn!("{lost_bytes} of {length} bytes are unreadable on the disk");
     }
     Ok(bytes)
 }

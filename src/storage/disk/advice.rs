@@ -19,11 +19,12 @@ pub fn advice(error: &Error) -> &'static str {
     match error.kind() {
         _ if is_out_of_descriptors(error) => "raise the limit of open files (ulimit -n)",
         _ if is_unknown_operation(error) || knows_no_locks(error) => {
-            "its file system cannot do that: choose a place on another one"
+            "the file system does not support this operation: use a directory on another file \
+             system"
         }
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free disk space",
         ErrorKind::PermissionDenied => "give the user that runs kvorum access to it",
-        ErrorKind::ReadOnlyFilesystem => "find out why it is mounted read-only",
+        ErrorKind::ReadOnlyFilesystem => "find out why the file system is mounted read-only",
         ErrorKind::NotFound
         | ErrorKind::NotADirectory
         | ErrorKind::IsADirectory
@@ -46,8 +47,8 @@ mod tests {
             (Errno::ACCESS, "access"),
             (Errno::ROFS, "read-only"),
             (Errno::NOTDIR, "path"),
-            (Errno::NOLCK, "another one"),
-            (Errno::OPNOTSUPP, "another one"),
+            (Errno::NOLCK, "another file system"),
+            (Errno::OPNOTSUPP, "another file system"),
             (Errno::IO, "check the disk"),
         ] {
             let advice = advice(&error.into());

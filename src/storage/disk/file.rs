@@ -57,12 +57,12 @@ impl fmt::Display for DiskError {
         match self {
             DiskError::Locked { directory } => write!(
                 f,
-                "data directory {} is in use by another process: stop it, or give this node \
+                "data directory {} is in use by another process; stop that process, or use \
                  another directory with --data",
                 directory.display()
             ),
             DiskError::Io { action, path, source } => {
-                write!(f, "can not {action} {}: {source}: {}", path.display(), advice(source))
+                write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
             }
         }
     }

@@ -76,7 +76,7 @@ impl Contents {
     /// # Panics
     /// If the range extends past the end of the file.
     pub fn read_ahead_of(&self, range: Range<usize>) -> io::Result<()> {
-        assert!(range.end <= self.len(), "behind the end");
+        assert!(range.end <= self.len(), "the range extends past the end of the file");
         match &self.0 {
             Source::Mapped(map) => populate(map, range),
             Source::Owned(_) => Ok(()),
@@ -101,7 +101,7 @@ const FIRST_BYTES: usize = 2 * BLOCK_BYTES;
 fn populate(map: &Mmap, range: Range<usize>) -> io::Result<()> {
     match map.advise_range(Advice::PopulateRead, range.start, range.len()) {
         Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
-            Err(io::Error::new(error.kind(), format!("the medium does not read: {error}")))
+            Err(io::Error::new(error.kind(), format!("disk read error: {error}")))
         }
         _ => Ok(()),
     }

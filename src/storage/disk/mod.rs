@@ -80,7 +80,7 @@ pub trait Disk: Send + Sync {
     /// Removes a file.
     ///
     /// # Errors
-    /// Any; the file may then still be there.
+    /// Any I/O error. The file may then still exist.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Returns the free space in bytes. Other processes may use it first, and a quota may allow
@@ -99,18 +99,18 @@ pub trait Disk: Send + Sync {
 
 /// An open file of whole blocks.
 pub trait DiskFile: Send {
-    /// Writes all of `bytes`; both `offset` and the length are multiples of [`BLOCK_BYTES`], and
-    /// `bytes` comes from an [`AlignedBuffer`].
+    /// Writes all of `bytes`. `offset` and the length must be multiples of [`BLOCK_BYTES`], and
+    /// `bytes` must come from an [`AlignedBuffer`].
     ///
     /// # Errors
-    /// Any; some of the bytes may then be written.
+    /// Any I/O error. Some of the bytes may then have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes the file `bytes` long, with blocks that are reserved and not written (`fallocate(2)`).
-    /// They read as zeros. Not synced.
+    /// Extends the file to `bytes` with allocated but unwritten blocks (`fallocate(2)`), which read
+    /// as zeros. Does not sync.
     ///
     /// # Errors
-    /// Any, also that the file system reserves nothing; the file may then be longer in part.
+    /// Any I/O error, including lack of support. The file may then be partly extended.
     fn reserve(&self, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

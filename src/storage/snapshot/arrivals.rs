@@ -67,7 +67,7 @@ impl Arrivals {
             let incoming = Incoming::create(Arc::clone(&self.disk), part.index)?;
             self.arriving = Some((name(part), incoming));
         }
-        let (_, incoming) = self.arriving.as_mut().expect("just made");
+        let (_, incoming) = self.arriving.as_mut().expect("created above");
         if incoming.offset() == part.offset {
             incoming.write(part.offset, &part.bytes)?;
         }
@@ -101,7 +101,7 @@ impl Arrivals {
         cluster: ClusterId,
     ) -> Result<(SnapshotInfo, SnapshotHead), SnapshotError> {
         assert!(self.is_whole(), "parts are missing");
-        let (name, incoming) = self.arriving.take().expect("it is whole");
+        let (name, incoming) = self.arriving.take().expect("checked above");
         let info = incoming.finish(Some(cluster))?;
         let file = snapshot_name(info.index);
         let head = Reader::open(&*self.disk, &file, Some(cluster)).map(|it| it.head().clone());

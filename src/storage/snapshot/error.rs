@@ -34,7 +34,7 @@ pub enum SnapshotError {
         chunk: u64,
         /// Where in the file it starts.
         offset: u64,
-        /// What is wrong.
+        /// The fault.
         fault: Fault,
     },
     /// A file of another version of the format.
@@ -91,39 +91,40 @@ impl fmt::Display for SnapshotError {
         match self {
             SnapshotError::Io { action, path, source } => {
                 let advice = advice(source);
-                write!(f, "can not {action} {}: {source}: {advice}", path.display())
+                write!(f, "cannot {action} {}: {source}; {advice}", path.display())
             }
             SnapshotError::NotSnapshot { path } => {
-                write!(f, "{} is no snapshot of kvorum: check the path", path.display())
+                write!(f, "{} is not a kvorum snapshot; check the path", path.display())
             }
             SnapshotError::Corrupt { path, chunk, offset, fault } => write!(
                 f,
-                "{} is corrupt at offset {offset} (chunk {chunk}): {fault}: use an older snapshot, \
-                 a backup, or let the node copy the data from its peers",
+                "{} is corrupt at offset {offset} (chunk {chunk}): {fault}; use an older snapshot \
+                 or a backup, or let the node copy the data from its peers",
                 path.display()
             ),
             SnapshotError::Version { path, found } => write!(
                 f,
-                "{} has format version {found}, this program knows {FORMAT_VERSION}: use the \
-                 version of kvorum that wrote it",
+                "{} has format version {found}, but this release reads versions up to \
+                 {FORMAT_VERSION}; use the kvorum release that wrote it",
                 path.display()
             ),
             SnapshotError::OtherCluster { path, found, expected } => write!(
                 f,
-                "{} belongs to cluster {:016x}, not to {:016x}: move it away",
+                "{} belongs to cluster {:016x}, not to {:016x}; move it out of the directory",
                 path.display(),
                 found.0,
                 expected.0
             ),
             SnapshotError::OtherIndex { path, found, expected } => write!(
                 f,
-                "{} is the snapshot of index {found}, not of {expected}: move it away",
+                "{} is the snapshot at index {found}, not at {expected}; move it out of the \
+                 directory",
                 path.display()
             ),
             SnapshotError::Gap { path, found, expected } => write!(
                 f,
-                "{} lacks bytes: {found} is where the next ones belong, {expected} is where it \
-                 ends: send it again from there",
+                "{}: received a part at offset {found}, but expected offset {expected}; resend \
+                 from there",
                 path.display()
             ),
         }

@@ -120,7 +120,9 @@ impl<'a> Export<'a> {
             let expires_at = fields.deadline.into_iter().chain(lease_expiry).min();
             if expires_at.is_none_or(|at| at > self.time) {
                 let expires_at = expires_at.filter(|_| !self.options.omits_expiry);
-                Line { database, key, value, expires_at }.write(out).expect("a Vec takes it");
+                Line { database, key, value, expires_at }
+                    .write(out)
+                    .expect("writing to a Vec cannot fail");
             }
         }
         Ok(true)

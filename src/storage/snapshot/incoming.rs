@@ -10,7 +10,7 @@ use super::writer::TemporaryFile;
 use super::{INSTALL_TMP_NAME, SnapshotInfo};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
 
-/// How much is written at once.
+/// The size of one write.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// A snapshot file being received. The partial file is removed if this is dropped before

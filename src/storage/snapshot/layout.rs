@@ -28,7 +28,7 @@ pub const BODY_BYTES_SOFT: usize = 1 << 20;
 /// exceeds 4 MiB.
 pub const SLICE_BYTES_MAX: usize = (4 << 20) + 12 + KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
-/// The most bytes of a body.
+/// The maximum size of a body.
 pub const BODY_BYTES_MAX: usize = BODY_BYTES_SOFT + SLICE_BYTES_MAX;
 
 const _: () = assert!(BODY_BYTES_MAX < u32::MAX as usize);
@@ -46,7 +46,7 @@ pub fn snapshot_name(index: LogIndex) -> String {
     format!("snapshot-{:016x}.kv", index.0)
 }
 
-/// The index of the snapshot with this name; `None` when no snapshot has such a name.
+/// Returns the index in a snapshot's file name, or `None` for any other name.
 #[must_use]
 pub fn snapshot_index(name: &str) -> Option<LogIndex> {
     let number = name.strip_prefix("snapshot-")?.strip_suffix(".kv")?;
@@ -107,7 +107,7 @@ pub struct ChunkHeader {
 pub enum Fault {
     /// The file ends before the chunk does.
     Cut,
-    /// There is no chunk at all.
+    /// The chunk's magic number is missing.
     NoChunk,
     /// The checksum of the chunk's header does not match.
     HeaderChecksum,
@@ -131,7 +131,7 @@ pub enum Fault {
     Body(DecodeError),
     /// The chunk holds data modified after the snapshot's index.
     TooNew,
-    /// It holds a key or a session that is in the snapshot already.
+    /// The chunk holds a duplicate key or session.
     Twice,
     /// The number of the named elements differs from the declared count.
     Count(&'static str),
@@ -283,22 +283,24 @@ impl Totals {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Cut => f.write_str("the file ends too early"),
-            Fault::NoChunk => f.write_str("no chunk of a snapshot"),
-            Fault::HeaderChecksum => f.write_str("the chunk header's checksum does not match"),
-            Fault::Chain => f.write_str("the chunk does not follow the one before"),
-            Fault::Length => f.write_str("the chunk is longer than any"),
-            Fault::BodyChecksum => f.write_str("the chunk body's checksum does not match"),
-            Fault::Padding => f.write_str("the end of its last block is not zero"),
-            Fault::TrailingBytes => f.write_str("bytes are left over behind the last chunk"),
-            Fault::Kind(kind) => write!(f, "chunk kind {kind} is not known"),
-            Fault::Shards => f.write_str("its shards are not in order"),
-            Fault::Order => f.write_str("another chunk must stand there"),
+            Fault::Cut => f.write_str("the file is truncated"),
+            Fault::NoChunk => f.write_str("no chunk header found"),
+            Fault::HeaderChecksum => f.write_str("chunk header checksum mismatch"),
+            Fault::Chain => f.write_str("the chunk does not follow the previous chunk"),
+            Fault::Length => f.write_str("the chunk length exceeds the maximum"),
+            Fault::BodyChecksum => f.write_str("chunk body checksum mismatch"),
+            Fault::Padding => f.write_str("the chunk's padding is not zero"),
+            Fault::TrailingBytes => f.write_str("unexpected data after the last chunk"),
+            Fault::Kind(kind) => write!(f, "unknown chunk kind {kind}"),
+            Fault::Shards => f.write_str("the chunk's shard range is out of order"),
+            Fault::Order => f.write_str("the chunk is out of order"),
             Fault::Body(error) => error.fmt(f),
-            Fault::TooNew => f.write_str("it holds what changed after the snapshot was cut"),
-            Fault::Twice => f.write_str("it holds a key or a session for the second time"),
-            Fault::Count(what) => write!(f, "there are not as many {what} as it says"),
-            Fault::StateHash => f.write_str("the snapshot holds another state than was cut"),
+            Fault::TooNew => {
+                f.write_str("the chunk contains changes made after the snapshot's index")
+            }
+            Fault::Twice => f.write_str("duplicate key or session"),
+            Fault::Count(what) => write!(f, "the number of {what} differs from the declared count"),
+            Fault::StateHash => f.write_str("the contents do not match the snapshot's state hash"),
         }
     }
 }

@@ -82,7 +82,7 @@ impl<'a> Source<'a> {
         while !sequence.has_ended() {
             places.push(self.next_place(&mut sequence)?);
         }
-        let last = places.pop().expect("the sequence has ended with a chunk");
+        let last = places.pop().expect("a complete sequence has an end chunk");
         let body = self.body(&last)?;
         let totals = sequence.check_totals(body, head.keys);
         totals.map_err(|fault| corrupt(self.disk, self.name, &last, fault))?;
@@ -105,15 +105,15 @@ impl<'a> Source<'a> {
             }
         };
         sequence.expect_header().map_err(fault)?;
-        let start = usize::try_from(offset).expect("within what is in memory");
+        let start = usize::try_from(offset).expect("the offset is inside the mapped file");
         self.read_ahead(start, CHUNK_HEADER_BYTES)?;
-        let header = self.contents[start..].first_chunk().expect("it is there as a whole");
+        let header = self.contents[start..].first_chunk().expect("the header length was checked");
         sequence.next(header).map_err(fault)
     }
 
     /// All bytes of a chunk.
     fn bytes(&self, place: &Place) -> Result<&'a [u8], SnapshotError> {
-        let start = usize::try_from(place.offset).expect("within what is in memory");
+        let start = usize::try_from(place.offset).expect("the offset is inside the mapped file");
         self.read_ahead(start, place.bytes())?;
         Ok(&self.contents[start..start + place.bytes()])
     }
@@ -186,7 +186,7 @@ impl<'a> Source<'a> {
         first.map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Fills the shards of one loader, with what it finds for them in any chunk.
+    /// Fills one loader's shards with their items from all chunks.
     fn load_shards(
         &self,
         mut loader: ShardLoader<'_>,

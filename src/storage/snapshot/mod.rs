@@ -75,10 +75,10 @@ pub fn is_named(name: &str) -> bool {
     name == SNAPSHOT_TMP_NAME || snapshot_index(name).is_some()
 }
 
-/// The snapshots of a data directory, the newest first. Nothing is checked but their names.
+/// Lists the snapshots of a data directory, newest first. Checks only their names.
 ///
 /// # Errors
-/// The directory or a file can not be read.
+/// The directory or a file cannot be read.
 pub fn list(disk: &dyn Disk) -> Result<Vec<SnapshotInfo>, SnapshotError> {
     let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
     let mut found = Vec::new();

@@ -45,10 +45,10 @@ impl PartReader {
         PartReader { disk, part_bytes, open: Vec::new() }
     }
 
-    /// The part at `offset` of the snapshot up to `index`, or of the newest one.
+    /// Reads the part at `offset` of the snapshot at `index`, or of the newest one.
     ///
     /// # Errors
-    /// It is not there, or can not be read.
+    /// The snapshot is missing or unreadable.
     pub fn read(
         &mut self,
         index: Option<LogIndex>,

@@ -26,7 +26,7 @@ pub struct Reader<'a> {
     sessions: HashSet<LogIndex>,
     /// The number of client keys read so far.
     keys: u64,
-    /// What the items and sessions so far add to the hash of the state.
+    /// The state hash sums of the items and sessions read so far.
     sums: (Sum, Sum),
 }
 
@@ -56,7 +56,7 @@ pub struct Summary {
     pub index: LogIndex,
     /// The term of that entry.
     pub term: Term,
-    /// How many keys clients have.
+    /// The number of client keys.
     pub keys: u64,
     /// How many sessions.
     pub sessions: u64,
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
         let body = place.body(self.buffer.as_slice()).map_err(corrupt)?;
         let (count, cut) = (place.header.items, self.head.end.index);
         match place.header.kind {
-            Kind::Head => unreachable!("only the first chunk is one"),
+            Kind::Head => unreachable!("only the first chunk is a head"),
             Kind::Sessions => {
                 let (ids, sum) = (&mut self.sessions, &mut self.sums.1);
                 let checked = place.sessions(body, cut, |id, session| {

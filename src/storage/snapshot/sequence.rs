@@ -86,13 +86,13 @@ impl Place {
     }
 }
 
-/// How many bytes of a file a chunk with such a body takes.
+/// Returns the size in the file of a chunk with a body of this length.
 #[must_use]
 pub fn padded_bytes(body_bytes: usize) -> usize {
     (CHUNK_HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// Follows the chunks of a file, header by header.
+/// Walks the chunk headers of a file.
 #[derive(Debug)]
 pub struct Sequence {
     file_bytes: u64,
@@ -106,7 +106,7 @@ pub struct Sequence {
 }
 
 impl Sequence {
-    /// Begins a file of `file_bytes`.
+    /// Starts at the beginning of a file of `file_bytes`.
     #[must_use]
     pub fn new(file_bytes: u64) -> Sequence {
         let totals = Totals::default();

@@ -90,7 +90,8 @@ impl SnapshotWriter {
         }
         let mut rest = body;
         for _ in 0..count {
-            let (_, behind) = EncodedItem::decode(rest).expect("it holds so many items");
+            let (_, behind) =
+                EncodedItem::decode(rest).expect("the count matches the items in the body");
             let item = &rest[..rest.len() - behind.len()];
             self.put(Self::items_mut, 1, item)?;
             rest = behind;
@@ -136,7 +137,7 @@ impl SnapshotWriter {
         if chunk.body_bytes() >= BODY_BYTES_SOFT { self.close(chunk_of) } else { Ok(()) }
     }
 
-    /// Writes a chunk, if it holds anything, and begins the next one of its kind.
+    /// Writes a non-empty chunk, and starts the next one of the same kind.
     fn close(
         &mut self,
         chunk_of: impl Fn(&mut SnapshotWriter) -> &mut Chunk,

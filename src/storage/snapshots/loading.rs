@@ -50,7 +50,9 @@ impl Loading {
         match loaded {
             Ok(state) => node.loaded(state),
             Err(error) => {
-                log::error!("no reads here until the snapshot is loaded, trying again: {error}");
+                log::error!(
+                    "cannot load the snapshot: {error}; retrying, and serving no reads until then"
+                );
                 self.0 = Some((snapshot, now.monotonic.after(RETRY_PAUSE)));
             }
         }

@@ -98,7 +98,7 @@ pub fn dump(directory: &Path, out: &mut dyn Write) -> Result<Summary, WalError> 
     print_all(directory, Dumper { entries: true, ..Dumper::to(out) })
 }
 
-/// As [`dump`], without the entries: terms, votes, truncations, and which batches came between.
+/// Like [`dump`], but prints only the records, not the entries of batches.
 ///
 /// # Errors
 /// As [`dump`].
@@ -113,7 +113,7 @@ fn print_all(directory: &Path, mut dumper: Dumper<'_>) -> Result<Summary, WalErr
         // The read may just have raced with the node that writes this log.
         Err(_) => {
             let summary = look_again(directory)?;
-            let note = "the log was written while it was read: not all of it is above";
+            let note = "the log changed while it was read, so the output above is incomplete";
             dumper.line(&note)?;
             summary
         }
@@ -129,7 +129,7 @@ fn output_error(source: io::Error) -> WalError {
 /// Checks every byte of the log in `directory`, and prints the summary.
 ///
 /// # Errors
-/// The log is damaged, or can not be read.
+/// The log is damaged or unreadable.
 pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<Summary, WalError> {
     let summary = look_again(directory)?;
     writeln!(out, "{summary}").map_err(output_error)?;

@@ -49,24 +49,24 @@ pub enum WalError {
     Corrupt {
         /// The segment.
         path: PathBuf,
-        /// Where in it.
+        /// The offset in the segment.
         offset: u64,
-        /// The record that should be there.
+        /// The expected record.
         lsn: Lsn,
         /// The first entry that is missing.
         index: LogIndex,
-        /// What is wrong.
+        /// The fault.
         fault: Fault,
     },
     /// A record has valid checksums but cannot be interpreted.
     NotUnderstood {
         /// The segment.
         path: PathBuf,
-        /// Where in it.
+        /// The offset in the segment.
         offset: u64,
         /// The record.
         lsn: Lsn,
-        /// What is wrong.
+        /// The reason.
         oddity: Oddity,
     },
     /// A file of another version of the format.
@@ -82,7 +82,7 @@ pub enum WalError {
         path: PathBuf,
         /// Where the damage begins.
         offset: u64,
-        /// What is wrong.
+        /// The fault.
         fault: Fault,
     },
     /// The file that describes a pending repair is corrupt.
@@ -100,7 +100,7 @@ pub enum WalError {
         /// The file.
         path: PathBuf,
     },
-    /// A file named almost like a segment.
+    /// A file has a malformed segment name.
     StrangeFile {
         /// The file.
         path: PathBuf,
@@ -211,7 +211,7 @@ impl WalError {
                 path.display()
             ),
             WalError::NotUnderstood { path, offset, lsn, oddity } => format!(
-                "{} has a record at offset {offset} (lsn {lsn}) that can not be used: {oddity}",
+                "{} has an invalid record at offset {offset} (lsn {lsn}): {oddity}",
                 path.display()
             ),
             WalError::Missing { path } => format!("{} is missing", path.display()),
@@ -220,109 +220,103 @@ impl WalError {
     }
 }
 
-const RESTORE: &str = "nothing was changed; a member of a cluster gives up what is damaged with \
-                       kvorum repair, and the others fill it again; without others, kvorum restore \
-                       makes a new data directory from a backup, or from what is sound in this one";
+const RESTORE: &str = "nothing was changed; on a cluster member, run kvorum repair to drop the damaged data and \
+     fetch it from the other members; on a single node, run kvorum restore to create a new data \
+     directory from a backup or from the intact part of this one";
 
-const LOST: &str = "put it back if it was moved; otherwise replace the node by one with a new id \
-                    (kvorum member remove, then kvorum member add), or restore a backup (kvorum \
-                    restore)";
+const LOST: &str = "move it back if it was moved; otherwise replace the node with a new id (kvorum member \
+     remove, then kvorum member add), or restore a backup (kvorum restore)";
 
-const REPLACE: &str = "bring back the newest directory that this node had, or replace it by a node \
-                       with a new id (kvorum member remove, then kvorum member add); without \
-                       others, kvorum restore makes a new cluster from what is sound in it";
+const REPLACE: &str = "restore this node's most recent data directory, or replace the node with a new id (kvorum \
+     member remove, then kvorum member add); if no other member is left, run kvorum restore to \
+     create a new cluster from the intact data";
 
 impl fmt::Display for WalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WalError::Io { action, path, source } => {
                 let after = match *action {
-                    "write" | "sync" => ", then start again: what was synced before is safe",
+                    "write" | "sync" => ", then restart; data synced earlier is safe",
                     _ => "",
                 };
                 let advice = advice(source);
-                write!(f, "can not {action} {}: {source}: {advice}{after}", path.display())
+                write!(f, "cannot {action} {}: {source}; {advice}{after}", path.display())
             }
             WalError::NoRoom { path, source } => {
                 let advice = advice(source);
-                write!(f, "can not make room for {}: {source}: {advice}", path.display())
+                write!(f, "cannot allocate space for {}: {source}; {advice}", path.display())
             }
             WalError::Lost { path } => {
                 let directory = path.parent().unwrap_or(path);
                 write!(
                     f,
-                    "data directory {} was removed or replaced while this node ran ({} is not \
-                     there any more), and all that is written would be lost with the process: \
-                     {LOST}",
+                    "data directory {} was removed or replaced while the node was running ({} no \
+                     longer exists), so new writes would be lost on exit; {LOST}",
                     directory.display(),
                     path.display()
                 )
             }
-            WalError::Output { source } => write!(f, "can not write the output: {source}"),
-            WalError::Stopped => f.write_str("the log stopped at an earlier error"),
-            WalError::Corrupt { .. } => write!(f, "{}: {RESTORE}", self.finding()),
+            WalError::Output { source } => write!(f, "cannot write the output: {source}"),
+            WalError::Stopped => f.write_str("the log was stopped by an earlier error"),
+            WalError::Corrupt { .. } => write!(f, "{}; {RESTORE}", self.finding()),
             WalError::NotUnderstood { .. } => {
-                let way = if self.is_damage() {
-                    RESTORE
-                } else {
-                    "start the version of kvorum that wrote it"
-                };
-                write!(f, "{}: {way}", self.finding())
+                let way =
+                    if self.is_damage() { RESTORE } else { "use the kvorum release that wrote it" };
+                write!(f, "{}; {way}", self.finding())
             }
             WalError::Version { path, found } => write!(
                 f,
-                "{} has format version {found}, this program knows {}: start the version of \
-                 kvorum that wrote it",
+                "{} has format version {found}, but this release reads version {}; use the kvorum \
+                 release that wrote it",
                 path.display(),
                 super::layout::FORMAT_VERSION
             ),
             WalError::EndLost { path, offset, fault } => write!(
                 f,
-                "{} is damaged at offset {offset} ({fault}), and nothing behind that tells how the \
-                 node has voted last and what it has acknowledged, so it can not be repaired: \
+                "{} is damaged at offset {offset} ({fault}) and cannot be repaired, because the \
+                 node's last vote and acknowledged entries are not recorded after that offset; \
                  {REPLACE}",
                 path.display()
             ),
             WalError::OrderDamaged { path } => write!(
                 f,
-                "{} is damaged, and with it what an interrupted repair has to remember: {REPLACE}",
+                "{}, the plan of an interrupted repair, is damaged; {REPLACE}",
                 path.display()
             ),
-            WalError::NoLog { directory } => write!(
-                f,
-                "{}: it is not the data directory of a node: check the path",
-                directory.display()
-            ),
-            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => {
-                write!(f, "{}: {REPLACE}", self.finding())
+            WalError::NoLog { directory } => {
+                write!(f, "{}: not a kvorum data directory; check the path", directory.display())
             }
-            WalError::Missing { .. } => write!(f, "{}: {RESTORE}", self.finding()),
+            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => {
+                write!(f, "{}; {REPLACE}", self.finding())
+            }
+            WalError::Missing { .. } => write!(f, "{}; {RESTORE}", self.finding()),
             WalError::StrangeFile { path } => write!(
                 f,
-                "{} is named almost like a segment of the log: move it away if it is not, restore \
-                 its name if it is",
+                "{} has a malformed log segment name; restore its name if it is a segment, or \
+                 else move it out of the directory",
                 path.display()
             ),
             WalError::IdentityDamaged { path } => {
-                write!(f, "{} is damaged: {REPLACE}", path.display())
+                write!(f, "{} is damaged; {REPLACE}", path.display())
             }
             WalError::OtherNode { path, found, expected } => write!(
                 f,
-                "{} belongs to node {found}, not to node {expected}: start with --id {found}, or \
+                "{} belongs to node {found}, not to node {expected}; start with --id {found}, or \
                  with another --data",
                 path.display()
             ),
             WalError::OtherCluster { path, found, expected } => write!(
                 f,
-                "{} belongs to cluster {:016x}, not to {:016x}, which the --member list makes: \
-                 give the list that the directory began with, or none, or another --data",
+                "{} belongs to cluster {:016x}, but the --member list identifies cluster {:016x}; \
+                 pass the directory's initial member list, omit --member, or use another --data",
                 path.display(),
                 found.0,
                 expected.0
             ),
             WalError::ForeignSegment { path } => write!(
                 f,
-                "{} comes from another data directory: move it away, or restore the directory",
+                "{} belongs to another data directory; move it out of this one, or restore the \
+                 directory",
                 path.display()
             ),
         }
@@ -344,11 +338,11 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::NoRecord => f.write_str("no record"),
-            Fault::HeaderChecksum => f.write_str("the record header's checksum does not match"),
-            Fault::OtherSegment => f.write_str("a record of another segment"),
-            Fault::Chain => f.write_str("the record does not follow the one before"),
-            Fault::Length => f.write_str("the record is longer than the segment"),
-            Fault::BodyChecksum => f.write_str("the record body's checksum does not match"),
+            Fault::HeaderChecksum => f.write_str("record header checksum mismatch"),
+            Fault::OtherSegment => f.write_str("the record belongs to another segment"),
+            Fault::Chain => f.write_str("the record does not follow the previous record"),
+            Fault::Length => f.write_str("the record extends past the end of the segment"),
+            Fault::BodyChecksum => f.write_str("record body checksum mismatch"),
             Fault::SegmentHeader => f.write_str("the segment header is damaged"),
             Fault::FileLength { expected, found } => {
                 write!(f, "the file has {found} bytes instead of {expected}")
@@ -363,8 +357,8 @@ impl fmt::Display for Fault {
 impl fmt::Display for Oddity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Oddity::Kind(kind) => write!(f, "record kind {kind} is not known"),
-            Oddity::Flags(flags) => write!(f, "record flags {flags:#04x} are not known"),
+            Oddity::Kind(kind) => write!(f, "unknown record kind {kind}"),
+            Oddity::Flags(flags) => write!(f, "unknown record flags {flags:#04x}"),
             Oddity::Body(error) => error.fmt(f),
             Oddity::Order(error) => error.fmt(f),
             Oddity::Replay(error) => error.fmt(f),

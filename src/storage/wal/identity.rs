@@ -64,10 +64,10 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Reads the file; `Ok(None)` when there is none.
+/// Reads the file, or returns `None` if it does not exist.
 ///
 /// # Errors
-/// It can not be read, or (`InvalidData`) holds something else.
+/// The file is unreadable, or corrupt (`InvalidData`).
 pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<Identity>> {
     let bytes = match disk.read(IDENTITY_NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

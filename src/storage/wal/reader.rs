@@ -64,7 +64,7 @@ pub(super) fn list_files(disk: &dyn Disk) -> Result<Files, WalError> {
     Ok(Files { sequences, strays })
 }
 
-/// Whether no segment is missing between the first and the last.
+/// Checks that no segment is missing between the first and the last.
 pub(super) fn check_gaps(disk: &dyn Disk, sequences: &[u64]) -> Result<(), WalError> {
     match sequences.windows(2).find(|pair| pair[1] != pair[0] + 1) {
         Some(pair) => Err(WalError::Missing { path: disk.path(&segment_name(pair[0] + 1)) }),
@@ -111,7 +111,7 @@ pub(super) trait Visitor {
 pub(super) enum VisitError {
     /// The state machine rejects the record.
     Replay(ReplayError),
-    /// What was found can not be printed.
+    /// The output cannot be written.
     Output(io::Error),
 }
 
@@ -136,7 +136,7 @@ pub(super) struct LastSegment {
     pub end: usize,
     /// Data before this offset is known to have been durable.
     pub synced: usize,
-    /// What was found at the end.
+    /// Where and why reading stopped.
     pub stop: Stop,
     /// Offsets of blocks after the end that look like records.
     pub torn_blocks: Vec<usize>,
@@ -297,7 +297,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Whether a segment starts exactly where the one before ended.
+    /// Checks that a segment starts exactly where the previous one ended.
     fn check_start(&self, header: &SegmentHeader) -> Result<(), WalError> {
         let Some(log) = &self.log else {
             if header.sequence == 1 && Position::at_start_of(header) != Position::default() {
@@ -306,7 +306,7 @@ impl<'a> Reader<'a> {
             if header.state.check_commit(header.commit).is_err() {
                 return Err(self.corrupt(header.sequence, 0, Fault::SegmentHeader));
             }
-            // What came before must be in a snapshot.
+            // A snapshot must cover all earlier entries.
             if header.state.end.index > self.snapshot_index {
                 let missing = segment_name(header.sequence - 1);
                 return Err(WalError::Missing { path: self.disk.path(&missing) });

@@ -69,7 +69,7 @@ pub(super) fn repeats(kind: u8) -> bool {
     matches!(kind, KIND_MARK | KIND_STATE)
 }
 
-/// Why a body can not be used.
+/// Why a body is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BodyFault {
     /// Its checksum does not match: torn, or damaged.

@@ -99,7 +99,7 @@ pub struct Recovered {
     pub last_lsn: Lsn,
     /// Term, vote, and end of the replicated log.
     pub state: LogState,
-    /// Highest index known to be committed; a hint, the truth may be higher.
+    /// The highest index known to be committed. The true commit index may be higher.
     pub commit: LogIndex,
     /// The torn tail that recovery truncated, if any.
     pub cut: Option<Cut>,
@@ -118,7 +118,7 @@ pub struct Cut {
     pub offset: u64,
     /// The first torn record.
     pub lsn: Lsn,
-    /// What was wrong with it.
+    /// The fault of that record.
     pub fault: Fault,
 }
 
@@ -378,8 +378,8 @@ fn settle(disk: &dyn Disk, name: &str, last: LastSegment) -> io::Result<Box<dyn 
     }
     if is_short {
         log::warn!(
-            "{}: has {found_bytes} bytes instead of {}: nothing was written to what is missing, \
-             and it is made again",
+            "{}: the file has {found_bytes} bytes instead of {}; the missing part held no \
+             records, so the file is extended again",
             disk.path(name).display(),
             last.bytes
         );

@@ -251,7 +251,7 @@ fn last_position_in(
 
 /// A visitor for the part of the log that can be kept.
 struct Kept {
-    /// Sound snapshots cover everything up to here.
+    /// Intact snapshots cover all entries up to this index.
     snapshot_index: LogIndex,
     /// The last member list.
     members: Option<MemberList>,

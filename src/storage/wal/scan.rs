@@ -77,7 +77,7 @@ impl Link {
 
 /// A decoded record and its location.
 pub struct FoundRecord<'v> {
-    /// Where in the segment.
+    /// The offset in the segment.
     pub offset: usize,
     /// Its header.
     pub header: RecordHeader,
@@ -85,7 +85,7 @@ pub struct FoundRecord<'v> {
     pub record: RecordView<'v>,
 }
 
-/// What comes next in a segment.
+/// The result of reading the next group.
 pub enum Next {
     /// A whole group.
     Group,
@@ -97,24 +97,24 @@ pub enum Next {
 /// Where and why reading stopped.
 #[derive(Clone, Copy, Debug)]
 pub struct Stop {
-    /// Where in the segment.
+    /// The offset in the segment.
     pub offset: usize,
-    /// The record that should be there.
+    /// The expected record.
     pub lsn: Lsn,
-    /// The first entry that would come.
+    /// The index of the next entry.
     pub index: LogIndex,
-    /// What is wrong.
+    /// The fault.
     pub fault: Fault,
 }
 
 /// A record with valid checksums that cannot be interpreted.
 #[derive(Clone, Copy, Debug)]
 pub struct NotUnderstood {
-    /// Where in the segment.
+    /// The offset in the segment.
     pub offset: usize,
     /// The record.
     pub lsn: Lsn,
-    /// What is wrong.
+    /// The reason.
     pub oddity: Oddity,
 }
 
@@ -279,7 +279,7 @@ impl<'v> SegmentScan<'v> {
         let lsn = header.lsn;
         // Validate `synced` despite the checksum, because recovery rewrites from that offset.
         if header.synced > offset as u64 || !header.synced.is_multiple_of(BLOCK_BYTES as u64) {
-            let error = DecodeError::Invalid("the durable mark of a record");
+            let error = DecodeError::Invalid("the synced offset of a record");
             return Err(Unreadable::Odd(lsn, Oddity::Body(error)));
         }
         if header.flags & !FLAG_END_OF_GROUP != 0 {
@@ -438,7 +438,7 @@ mod tests {
 
     #[test]
     fn no_record_tells_of_what_comes_behind_it() {
-        let odd = Oddity::Body(DecodeError::Invalid("the durable mark of a record"));
+        let odd = Oddity::Body(DecodeError::Invalid("the synced offset of a record"));
         for synced in [8, 8192 + 8, 12288, u64::MAX] {
             assert_eq!(second(|header| header.synced = synced), Err(odd));
         }

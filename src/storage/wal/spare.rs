@@ -31,7 +31,7 @@ struct Failure {
     reason: io::ErrorKind,
     is_out_of_descriptors: bool,
     pause: Duration,
-    /// `None` when no time was known.
+    /// `None` until `tend` supplies the time.
     retry_at: Option<Instant>,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Spares {
     ready: Option<Spare>,
     /// Released segments, processed oldest first so that a crash leaves no gap.
     released: VecDeque<Released>,
-    /// How many bytes of them are kept to be recycled.
+    /// The most bytes of released segments to keep for recycling.
     kept_bytes_max: u64,
     failure: Option<Failure>,
     /// The time of the last [`tend`](Spares::tend), also used to date failures until the next one.
@@ -84,7 +84,7 @@ impl Spares {
         self.ready.as_ref().filter(|spare| spare.bytes >= bytes)
     }
 
-    /// Whether there is space for a spare of `bytes`, with that of the segments that it replaces.
+    /// Whether the disk has space for a spare of `bytes`, counting the segments that it replaces.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let own_bytes = self.released_bytes() + self.ready.as_ref().map_or(0, |spare| spare.bytes);
         check_space(&*self.disk, bytes, own_bytes).is_ok()
@@ -100,7 +100,7 @@ impl Spares {
         self.failure.as_ref().is_some_and(|failure| failure.is_out_of_descriptors)
     }
 
-    /// This segment is no longer needed. Segments come in order.
+    /// Releases a segment that is no longer needed. Segments must be released in order.
     pub fn release(&mut self, released: Released) {
         // The segment can be recycled, so retry immediately.
         if let Some(failure) = &mut self.failure {
@@ -135,7 +135,7 @@ impl Spares {
         }
     }
 
-    /// Whether the last groups of the log were large, so that zeros are not worth writing.
+    /// Records whether recent groups were large, in which case zero-filling is not worthwhile.
     pub fn note_groups(&mut self, are_large: bool) {
         self.demand.has_large_groups.store(are_large, Relaxed);
     }
@@ -229,7 +229,10 @@ impl Spares {
         if is_news {
             let path = self.disk.path(&segment_name(sequence));
             let advice = advice(error);
-            log::warn!("can not prepare {}: {error}: {advice}; trying again", path.display());
+            log::warn!(
+                "cannot create the log segment {}: {error}; {advice}; retrying",
+                path.display()
+            );
         }
         let was_cheap = error.get_ref().is_some_and(|inner| inner.is::<TooLittleSpace>());
         let pause = match before {

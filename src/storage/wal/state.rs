@@ -65,28 +65,33 @@ impl fmt::Display for Discontinuity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Discontinuity::Batch { expected, found } if expected == found => {
-                write!(f, "the batch at index {found} names another batch as the one before it")
+                write!(
+                    f,
+                    "the batch at index {found} does not match the checksum of the previous batch"
+                )
             }
             Discontinuity::Batch { expected, found } => {
-                write!(f, "a batch starts at index {found} where {expected} comes next")
+                write!(f, "a batch starts at index {found} instead of {expected}")
             }
             Discontinuity::BatchTerm(term) => {
-                write!(f, "a batch of term {term} can not come here")
+                write!(f, "a batch of term {term} is out of order")
             }
-            Discontinuity::LogTime => f.write_str("log time goes back"),
+            Discontinuity::LogTime => f.write_str("the log time decreases"),
             Discontinuity::Vote { term, found } => {
-                write!(f, "a vote of term {found} can not follow the one of term {term}")
+                write!(f, "a vote in term {found} conflicts with the earlier vote in term {term}")
             }
             Discontinuity::Commit { commit, last } => {
-                write!(f, "it calls index {commit} committed where the log ends with {last}")
+                write!(f, "the commit index {commit} is past the last index {last}")
             }
             Discontinuity::Truncation { to } => {
-                write!(f, "a truncation to index {to} can not come here")
+                write!(f, "a truncation to index {to} is inconsistent with the preceding records")
             }
             Discontinuity::Install { to } => {
-                write!(f, "a snapshot up to index {to} can not come here")
+                write!(f, "a snapshot at index {to} is inconsistent with the preceding records")
             }
-            Discontinuity::State => f.write_str("its state is not that of the records before it"),
+            Discontinuity::State => {
+                f.write_str("the recorded state is inconsistent with the preceding records")
+            }
         }
     }
 }

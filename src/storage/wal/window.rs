@@ -4,7 +4,7 @@ use std::io;
 
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, ReadFile};
 
-/// The most that is read at once, unless one record is longer: enough for a disk to stream.
+/// The maximum read size, unless one record is longer. Large enough for sequential throughput.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 
 /// Whole blocks of a file, from `start` on.
@@ -39,7 +39,7 @@ impl Window {
         Ok(&self.buffer.as_slice()[at..])
     }
 
-    /// Forgets all bytes: the file may have changed.
+    /// Discards the buffer, because the file may have changed.
     pub fn forget(&mut self) {
         self.buffer.clear();
     }

@@ -164,11 +164,11 @@ impl Writer {
         self.set_commit(commit);
     }
 
-    /// Adds a record to what the next [`write`](Writer::write) writes. No I/O.
+    /// Stages a record for the next [`write`](Writer::write), without I/O.
     ///
     /// # Panics
-    /// When `lsn` is not the next one, or the record can not follow the ones before: a broken
-    /// caller must not reach the disk.
+    /// If `lsn` is not the next one, or the record is inconsistent with the previous ones. This
+    /// keeps a caller's bug from reaching the disk.
     pub fn stage(&mut self, lsn: Lsn, record: &Record) {
         assert_eq!(lsn, self.staged_lsn.next(), "records are staged in order");
         let follows = match record {
@@ -270,7 +270,7 @@ impl Writer {
         Ok(self.durable)
     }
 
-    /// The last record that survives a power cut.
+    /// Returns the last durable LSN.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.durable
@@ -314,7 +314,7 @@ impl Writer {
     /// # Errors
     /// Every error is fatal.
     pub fn mark(&mut self) -> Result<(), WalError> {
-        assert!(self.staged.is_empty(), "a mark comes when all is written");
+        assert!(self.staged.is_empty(), "a mark requires that all records are written");
         self.sync()?;
         // For a full segment, the next segment's header serves as the mark.
         let is_full = self.active.offset + BLOCK_BYTES as u64 > self.active.bytes;
@@ -366,7 +366,7 @@ impl Writer {
     /// Fills in the headers of the first `count` staged records and writes them as a group.
     fn write_group(&mut self, count: usize) -> Result<(), WalError> {
         let end = self.staged[count - 1].end;
-        // The rest goes to the next segment, and has to start at an aligned place again.
+        // The rest goes to the next segment, and must start at an aligned address again.
         let rest = self.buffer.as_slice()[end..].to_vec();
         self.buffer.truncate(end);
         let is_mark = count == 1 && self.staged[0].kind == KIND_STATE;

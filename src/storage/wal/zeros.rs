@@ -28,10 +28,10 @@ pub struct Demand {
     pub has_large_groups: AtomicBool,
 }
 
-/// How fast zeros are written.
+/// The rate of zero-filling.
 #[derive(Clone, Copy)]
 pub enum Pace<'a> {
-    /// As fast as the disk takes it, because the caller waits.
+    /// At full speed, because the caller waits.
     Full,
     /// Concurrently with log writes, pausing between pieces unless `hurries` is set.
     Background(&'a Demand),

@@ -17,7 +17,7 @@ fn assert_forgot(cluster: &Cluster, id: usize, exit: &Exit) {
     assert_eq!(exit.code, Some(1), "{exit:?}");
     let words = exit.last_words();
     assert!(words.contains(cluster.data(id).to_str().unwrap()), "{words}");
-    assert!(words.contains("is empty or older than what node"), "{words}");
+    assert!(words.contains("is empty or older than the state that node"), "{words}");
     assert!(words.contains("restore this node's most recent data directory"), "{words}");
     assert_eq!(lines(exit, "is empty or older").len(), 1, "{}", exit.stderr);
 }

@@ -43,7 +43,7 @@ fn each_difference_is_refused_with_its_reason_and_one_line() {
     for (_, _, words) in &cases {
         assert_said_once(&exit, words);
     }
-    assert_said_once(&exit, "node 1 answers where node 3 was called");
+    assert_said_once(&exit, "node 1 answered at the address of node 3");
 }
 
 #[test]

@@ -309,7 +309,10 @@ fn another_version_of_the_format_is_named() {
     bytes[8] = 2;
     disk.tamper(&segment(1), bytes);
     let error = refusal(&disk);
-    assert!(error.to_string().contains("format version 2, this program knows 1"), "{error}");
+    assert!(
+        error.to_string().contains("format version 2, but this release reads version 1"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn is_refused(error: &kvorum::client::Error) {
     assert_eq!(error.kind(), ErrorKind::NotApplied, "{error}");
     let is_other = matches!(error.cause(), Cause::NoServer(Failure::OtherCluster { .. }));
     assert!(is_other, "{error}");
-    assert!(error.to_string().contains("start the program again"), "{error}");
+    assert!(error.to_string().contains("restart this program"), "{error}");
 }
 
 #[test]

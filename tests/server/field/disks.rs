@@ -105,7 +105,7 @@ fn a_file_system_without_direct_io_gets_buffered_writes() {
     }
     strace.detach();
     let exit = server.kill();
-    assert!(exit.stderr.contains("has no direct I/O"), "{exit:?}");
+    assert!(exit.stderr.contains("rejects direct I/O"), "{exit:?}");
     server.start_again();
     assert_eq!(server.status_number("keys"), 21);
 }
@@ -127,7 +127,7 @@ fn a_file_system_that_syncs_no_directories_holds_a_log() {
     }
     strace.detach();
     let exit = server.kill();
-    assert!(exit.stderr.contains("does not sync directories"), "{}", exit.stderr);
+    assert!(exit.stderr.contains("cannot sync directories"), "{}", exit.stderr);
     server.start_again();
     assert_eq!(server.status_number("keys"), 41);
 }
@@ -233,7 +233,7 @@ fn what_is_sound_of_a_damaged_log_is_restored() {
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(b"?", at as u64).unwrap();
     let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
-    assert!(exit.last_words().contains("from what is sound in this one"), "{exit:?}");
+    assert!(exit.last_words().contains("from the intact part of this one"), "{exit:?}");
     // Neither is needed: what is lost of them is in the segments.
     fs::remove_file(server.data().join("identity")).unwrap();
     fs::remove_file(server.data().join("LOCK")).unwrap();

@@ -108,10 +108,10 @@ fn who_needs_a_certificate_and_has_none_hears_it() {
     let mut ada = Client::connect_as(&certificates, address, Some("ada"), usize::MAX);
     assert_eq!(ada.ask("PING"), "PONG");
     let error = Client::connect(&certificates, address).try_ask("PING").unwrap_err();
-    assert!(error.to_string().contains("it wants a certificate"), "{error}");
+    assert!(error.to_string().contains("it requires a certificate"), "{error}");
     let others = Certificates::new();
     let error = Client::connect(&others, address).try_ask("PING").unwrap_err();
-    assert!(error.to_string().contains("not trusted here"), "{error}");
+    assert!(error.to_string().contains("is signed by an untrusted CA"), "{error}");
 }
 
 #[test]

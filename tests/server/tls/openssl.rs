@@ -143,7 +143,9 @@ fn a_self_signed_certificate_works_as_its_own_ca() {
         files.make(name, "localhost", &format!("{P256} {flags}"));
         let server = files.try_serve(name, name, &["--tls-require-client-cert"]).unwrap();
         files.set(&server, "localhost", name, name).unwrap();
-        assert!(files.set(&server, "db1", name, name).unwrap_err().contains("is not for db1"));
+        assert!(
+            files.set(&server, "db1", name, name).unwrap_err().contains("is not valid for db1")
+        );
         assert!(files.set(&server, "localhost", "stranger", name).is_err());
         let error = files.set(&server, "localhost", name, "stranger").unwrap_err();
         assert!(error.contains("the certificate itself if it is self-signed"), "{error}");

@@ -166,7 +166,7 @@ impl Plan {
                     waiting.remove(slot, |slot| self.slots.get(slot).serial);
                     end
                 }
-                state => unreachable!("under way and {state:?}"),
+                state => unreachable!("a request in flight is {state:?}"),
             };
             self.finish(slot, Err(end));
         }
@@ -252,7 +252,7 @@ impl Plan {
                 (Advice::NoLeader, EndReason::NoLeaderFound)
             }
             Response::Error { code, .. } => (Advice::from(*code), EndReason::Refused(*code)),
-            other => unreachable!("{other:?} is no refusal"),
+            other => unreachable!("{other:?} is not an error reply"),
         };
         let leads_not = matches!(refusal, Advice::NoLeader | Advice::Open { leads_not: true });
         if leads_not && !matches!(response, Response::NotLeader { .. }) {

@@ -190,7 +190,7 @@ impl Lane {
     }
 
     fn id_at(&self, position: usize) -> u32 {
-        let position = u32::try_from(position).expect("memory ends before four billion requests");
+        let position = u32::try_from(position).expect("fewer than 2^32 requests fit in memory");
         self.first_id.wrapping_add(position)
     }
 

@@ -235,7 +235,7 @@ impl Plan {
     pub fn is_ready(&self, ticket: Ticket) -> bool {
         let slot = self.slots.get(ticket.slot);
         let is_taken = slot.serial != ticket.serial || slot.state == State::Free;
-        assert!(!is_taken, "an answer can be taken once");
+        assert!(!is_taken, "a reply can be taken only once");
         matches!(slot.state, State::Ready(_))
     }
 
@@ -252,7 +252,7 @@ impl Plan {
     #[inline]
     pub fn outcome(&self, ticket: Ticket) -> Result<Outcome<'_>, End> {
         let slot = self.slots.get(ticket.slot);
-        let State::Ready(result) = slot.state else { panic!("there is no answer yet") };
+        let State::Ready(result) = slot.state else { panic!("the reply has not arrived") };
         result.map(|answer| match answer {
             Answer::Set { version } => Outcome::Set { version },
             Answer::Deleted { version, count } => Outcome::Deleted { version, count },
@@ -395,7 +395,7 @@ impl Plan {
     fn open_session(&mut self, node: NodeIndex, now: Instant) -> Sending<'static> {
         let id = self.lane(node).push(Entry::OpenSession, now);
         self.router.sent(node);
-        let window = self.terms.window.expect("a session is opened for its window");
+        let window = self.terms.window.expect("a session requires a window");
         let timeout_ms = server_timeout_ms(self.terms.timeout);
         let head = RequestHead { id, timeout_ms, ..RequestHead::default() };
         (node, head, Request::Write(Command::new(Op::OpenSession { window })))

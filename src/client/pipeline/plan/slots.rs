@@ -230,7 +230,7 @@ impl Slots {
             previous: NONE,
             next: NONE,
         });
-        u32::try_from(self.slots.len() - 1).expect("memory ends before four billion requests")
+        u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 requests fit in memory")
     }
 
     /// Moves a finished request to the ready list. Call `keep_value` only after this.

@@ -45,7 +45,7 @@ impl Waiting {
         let own = serial(slot);
         let at = self.slots.partition_point(|other| serial(*other) < own);
         let removed = self.slots.remove(at);
-        assert_eq!(removed, Some(slot), "it waits at its place");
+        assert_eq!(removed, Some(slot), "the slot is queued at its position");
     }
 
     /// Removes and returns all matching requests, oldest first.

@@ -42,7 +42,7 @@ impl fmt::Display for TooLittleSpace {
 
 impl std::error::Error for TooLittleSpace {}
 
-/// Makes a segment whose header block is zero, durably, under the name for `sequence`.
+/// Durably creates the segment `sequence`, with a zeroed header block.
 pub fn prepare(
     disk: &dyn Disk,
     sequence: u64,
@@ -118,7 +118,7 @@ fn reopen(disk: &dyn Disk, released: Released) -> io::Result<Option<Box<dyn Disk
     Ok(Some(file))
 }
 
-/// Removes a file, unless that was done before.
+/// Removes a file, if it exists.
 pub fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -12,7 +12,7 @@ use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
 
 /// A panic in the worker also panics the caller.
-const RUNS_ON: &str = "the thread that prepares segments runs on";
+const RUNS_ON: &str = "the segment thread outlives its handle";
 
 /// A job for the worker.
 pub enum Job {

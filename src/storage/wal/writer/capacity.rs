@@ -29,7 +29,7 @@ impl Writer {
         room.saturating_sub(self.config.reserve_bytes)
     }
 
-    /// The next segment, if it is made.
+    /// Returns the next segment, if it is ready.
     fn spare(&self) -> Option<&Spare> {
         self.spares.ready(self.config.segment_bytes(self.active.sequence + 1))
     }

@@ -27,7 +27,7 @@ pub(super) struct Idle {
 
 /// A write failed for lack of space despite preallocation, as on a copy-on-write file system.
 pub(super) struct Refused {
-    /// `None` until a time is known.
+    /// `None` until `tend` supplies the time.
     retry_at: Option<Instant>,
     is_due: bool,
 }
