@@ -176,8 +176,8 @@ pub fn entries(
         if rest.is_empty() {
             return None;
         }
-        let (entry, behind) = take_entry(rest).expect("batches are checked when they are made");
-        rest = behind;
+        let (entry, after) = take_entry(rest).expect("batches are checked when they are made");
+        rest = after;
         let command = Command::decode(entry).expect("batches are checked when they are made");
         let this = index;
         index = index.next();

@@ -33,7 +33,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The role of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Assignment {
     /// The kinds of requests that it sends.
     pub(crate) part: Part,
     /// For a read-only connection, the command-line index of the server to use while that server is
@@ -68,9 +68,9 @@ struct Server {
 impl View {
     /// Returns the leader with the highest term, since a partitioned leader may be stale.
     pub(crate) fn leader(&self) -> Option<Leader> {
-        let leaders = self.servers.iter().enumerate().filter(|(_, said)| said.is_alive);
-        let leaders =
-            leaders.filter_map(|(server, said)| Some(Leader { server, term: said.leads_in? }));
+        let leaders = self.servers.iter().enumerate().filter(|(_, received)| received.is_alive);
+        let leaders = leaders
+            .filter_map(|(server, received)| Some(Leader { server, term: received.leads_in? }));
         // For a node with two addresses, prefer the one from the command line.
         leaders.rev().max_by_key(|leader| leader.term)
     }
@@ -81,12 +81,13 @@ impl View {
     }
 
     /// Returns the server that a connection should use, or `None` if none is available.
-    pub(crate) fn target(&self, place: Place) -> Option<usize> {
-        match place.part {
+    pub(crate) fn target(&self, assignment: Assignment) -> Option<usize> {
+        match assignment.part {
             Part::All | Part::Writes => self.leader().map(|leader| leader.server),
             Part::Reads => {
                 let count = self.servers.len();
-                let from_home = (place.home..place.home + count).map(|number| number % count);
+                let from_home =
+                    (assignment.home..assignment.home + count).map(|number| number % count);
                 from_home.into_iter().find(|&server| self.is_alive(server))
             }
         }
@@ -107,7 +108,7 @@ pub(crate) struct Opened {
 pub(crate) struct Cluster {
     addresses: Vec<SocketAddr>,
     view: Arc<Mutex<View>>,
-    orders: Sender<(usize, usize)>,
+    requests: Sender<(usize, usize)>,
     opened: Receiver<Opened>,
 }
 
@@ -124,11 +125,11 @@ impl Cluster {
             let home = home.clone();
             thread::spawn(move || watch(&view, server, &address, &home));
         }
-        let (orders, ordered) = mpsc::channel();
+        let (requests, pending) = mpsc::channel();
         let (done, opened) = mpsc::channel();
         let (to_open, home) = (addresses.clone(), home.clone());
-        thread::spawn(move || open_as_ordered(&to_open, &home, &ordered, &done));
-        let cluster = Cluster { addresses, view, orders, opened };
+        thread::spawn(move || open_on_request(&to_open, &home, &pending, &done));
+        let cluster = Cluster { addresses, view, requests, opened };
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while cluster.view().leader().is_none() {
             if Instant::now() >= deadline {
@@ -156,8 +157,8 @@ impl Cluster {
     }
 
     /// Requests a new connection, which [`opened`](Cluster::opened) later returns.
-    pub(crate) fn order(&self, index: usize, server: usize) {
-        self.orders.send((index, server)).expect("the thread runs until this is dropped");
+    pub(crate) fn request_connection(&self, index: usize, server: usize) {
+        self.requests.send((index, server)).expect("the thread runs until this is dropped");
     }
 
     /// The next connection that is ready, or has failed.
@@ -166,13 +167,13 @@ impl Cluster {
     }
 }
 
-fn open_as_ordered(
+fn open_on_request(
     addresses: &[SocketAddr],
     home: &Home,
-    orders: &Receiver<(usize, usize)>,
+    requests: &Receiver<(usize, usize)>,
     done: &Sender<Opened>,
 ) {
-    for (index, server) in orders {
+    for (index, server) in requests {
         let address = addresses[server];
         let connection = Connection::open(address, home, Protocol::Binary, OPEN_TIMEOUT);
         if done.send(Opened { index, server, connection }).is_err() {
@@ -185,9 +186,9 @@ fn open_as_ordered(
 fn watch(view: &Weak<Mutex<View>>, server: usize, address: &str, home: &Home) {
     let mut connection = None;
     loop {
-        let said = ask(&mut connection, address, home);
+        let received = ask(&mut connection, address, home);
         let Some(view) = view.upgrade() else { return };
-        lock(&view).servers[server] = said;
+        lock(&view).servers[server] = received;
         drop(view);
         thread::sleep(WATCH_INTERVAL);
     }
@@ -245,10 +246,10 @@ mod tests {
     #[test]
     fn reads_stay_at_home_while_it_lives_and_writes_go_to_the_leader() {
         let view = view(&[(true, Some(5)), (false, None), (true, None)]);
-        let target = |part, home| view.target(Place { part, home });
+        let target = |part, home| view.target(Assignment { part, home });
         assert_eq!((target(Part::Reads, 2), target(Part::Reads, 1)), (Some(2), Some(2)));
         assert_eq!((target(Part::Writes, 2), target(Part::All, 1)), (Some(0), Some(0)));
         let nobody = View { servers: vec![Server::default(); 2] };
-        assert_eq!(nobody.target(Place { part: Part::Reads, home: 0 }), None);
+        assert_eq!(nobody.target(Assignment { part: Part::Reads, home: 0 }), None);
     }
 }

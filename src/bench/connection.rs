@@ -13,7 +13,7 @@ use kvorum_protocol::binary::PrefaceError;
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
-use super::cluster::Place;
+use super::cluster::Assignment;
 use super::in_flight::{InFlight, Sent};
 use super::replies::Failure;
 use super::requests::Requests;
@@ -67,7 +67,7 @@ pub(crate) struct Connection {
     stream: Stream<TcpStream>,
     server: SocketAddr,
     /// The connection's role when following a cluster.
-    pub(crate) place: Place,
+    pub(crate) assignment: Assignment,
     /// The index of its server when following a cluster.
     pub(crate) at: usize,
     /// Always [`State::Up`] unless following a cluster.
@@ -119,7 +119,7 @@ impl Connection {
         Ok(Connection {
             stream,
             server,
-            place: Place { part: Part::All, home: 0 },
+            assignment: Assignment { part: Part::All, home: 0 },
             at: 0,
             state: State::Up,
             in_flight: InFlight::new(1),
@@ -135,8 +135,8 @@ impl Connection {
     }
 
     /// Sets the connection's role and server index in a cluster.
-    pub(crate) fn placed(self, place: Place, at: usize) -> Connection {
-        Connection { place, at, ..self }
+    pub(crate) fn assigned(self, assignment: Assignment, at: usize) -> Connection {
+        Connection { assignment, at, ..self }
     }
 
     /// For registering with `mio`.
@@ -159,7 +159,7 @@ impl Connection {
     /// Replaces the connection with `other`, which goes to server `at`. Keeps the `sent` count.
     pub(crate) fn replace_by(&mut self, other: Connection, at: usize, pipeline: u32) {
         let in_flight = InFlight::new(pipeline);
-        *self = Connection { sent: self.sent, in_flight, ..other.placed(self.place, at) };
+        *self = Connection { sent: self.sent, in_flight, ..other.assigned(self.assignment, at) };
     }
 
     /// In a cluster, pauses the connection if the error concerns leadership, not the request.
@@ -241,15 +241,15 @@ impl Connection {
         }
     }
 
-    /// Keeps the partial reply at `place` in `buffer` for the next
+    /// Keeps the partial reply at `assignment` in `buffer` for the next
     /// [`receive`](Connection::receive). A long one swaps buffers, to avoid two copies per read.
-    pub(crate) fn keep(&mut self, buffer: &mut Vec<u8>, place: Range<usize>) {
-        self.kept = place.len();
+    pub(crate) fn keep(&mut self, buffer: &mut Vec<u8>, range: Range<usize>) {
+        self.kept = range.len();
         if self.kept < INPUT_BYTES {
-            return put_in_front(&mut self.partial, &buffer[place]);
+            return put_in_front(&mut self.partial, &buffer[range]);
         }
-        if place.start > 0 {
-            buffer.copy_within(place, 0);
+        if range.start > 0 {
+            buffer.copy_within(range, 0);
         }
         std::mem::swap(buffer, &mut self.partial);
     }
@@ -299,12 +299,14 @@ pub(crate) fn other_leader(
 /// Returns a replica's master from `INFO replication`, which kvorum and Redis both support.
 fn master_in_resp(stream: &mut Waiting) -> io::Result<Option<SocketAddr>> {
     stream.write_all(b"INFO replication\r\n")?;
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     // An error reply is one line. The bulk reply ends with an empty line.
-    while !said.ends_with(b"\r\n") || said.starts_with(b"$") && !said.ends_with(b"\r\n\r\n") {
-        read_some(stream, &mut said)?;
+    while !received.ends_with(b"\r\n")
+        || received.starts_with(b"$") && !received.ends_with(b"\r\n\r\n")
+    {
+        read_some(stream, &mut received)?;
     }
-    let text = String::from_utf8_lossy(&said);
+    let text = String::from_utf8_lossy(&received);
     let value = |name| text.lines().find_map(|line| line.strip_prefix(name));
     let port = value("master_port:").and_then(|port| port.parse::<u16>().ok());
     let Some(master) = value("master_host:").zip(port) else { return Ok(None) };
@@ -341,11 +343,11 @@ fn connect(
 /// The line with which the server answers MEMBERS.
 fn greet(stream: &mut Waiting, home: &Home) -> io::Result<String> {
     stream.write_all(&home.opening())?;
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     loop {
-        read_some(stream, &mut said)?;
-        match home.introduction(&said).map_err(no_introduction)? {
-            Some((Some(line), length)) if length == said.len() => return Ok(line),
+        read_some(stream, &mut received)?;
+        match home.introduction(&received).map_err(no_introduction)? {
+            Some((Some(line), length)) if length == received.len() => return Ok(line),
             Some(_) => return Err(io::Error::other(client::Failure::Unasked)),
             None => {}
         }
@@ -394,19 +396,19 @@ fn expect_ok(answer: &str, expected: &str) -> io::Result<()> {
 /// Sends a request and reads its one-line reply.
 fn ask_for_line(stream: &mut Waiting, asked: &[u8]) -> io::Result<String> {
     stream.write_all(asked)?;
-    let mut said = Vec::new();
-    while said.last() != Some(&b'\n') && said.len() <= REPLY_BYTES_MAX {
-        read_some(stream, &mut said)?;
+    let mut received = Vec::new();
+    while received.last() != Some(&b'\n') && received.len() <= REPLY_BYTES_MAX {
+        read_some(stream, &mut received)?;
     }
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    Ok(String::from_utf8_lossy(&received).into_owned())
 }
 
-fn read_some(stream: &mut Waiting, said: &mut Vec<u8>) -> io::Result<()> {
+fn read_some(stream: &mut Waiting, received: &mut Vec<u8>) -> io::Result<()> {
     let mut chunk = [0; 4096];
     match stream.read(&mut chunk)? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         count => {
-            said.extend_from_slice(&chunk[..count]);
+            received.extend_from_slice(&chunk[..count]);
             Ok(())
         }
     }

@@ -323,15 +323,15 @@ impl<'a> Run<'a> {
     /// Sends as many requests as the connection may send now.
     fn send(&mut self, index: usize) -> Result<(), BenchError> {
         let connection = &self.engine.connections[index];
-        let part = connection.place.part;
+        let part = connection.assignment.part;
         if connection.state != State::Up || !self.workload.has(part) {
             return Ok(());
         }
-        let room = connection.in_flight.room();
+        let capacity = connection.in_flight.free_slots();
         let waits_for_window = matches!(self.pacer, Pacer::Closed(_))
             && !self.plan.refill
             && (connection.in_flight.len() > 0 || connection.is_waiting);
-        if connection.is_blocked() || room == 0 || waits_for_window {
+        if connection.is_blocked() || capacity == 0 || waits_for_window {
             return Ok(());
         }
         let now_ns = self.engine.now_ns();
@@ -343,7 +343,7 @@ impl<'a> Run<'a> {
                 schedule.due_on(index as u64, schedule.due(now_ns)) - connection.sent
             }
         };
-        let count = allowance.min(room as u64);
+        let count = allowance.min(capacity as u64);
         if count == 0 {
             return Ok(());
         }
@@ -446,8 +446,8 @@ impl<'a> Run<'a> {
 
     /// Returns whether requests remain and some connection has a free pipeline slot.
     fn may_send_before_a_reply(&self, schedule: &Schedule) -> bool {
-        let room = self.engine.connections.len() as u64 * u64::from(self.plan.pipeline);
-        self.sent < schedule.total() && self.sent - self.answered < room
+        let capacity = self.engine.connections.len() as u64 * u64::from(self.plan.pipeline);
+        self.sent < schedule.total() && self.sent - self.answered < capacity
     }
 
     /// Open loop at a moderate rate: a timer that wakes the poll for every request. `mio` cannot

@@ -53,7 +53,7 @@ impl InFlight {
     }
 
     /// How many more may be sent.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn free_slots(&self) -> usize {
         self.free.len()
     }
 
@@ -118,7 +118,7 @@ mod tests {
         let mut next = 0;
         let mut expected = 0;
         for _ in 0..10 {
-            while in_flight.room() > 0 {
+            while in_flight.free_slots() > 0 {
                 in_flight.push(sent(next));
                 next += 1;
             }

@@ -83,7 +83,7 @@ impl Requests {
     pub(crate) fn append(&self, out: &mut Vec<u8>, kind: Kind, key: u32, id: u32) {
         let template = match kind {
             Kind::Get => &self.get,
-            Kind::Set => &self.sets[self.sizes.place_of(key)],
+            Kind::Set => &self.sets[self.sizes.index_of(key)],
             Kind::Delete => &self.delete,
         };
         let start = out.len();
@@ -114,7 +114,7 @@ impl Requests {
 
     /// Whether `value` is what a SET of this key by these requests stores.
     pub(crate) fn is_value_of(&self, key: u32, value: &[u8]) -> bool {
-        let bytes = self.sizes.all()[self.sizes.place_of(key)].bytes as usize;
+        let bytes = self.sizes.all()[self.sizes.index_of(key)].bytes as usize;
         let filler = &self.filler[..bytes];
         let key_bytes = self.keys.zero().len();
         if value.len() != bytes || bytes < key_bytes {

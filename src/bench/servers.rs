@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvorum_client::greeting::Home;
 
-use super::cluster::{Cluster, Place};
+use super::cluster::{Assignment, Cluster};
 use super::connection::{self, Connection};
 use super::workload::{Mix, Part};
 use super::{Args, BenchError, Protocol};
@@ -121,9 +121,9 @@ fn connect_to_cluster(
             true => Part::Writes,
             false => Part::All,
         };
-        let place = Place { part, home: index % args.servers.len() };
-        let at = view.target(place).ok_or(BenchError::NoLeader)?;
-        Ok(connect_one(args, cluster.address(at), home)?.placed(place, at))
+        let assignment = Assignment { part, home: index % args.servers.len() };
+        let at = view.target(assignment).ok_or(BenchError::NoLeader)?;
+        Ok(connect_one(args, cluster.address(at), home)?.assigned(assignment, at))
     };
     (0..count).map(open).collect()
 }

@@ -33,7 +33,7 @@ impl ValueSizes {
     /// Returns the index in [`all`](ValueSizes::all) of this key's value size. It depends only on
     /// the key, so a later run with another seed can still verify stored values.
     #[inline]
-    pub(crate) fn place_of(&self, key: u32) -> usize {
+    pub(crate) fn index_of(&self, key: u32) -> usize {
         if self.sizes.len() == 1 {
             return 0;
         }
@@ -124,7 +124,7 @@ mod tests {
         let sizes: ValueSizes = "100:90,10000:9,1000000:1".parse().unwrap();
         let mut counts = [0; 3];
         for key in 0..100_000 {
-            counts[sizes.place_of(key)] += 1;
+            counts[sizes.index_of(key)] += 1;
         }
         let [small, middle, large] = counts;
         assert!((89_500..90_500).contains(&small), "{counts:?}");

@@ -330,14 +330,14 @@ fn write_line(
     let (colour, bottom) = (series.colour, panel.bottom);
     let points: Vec<_> = series.shares.iter().enumerate().collect();
     for piece in points.chunk_by(|(_, one), (_, next)| one.is_some() == next.is_some()) {
-        let places = piece.iter().filter_map(|(index, share)| {
+        let points = piece.iter().filter_map(|(index, share)| {
             Some(format!("{:.1} {:.1}", time.x_of(*index), panel.y((**share)?)))
         });
-        let places: Vec<String> = places.collect();
-        if places.is_empty() {
+        let points: Vec<String> = points.collect();
+        if points.is_empty() {
             continue;
         }
-        let path = places.join("L");
+        let path = points.join("L");
         if is_filled {
             let (start, end) = (time.x_of(piece[0].0), time.x_of(piece[piece.len() - 1].0));
             writeln!(
@@ -347,7 +347,7 @@ fn write_line(
             )?;
         }
         // A single point between two gaps is a dot.
-        let dot = if places.len() == 1 { "h0.1" } else { "" };
+        let dot = if points.len() == 1 { "h0.1" } else { "" };
         writeln!(svg, "<path class=\"line\" stroke=\"{colour}\" d=\"M{path}{dot}\"/>")?;
     }
     Ok(())

@@ -124,20 +124,20 @@ impl Client {
     ) -> Result<Client, Error> {
         let (client, servers) = Client::prepare(servers, options)?;
         let deadline = Instant::now() + client.calls().timeout();
-        let (tell, told) = mpsc::channel();
+        let (sender, results) = mpsc::channel();
         for server in servers {
-            let (client, tell) = (client.clone(), tell.clone());
+            let (client, sender) = (client.clone(), sender.clone());
             thread::spawn(move || {
                 let answer = client.cluster.ask(&server, &Request::Members, deadline);
                 // The receiver is gone after the timeout.
-                let _ = tell.send((server, answer));
+                let _ = sender.send((server, answer));
             });
         }
-        drop(tell);
+        drop(sender);
         let (mut has_met, mut until) = (false, deadline);
         let mut last = Error::new(ErrorKind::NotApplied, Cause::NoServer(Failure::Silent));
         while let Ok((server, answer)) =
-            told.recv_timeout(until.saturating_duration_since(Instant::now()))
+            results.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
             match answer {
                 Ok(Reply::Members(line)) => {
@@ -232,7 +232,7 @@ impl Client {
     /// The server did not answer in time.
     pub fn status(&self, server: &str) -> Result<String, Error> {
         let deadline = Instant::now() + self.calls().timeout();
-        match self.cluster.ask_stranger(server, &Request::Status, deadline)? {
+        match self.cluster.ask_any_cluster(server, &Request::Status, deadline)? {
             Reply::Status(line) => Ok(line),
             _ => Err(wrong_answer(ErrorKind::NotApplied).at(server)),
         }
@@ -249,7 +249,7 @@ impl Client {
         Call::encode(0, words.iter().map(AsRef::as_ref), &mut call);
         let request = Request::Read(Read::Call(Call::written(&call)));
         let wrong = || wrong_answer(ErrorKind::NotApplied).at(server);
-        match self.cluster.ask_stranger(server, &request, deadline)? {
+        match self.cluster.ask_any_cluster(server, &request, deadline)? {
             Reply::Value { value, .. } => Value::decode(&value).ok_or_else(wrong),
             _ => Err(wrong()),
         }

@@ -51,18 +51,18 @@ pub(super) enum Outcome {
 
 /// The last failure of each kind during a call, kept for its error.
 #[derive(Debug, Default)]
-struct Troubles {
+struct FailedAttempts {
     /// An attempt with an unknown outcome.
-    open: Option<Trouble>,
+    open: Option<FailedAttempt>,
     /// A refusal.
-    refusal: Option<Trouble>,
+    refusal: Option<FailedAttempt>,
     /// An unreachable server, the least informative kind.
-    absence: Option<Trouble>,
+    absence: Option<FailedAttempt>,
 }
 
 /// An error reply or a connection failure from one server.
 #[derive(Debug)]
-struct Trouble {
+struct FailedAttempt {
     at: Arc<Pool>,
     failure: Option<Failure>,
     message: Option<String>,
@@ -92,7 +92,7 @@ impl Cluster {
         mut now: Instant,
     ) -> Result<Outcome, Error> {
         let deadline = course.deadline();
-        let mut troubles = Troubles::default();
+        let mut failures = FailedAttempts::default();
         loop {
             let mut state = self.lock();
             let node = match course.next(&mut state.router, now) {
@@ -104,7 +104,7 @@ impl Cluster {
                     now = Instant::now();
                     continue;
                 }
-                Step::Fail(end) => return Err(troubles.error(end)),
+                Step::Fail(end) => return Err(failures.error(end)),
             };
             let pool = state.pool(node, &self.home, &self.options);
             let asks_members = state.router.asks_members(node, now);
@@ -125,8 +125,10 @@ impl Cluster {
                     match verdict {
                         Verdict::Done => return Ok(Outcome::Reply(reply)),
                         Verdict::NewSession => return Ok(Outcome::NewSession),
-                        Verdict::Again => troubles.said(pool, reply),
-                        Verdict::Fail(end) => return Err(Trouble::said(pool, reply).error(end)),
+                        Verdict::Again => failures.error_reply(pool, reply),
+                        Verdict::Fail(end) => {
+                            return Err(FailedAttempt::error_reply(pool, reply).error(end));
+                        }
                     }
                     continue;
                 }
@@ -139,7 +141,7 @@ impl Cluster {
                     let end = course.late(&mut state.router, node);
                     return Err(match end.reason {
                         EndReason::Late => Error::of(end, None).at(pool.address()),
-                        _ => troubles.error(end),
+                        _ => failures.error(end),
                     });
                 }
                 Miss::Lost { failure, may_have_arrived } => {
@@ -149,13 +151,13 @@ impl Cluster {
                         false => course.lost(router, node, may_have_arrived, now),
                     };
                     drop(state);
-                    let trouble = Trouble { at: pool, failure: Some(failure), message: None };
+                    let attempt = FailedAttempt { at: pool, failure: Some(failure), message: None };
                     match may_have_arrived {
-                        true => troubles.open = Some(trouble),
-                        false => troubles.absent(trouble),
+                        true => failures.open = Some(attempt),
+                        false => failures.absent(attempt),
                     }
                     if let Verdict::Fail(end) = verdict {
-                        return Err(troubles.error(end));
+                        return Err(failures.error(end));
                     }
                 }
             }
@@ -179,7 +181,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As `ask`.
-    pub(super) fn ask_stranger(
+    pub(super) fn ask_any_cluster(
         &self,
         server: &str,
         request: &Request<'_>,
@@ -212,7 +214,7 @@ impl Cluster {
             match ask(pool, Call { head, request, along: None, deadline }, now) {
                 Ok(Answer { reply: Reply::Error { code, message }, .. }) => {
                     let end = end(EndReason::Refused(code));
-                    return Err(Error::of(end, None).at(server).saying(message));
+                    return Err(Error::of(end, None).at(server).with_message(message));
                 }
                 Ok(answer) => return Ok(answer.reply),
                 // A reused connection may have been broken: retry once on a new one.
@@ -304,53 +306,53 @@ fn timeout_ms(left: Duration) -> u16 {
     u16::try_from(ms).unwrap_or(u16::MAX)
 }
 
-impl Troubles {
+impl FailedAttempts {
     /// Records an unreachable server, without replacing a more informative permanent rejection.
-    fn absent(&mut self, trouble: Trouble) {
+    fn absent(&mut self, attempt: FailedAttempt) {
         let is_lasting =
-            |trouble: &Trouble| trouble.failure.as_ref().is_some_and(Failure::is_lasting);
-        if is_lasting(&trouble) || !self.absence.as_ref().is_some_and(is_lasting) {
-            self.absence = Some(trouble);
+            |attempt: &FailedAttempt| attempt.failure.as_ref().is_some_and(Failure::is_lasting);
+        if is_lasting(&attempt) || !self.absence.as_ref().is_some_and(is_lasting) {
+            self.absence = Some(attempt);
         }
     }
 
-    fn said(&mut self, at: Arc<Pool>, reply: Reply) {
+    fn error_reply(&mut self, at: Arc<Pool>, reply: Reply) {
         let is_open = matches!(&reply, Reply::Error { code, .. } if code.outcome_is_open());
         let kept = if is_open { &mut self.open } else { &mut self.refusal };
-        *kept = Some(Trouble::said(at, reply));
+        *kept = Some(FailedAttempt::error_reply(at, reply));
     }
 
     /// Builds the call's error from the recorded failure that matches `end`.
     fn error(self, end: End) -> Error {
-        let Troubles { open, refusal, absence } = self;
-        let told = match end.reason {
+        let FailedAttempts { open, refusal, absence } = self;
+        let attempt = match end.reason {
             EndReason::Unreachable => absence,
             EndReason::Lost => open,
             EndReason::Refused(code) if code.outcome_is_open() => open,
             _ => refusal,
         };
-        match told {
-            Some(trouble) => trouble.error(end),
+        match attempt {
+            Some(attempt) => attempt.error(end),
             None => Error::of(end, None),
         }
     }
 }
 
-impl Trouble {
-    fn said(at: Arc<Pool>, reply: Reply) -> Trouble {
+impl FailedAttempt {
+    fn error_reply(at: Arc<Pool>, reply: Reply) -> FailedAttempt {
         let message = match reply {
             Reply::Error { message, .. } => Some(message),
             Reply::NotLeader { leader } => Some(format!("the last redirect was to {leader}")),
             _ => None,
         };
-        Trouble { at, failure: None, message }
+        FailedAttempt { at, failure: None, message }
     }
 
     fn error(self, end: End) -> Error {
-        let Trouble { at, failure, message } = self;
+        let FailedAttempt { at, failure, message } = self;
         let error = Error::of(end, failure).at(at.address());
         match message {
-            Some(message) => error.saying(message),
+            Some(message) => error.with_message(message),
             None => error,
         }
     }

@@ -90,7 +90,7 @@ impl Error {
     }
 
     /// Attaches the server's message.
-    pub(super) fn saying(mut self, message: String) -> Error {
+    pub(super) fn with_message(mut self, message: String) -> Error {
         self.0.message = Some(message);
         self
     }
@@ -105,7 +105,7 @@ impl Error {
 
     /// Creates the error for a request that is rejected before sending.
     pub(super) fn wrong_usage(message: &str) -> Error {
-        Error::new(ErrorKind::WrongUsage, Cause::BadRequest).saying(message.to_owned())
+        Error::new(ErrorKind::WrongUsage, Cause::BadRequest).with_message(message.to_owned())
     }
 
     /// Converts a command's error reply, whose first word is the error code.
@@ -118,7 +118,7 @@ impl Error {
             "ERR" => (ErrorKind::WrongUsage, Cause::CommandFailed, rest),
             _ => (ErrorKind::WrongUsage, Cause::CommandFailed, words),
         };
-        Error::new(kind, cause).saying(message.to_owned())
+        Error::new(kind, cause).with_message(message.to_owned())
     }
 
     /// Converts the end of a failed call. `failure` is its last connection failure.
@@ -136,8 +136,8 @@ impl Error {
             EndReason::Lost => Cause::Lost(failure.unwrap_or(Failure::Closed)),
             EndReason::Late => Cause::Timeout,
             EndReason::Refused(code) => {
-                if let Some(Failure::Refused { code: Some(said), message: words }) = failure
-                    && said == code
+                if let Some(Failure::Refused { code: Some(refused), message: words }) = failure
+                    && refused == code
                 {
                     message = Some(words);
                 }
@@ -152,7 +152,7 @@ impl Error {
         };
         let error = Error::new(kind, cause);
         match message {
-            Some(message) => error.saying(message),
+            Some(message) => error.with_message(message),
             None => error,
         }
     }
@@ -219,7 +219,7 @@ impl From<ErrorCode> for Cause {
 /// A request that no server accepts, and that was not sent.
 impl From<DecodeError> for Error {
     fn from(error: DecodeError) -> Error {
-        Error::new(ErrorKind::WrongUsage, Cause::from(error.code())).saying(error.to_string())
+        Error::new(ErrorKind::WrongUsage, Cause::from(error.code())).with_message(error.to_string())
     }
 }
 

@@ -121,10 +121,10 @@ impl Home {
     ///
     /// # Errors
     /// The server uses another protocol, is at capacity or rejects the user.
-    pub fn introduction(&self, said: &[u8]) -> Result<Option<(Introduction, usize)>, Failure> {
-        let Some(mut length) = preface(said)? else { return Ok(None) };
+    pub fn introduction(&self, received: &[u8]) -> Result<Option<(Introduction, usize)>, Failure> {
+        let Some(mut length) = preface(received)? else { return Ok(None) };
         if let Some(login) = &self.access.login {
-            let Some((response, bytes)) = answer_to(LOGIN_ID, &said[length..])? else {
+            let Some((response, bytes)) = answer_to(LOGIN_ID, &received[length..])? else {
                 return Ok(None);
             };
             match response {
@@ -134,8 +134,8 @@ impl Home {
                     return Err(Failure::Refused { code: Some(ErrorCode::Denied), message });
                 }
                 Response::Error { code: ErrorCode::UnknownCommand, .. } => {
-                    let message = "this server's release does not support users; connect without a user and \
-                         password";
+                    let message = "this server's release does not support users; connect without \
+                        a user and password";
                     let code = Some(ErrorCode::Denied);
                     return Err(Failure::Refused { code, message: message.into() });
                 }
@@ -145,7 +145,7 @@ impl Home {
         if self.begun.is_none() {
             return Ok(Some((None, length)));
         }
-        let Some((response, bytes)) = answer_to(MEMBERS_ID, &said[length..])? else {
+        let Some((response, bytes)) = answer_to(MEMBERS_ID, &received[length..])? else {
             return Ok(None);
         };
         match response {
@@ -201,8 +201,8 @@ impl Home {
 }
 
 /// Decodes the next reply, which must be for `id`, and its length; `None` if it is incomplete.
-fn answer_to(id: u32, said: &[u8]) -> Result<Option<(Response<'_>, usize)>, Failure> {
-    let decoded = decode_response(said).map_err(Failure::Frame)?;
+fn answer_to(id: u32, received: &[u8]) -> Result<Option<(Response<'_>, usize)>, Failure> {
+    let decoded = decode_response(received).map_err(Failure::Frame)?;
     let Some((ResponseFrame { id: answers, response, .. }, length)) = decoded else {
         return Ok(None);
     };
@@ -223,18 +223,20 @@ fn refused(response: &Response<'_>) -> Failure {
 }
 
 /// Returns the length of the server's preface; `None` if it is incomplete.
-fn preface(said: &[u8]) -> Result<Option<usize>, Failure> {
-    decode_preface(said).or_else(|error| refusal(said, error).map_or(Ok(None), Err))
+fn preface(received: &[u8]) -> Result<Option<usize>, Failure> {
+    decode_preface(received).or_else(|error| refusal(received, error).map_or(Ok(None), Err))
 }
 
 /// Parses the text error that a server at capacity sends before it detects the protocol; `None` if
 /// the line is incomplete.
-fn refusal(said: &[u8], error: PrefaceError) -> Option<Failure> {
+fn refusal(received: &[u8], error: PrefaceError) -> Option<Failure> {
     const MARK: &[u8] = b"ERROR ";
-    if !said.starts_with(&MARK[..said.len().min(MARK.len())]) || said.len() > REFUSAL_BYTES_MAX {
+    if !received.starts_with(&MARK[..received.len().min(MARK.len())])
+        || received.len() > REFUSAL_BYTES_MAX
+    {
         return Some(Failure::Preface(error));
     }
-    let line = &said[..said.iter().position(|byte| *byte == b'\n')?];
+    let line = &received[..received.iter().position(|byte| *byte == b'\n')?];
     let line = String::from_utf8_lossy(line.strip_prefix(MARK)?);
     let (word, message) = line.trim_end().split_once(' ').unwrap_or((line.trim_end(), ""));
     Some(match ErrorCode::ALL.into_iter().find(|code| code.word() == word) {
@@ -271,13 +273,13 @@ mod tests {
 
     #[test]
     fn an_introduction_is_taken_when_it_is_whole() {
-        let (home, said) = (Home::default(), answer("cluster=1"));
-        for length in 0..said.len() {
-            assert_eq!(home.introduction(&said[..length]), Ok(None));
+        let (home, received) = (Home::default(), answer("cluster=1"));
+        for length in 0..received.len() {
+            assert_eq!(home.introduction(&received[..length]), Ok(None));
         }
         let line = Some("id=1 member=1=a:1/ cluster=1".to_owned());
-        let more = [&said[..], b"more"].concat();
-        assert_eq!(home.introduction(&more), Ok(Some((line, said.len()))));
+        let more = [&received[..], b"more"].concat();
+        assert_eq!(home.introduction(&more), Ok(Some((line, received.len()))));
         assert_eq!(home.anywhere().introduction(&more), Ok(Some((None, PREFACE.len()))));
     }
 
@@ -286,19 +288,19 @@ mod tests {
         let login = Some(Login::new("ada", "sesame"));
         let home = Home::new(&Options { login, ..Options::default() }).unwrap();
         let line = answer("cluster=1").split_off(PREFACE.len());
-        let say = |response: &Response<'_>| {
+        let encode = |response: &Response<'_>| {
             let mut bytes = PREFACE.to_vec();
             encode_response(&mut bytes, LOGIN_ID, response);
             bytes
         };
-        let said = [say(&Response::Ok), line.clone()].concat();
-        for length in 0..said.len() {
-            assert_eq!(home.introduction(&said[..length]), Ok(None));
+        let received = [encode(&Response::Ok), line.clone()].concat();
+        for length in 0..received.len() {
+            assert_eq!(home.introduction(&received[..length]), Ok(None));
         }
-        assert!(home.introduction(&said).is_ok_and(|told| told.is_some()));
+        assert!(home.introduction(&received).is_ok_and(|told| told.is_some()));
         assert_eq!(home.introduction(&answer("cluster=1")), Err(Failure::Unasked));
         let code = ErrorCode::Denied;
-        let denied = say(&Response::Error { code, message: "no such user" });
+        let denied = encode(&Response::Error { code, message: "no such user" });
         let failure = home.introduction(&denied).unwrap_err();
         assert_eq!(failure.to_string(), "DENIED no such user (user ada)");
         assert!(failure.is_lasting());
@@ -306,11 +308,11 @@ mod tests {
 
     #[test]
     fn a_server_without_room_is_understood() {
-        let said = b"ERROR BUSY too many\r\n";
+        let received = b"ERROR BUSY too many\r\n";
         let busy = Failure::Refused { code: Some(ErrorCode::Busy), message: "too many".into() };
         let home = Home::default();
-        assert_eq!(home.introduction(&said[..9]), Ok(None));
-        assert_eq!(home.introduction(said), Err(busy));
+        assert_eq!(home.introduction(&received[..9]), Ok(None));
+        assert_eq!(home.introduction(received), Err(busy));
         assert!(matches!(home.introduction(b"HTTP/1.1 400"), Err(Failure::Preface(_))));
     }
 

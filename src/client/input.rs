@@ -6,7 +6,7 @@ use kvorum_protocol::binary::{CONNECTION_ID, ResponseFrame, decode_response, fra
 use super::failure::Failure;
 
 /// The default minimum of free space for each read.
-const ROOM_BYTES_MIN: usize = 8 << 10;
+const SPACE_BYTES_MIN: usize = 8 << 10;
 
 /// A buffer that has grown beyond this size is freed once it is empty.
 const KEEP_BYTES_MAX: usize = 1 << 20;
@@ -17,19 +17,19 @@ pub(super) struct Input {
     buffer: Vec<u8>,
     start: usize,
     end: usize,
-    room_bytes_min: usize,
+    space_bytes_min: usize,
 }
 
 impl Default for Input {
     fn default() -> Input {
-        Input::with_room(ROOM_BYTES_MIN)
+        Input::with_space(SPACE_BYTES_MIN)
     }
 }
 
 impl Input {
     /// Creates a buffer that offers at least this much free space for each read.
-    pub(super) fn with_room(room_bytes_min: usize) -> Input {
-        Input { buffer: Vec::new(), start: 0, end: 0, room_bytes_min }
+    pub(super) fn with_space(space_bytes_min: usize) -> Input {
+        Input { buffer: Vec::new(), start: 0, end: 0, space_bytes_min }
     }
 
     /// Returns the next complete reply, if any. A connection-level frame is a fatal error.
@@ -70,20 +70,20 @@ impl Input {
     }
 
     /// Returns free space for the next read.
-    pub(super) fn room(&mut self) -> &mut [u8] {
+    pub(super) fn space(&mut self) -> &mut [u8] {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
             if self.buffer.len() > KEEP_BYTES_MAX {
                 self.buffer = Vec::new();
             }
         }
-        if self.buffer.len() - self.end < self.room_bytes_min {
+        if self.buffer.len() - self.end < self.space_bytes_min {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
             // Doubling keeps the work for a large answer in proportion to its size.
             let wanted = frame_bytes(self.unread()).min(2 * self.end);
-            let room = self.room_bytes_min;
-            let length = (self.end + room).max(2 * room).max(wanted);
+            let space = self.space_bytes_min;
+            let length = (self.end + space).max(2 * space).max(wanted);
             if self.buffer.len() < length {
                 self.buffer.resize(length, 0);
             }
@@ -105,9 +105,9 @@ mod tests {
     fn put(input: &mut Input, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
-            let room = input.room();
-            let count = room.len().min(rest.len());
-            room[..count].copy_from_slice(&rest[..count]);
+            let space = input.space();
+            let count = space.len().min(rest.len());
+            space[..count].copy_from_slice(&rest[..count]);
             input.filled(count);
             rest = &rest[count..];
         }
@@ -129,14 +129,14 @@ mod tests {
         let bytes = vec![7; 3 * KEEP_BYTES_MAX];
         put(&mut input, &bytes);
         input.consume(bytes.len());
-        assert!(input.room().len() <= KEEP_BYTES_MAX);
+        assert!(input.space().len() <= KEEP_BYTES_MAX);
     }
 
     #[test]
     fn a_length_that_is_only_claimed_takes_no_memory() {
         let mut input = Input::default();
         put(&mut input, &(100_u32 << 20).to_le_bytes());
-        assert!(input.room().len() <= 2 * ROOM_BYTES_MIN);
+        assert!(input.space().len() <= 2 * SPACE_BYTES_MIN);
     }
 
     #[test]
@@ -147,6 +147,6 @@ mod tests {
             input.consume(99);
             input.consume(1);
         }
-        assert_eq!(input.buffer.len(), 2 * ROOM_BYTES_MIN);
+        assert_eq!(input.buffer.len(), 2 * SPACE_BYTES_MIN);
     }
 }

@@ -113,22 +113,22 @@ impl Held {
     }
 
     /// Runs the callbacks if the lease is lost.
-    fn tell_if_lost(&self) {
+    fn notify_if_lost(&self) {
         let mut state = self.lock();
         if !self.is_lost_in(&state) {
             return;
         }
-        let told = std::mem::take(&mut state.on_lost);
+        let callbacks = std::mem::take(&mut state.on_lost);
         drop(state);
-        told.into_iter().for_each(|act| act());
+        callbacks.into_iter().for_each(|act| act());
     }
 
     /// Returns the time of the next renewal or loss notification.
     fn due_at(&self) -> Instant {
         let state = self.lock();
         let end = state.renewed_at + self.ttl;
-        let tells = self.is_strict && !state.on_lost.is_empty();
-        if tells { state.renews_at.min(end) } else { state.renews_at }
+        let notifies = self.is_strict && !state.on_lost.is_empty();
+        if notifies { state.renews_at.min(end) } else { state.renews_at }
     }
 
     /// Records the result of a renewal sent at `sent_at`.
@@ -196,7 +196,7 @@ impl Keeper {
             for part in due.chunks(LEASES_PER_RENEWAL_MAX) {
                 renew(cluster, part, timeout);
             }
-            due.iter().for_each(|lease| lease.tell_if_lost());
+            due.iter().for_each(|lease| lease.notify_if_lost());
             self.lock().leases.retain(|lease| !lease.lock().has_ended);
         }
     }

@@ -74,7 +74,7 @@
 //!
 //! # Internals, bottom up
 //!
-//! - `socket` is a TCP connection, `secured` its TLS layer and `greeting` its handshake.
+//! - `socket` is a TCP connection, `tls_layer` its TLS layer and `greeting` its handshake.
 //! - [`route`] selects servers and decides on retries, without I/O.
 //! - [`pool`] holds the connections to one server.
 //! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
@@ -105,9 +105,9 @@ mod reply;
 pub mod route;
 mod scan;
 mod script;
-mod secured;
 mod session;
 mod socket;
+mod tls_layer;
 mod transaction;
 mod value;
 mod watch;

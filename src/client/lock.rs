@@ -17,7 +17,7 @@ use super::value::Value;
 use super::watch::{WatchEvent, WatchFrom};
 
 /// How often a waiter checks whether its lease is lost. A watch notifies it of its turn.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum timeout of a status check, which may slightly overrun the wait limit.
 const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -89,7 +89,7 @@ pub struct Lock {
 }
 
 /// A position in a lock's queue, as a waiter or as the holder.
-struct Place {
+struct QueueEntry {
     lease: Lease,
     /// 0 while it waits.
     token: LogIndex,
@@ -127,13 +127,13 @@ impl Client {
         let until = options.wait.and_then(|wait| began_at.checked_add(wait));
         let does_wait = options.wait != Some(Duration::ZERO);
         loop {
-            let Some(place) = self.queue(name, &value, options.ttl, does_wait)? else {
+            let Some(entry) = self.queue(name, &value, options.ttl, does_wait)? else {
                 return Ok(None);
             };
-            match self.wait_for_turn(name, &value, &place, until)? {
+            match self.wait_for_turn(name, &value, &entry, until)? {
                 Turn::Come(token) => {
                     let (client, name) = (self.clone(), name.to_vec());
-                    return Ok(Some(Lock { client, lease: place.lease, name, token }));
+                    return Ok(Some(Lock { client, lease: entry.lease, name, token }));
                 }
                 Turn::TooLate => return Ok(None),
                 // The lease expired while waiting: rejoin at the back of the queue.
@@ -167,7 +167,7 @@ impl Client {
         value: &[u8],
         ttl: Duration,
         does_wait: bool,
-    ) -> Result<Option<Place>, Error> {
+    ) -> Result<Option<QueueEntry>, Error> {
         let wrong = || wrong_answer(ErrorKind::OutcomeUnknown);
         let (sent_at, ms) = (Instant::now(), milliseconds(ttl));
         let words = [b"LOCK", name, ms.as_bytes(), value];
@@ -189,33 +189,33 @@ impl Client {
             _ => return Err(wrong()),
         };
         let lease = Lease::keep(self, Held::new(id, ttl, true, sent_at))?;
-        Ok(Some(Place { lease, token }))
+        Ok(Some(QueueEntry { lease, token }))
     }
 
     fn wait_for_turn(
         &self,
         name: &[u8],
         value: &[u8],
-        place: &Place,
+        entry: &QueueEntry,
         until: Option<Instant>,
     ) -> Result<Turn, Error> {
-        if place.token != LogIndex(0) {
-            return Ok(Turn::Come(place.token));
+        if entry.token != LogIndex(0) {
+            return Ok(Turn::Come(entry.token));
         }
-        let id = place.lease.id();
+        let id = entry.lease.id();
         let mut watch = self.watch_key(name, WatchFrom::Version(id))?;
         loop {
             let now = Instant::now();
             if until.is_some_and(|until| until <= now) {
                 return Ok(Turn::TooLate);
             }
-            let time = until.map_or(LOOK_AGAIN, |until| LOOK_AGAIN.min(until - now));
-            let is_told = match watch.wait(time)? {
+            let time = until.map_or(RECHECK_INTERVAL, |until| RECHECK_INTERVAL.min(until - now));
+            let may_be_our_turn = match watch.wait(time)? {
                 Some(WatchEvent::Set { value: theirs, .. }) => theirs == value,
                 Some(WatchEvent::Reset) => true,
                 _ => false,
             };
-            if !is_told && !place.lease.is_lost() {
+            if !may_be_our_turn && !entry.lease.is_lost() {
                 continue;
             }
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));
@@ -253,8 +253,8 @@ fn turn(calls: &Calls<'_>, id: LogIndex) -> Result<Option<Turn>, Error> {
 
 /// Returns a unique lock value: the process id, for operators, and a random number.
 fn unique() -> Vec<u8> {
-    let chance = RandomState::new().build_hasher().finish();
-    format!("process {} {chance:016x}", std::process::id()).into_bytes()
+    let random = RandomState::new().build_hasher().finish();
+    format!("process {} {random:016x}", std::process::id()).into_bytes()
 }
 
 impl Lock {

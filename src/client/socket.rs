@@ -18,7 +18,7 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 use super::failure::Failure;
 use super::greeting::{Home, Introduction};
 use super::input::Input;
-use super::secured::Secured;
+use super::tls_layer::Secured;
 
 /// The timeout for connecting to one server, including the handshake.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,16 +59,16 @@ impl Socket {
 
     /// Splits the time among the addresses, so that an unresponsive one does not use it all.
     fn open_first(
-        places: &[SocketAddr],
+        addresses: &[SocketAddr],
         address: &str,
         home: &Home,
         deadline: Instant,
     ) -> Result<Opened, Failure> {
         let mut last = Failure::Unresolved;
-        for (at, place) in places.iter().enumerate() {
+        for (at, socket_address) in addresses.iter().enumerate() {
             let now = Instant::now();
-            let part = part(deadline.saturating_duration_since(now), places.len() - at);
-            match Socket::open_at(*place, address, home, deadline.min(now + part)) {
+            let part = part(deadline.saturating_duration_since(now), addresses.len() - at);
+            match Socket::open_at(*socket_address, address, home, deadline.min(now + part)) {
                 Ok(opened) => return Ok(opened),
                 Err(failure) => last = last.or(failure),
             }
@@ -77,13 +77,13 @@ impl Socket {
     }
 
     fn open_at(
-        place: SocketAddr,
+        socket_address: SocketAddr,
         address: &str,
         home: &Home,
         deadline: Instant,
     ) -> Result<Opened, Failure> {
         let tls = Secured::new(address, home)?;
-        let stream = TcpStream::connect_timeout(&place, remaining(deadline)?)?;
+        let stream = TcpStream::connect_timeout(&socket_address, remaining(deadline)?)?;
         stream.set_read_timeout(Some(TICK))?;
         let socket = Socket { stream, tls };
         socket.begin(&home.opening())?;
@@ -111,12 +111,12 @@ impl Socket {
 
     /// Starts a non-blocking connect.
     pub(super) fn connect_soon(
-        place: SocketAddr,
+        socket_address: SocketAddr,
         address: &str,
         home: &Home,
     ) -> Result<Socket, Failure> {
         let tls = Secured::new(address, home)?;
-        Ok(Socket { stream: mio::net::TcpStream::connect(place)?.into(), tls })
+        Ok(Socket { stream: mio::net::TcpStream::connect(socket_address)?.into(), tls })
     }
 
     /// Registers the socket for read and write events.
@@ -217,7 +217,7 @@ impl Socket {
     }
 
     fn receive_with(&self, input: &mut Input, flags: RecvFlags) -> Result<usize, Failure> {
-        match recv(&self.stream, input.room(), flags) {
+        match recv(&self.stream, input.space(), flags) {
             Ok((_, 0)) => Err(Failure::Closed),
             Ok((_, count)) => {
                 input.filled(count);
@@ -295,13 +295,13 @@ pub(super) fn receive_now(stream: &TcpStream, into: &mut [u8]) -> io::Result<usi
 
 /// Resolves `HOST:PORT` to at least one address. CAVEAT: the system resolver has no deadline.
 pub(super) fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
-    let places: Vec<_> = address.to_socket_addrs().map_err(|_| Failure::Unresolved)?.collect();
-    if places.is_empty() { Err(Failure::Unresolved) } else { Ok(places) }
+    let addresses: Vec<_> = address.to_socket_addrs().map_err(|_| Failure::Unresolved)?.collect();
+    if addresses.is_empty() { Err(Failure::Unresolved) } else { Ok(addresses) }
 }
 
 /// Returns each address's share of the remaining time.
-pub(super) fn part(left: Duration, places: usize) -> Duration {
-    (left / u32::try_from(places).unwrap_or(u32::MAX)).max(ADDRESS_TIMEOUT_MIN)
+pub(super) fn part(left: Duration, addresses: usize) -> Duration {
+    (left / u32::try_from(addresses).unwrap_or(u32::MAX)).max(ADDRESS_TIMEOUT_MIN)
 }
 
 /// The time that is left, never zero.
@@ -324,16 +324,16 @@ mod tests {
     #[test]
     fn an_address_that_does_not_answer_leaves_time_for_the_others() {
         let [silent, closed, good] = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let places = [&silent, &closed, &good].map(|listener| listener.local_addr().unwrap());
+        let addresses = [&silent, &closed, &good].map(|listener| listener.local_addr().unwrap());
         drop(closed);
         let server = thread::spawn(move || greeting::greet(&mut good.accept().unwrap().0));
         let deadline = Instant::now() + Duration::from_secs(6);
         let home = Home::default();
-        let opened = Socket::open_first(&places, "name:1", &home, deadline);
+        let opened = Socket::open_first(&addresses, "name:1", &home, deadline);
         let (_, _, line) = opened.expect("the last address leads to a server");
         assert!(line.unwrap().contains("cluster=1"));
         server.join().unwrap();
-        let failure = Socket::open_first(&places[1..2], "name:1", &home, deadline).unwrap_err();
+        let failure = Socket::open_first(&addresses[1..2], "name:1", &home, deadline).unwrap_err();
         assert_eq!(failure, Failure::Io(ErrorKind::ConnectionRefused));
     }
 }

@@ -61,12 +61,12 @@ impl Value {
 
 fn take(rest: &mut &[u8], depth: usize) -> Option<Value> {
     let depth = depth.checked_sub(1)?;
-    let (&kind, behind) = rest.split_first()?;
-    let end = behind.windows(2).position(|bytes| bytes == b"\r\n")?;
-    let line = str::from_utf8(&behind[..end]);
-    *rest = &behind[end + 2..];
+    let (&kind, after) = rest.split_first()?;
+    let end = after.windows(2).position(|bytes| bytes == b"\r\n")?;
+    let line = str::from_utf8(&after[..end]);
+    *rest = &after[end + 2..];
     if kind == b'-' {
-        return Some(Value::Error(String::from_utf8_lossy(&behind[..end]).into_owned()));
+        return Some(Value::Error(String::from_utf8_lossy(&after[..end]).into_owned()));
     }
     let line = line.ok()?;
     Some(match kind {
@@ -92,8 +92,8 @@ fn take(rest: &mut &[u8], depth: usize) -> Option<Value> {
 }
 
 fn take_bytes<'a>(rest: &mut &'a [u8], length: &str) -> Option<&'a [u8]> {
-    let (bytes, behind) = rest.split_at_checked(length.parse().ok()?)?;
-    *rest = behind.strip_prefix(b"\r\n")?;
+    let (bytes, after) = rest.split_at_checked(length.parse().ok()?)?;
+    *rest = after.strip_prefix(b"\r\n")?;
     Some(bytes)
 }
 

@@ -19,7 +19,7 @@ use kvorum_core::{Instant, Writers};
 use super::Backoff;
 
 /// The longest wait after the last reply, however slow the disk is.
-const PATIENCE_MAX: Duration = Duration::from_millis(1);
+const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// A larger batch does not wait: its size costs more disk time than its sync.
 const GATHERED_BYTES_MAX: usize = 128 << 10;
@@ -77,7 +77,7 @@ impl GroupCommit {
         self.cohort = self.cohort.max(waiting);
         self.apply_time.add(applied.since(began) / answered);
         self.answer_time.add(ended.since(began) / answered);
-        self.until = self.until.map(|_| ended.after(self.patience()));
+        self.until = self.until.map(|_| ended.after(self.wait()));
     }
 
     /// Records that a batch was sealed with `waiting` writes pending.
@@ -112,7 +112,7 @@ impl GroupCommit {
             return false;
         }
         let now = clock();
-        self.until = Some(until.unwrap_or(now.after(self.patience()))).filter(|at| now < *at);
+        self.until = Some(until.unwrap_or(now.after(self.wait()))).filter(|at| now < *at);
         if self.until.is_none() {
             self.backoff.miss();
         }
@@ -125,8 +125,8 @@ impl GroupCommit {
         self.until
     }
 
-    fn patience(&self) -> Duration {
-        (2 * self.sync_time.0).min(PATIENCE_MAX)
+    fn wait(&self) -> Duration {
+        (2 * self.sync_time.0).min(WAIT_MAX)
     }
 }
 

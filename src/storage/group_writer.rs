@@ -37,7 +37,7 @@ pub struct GroupWriter {
     /// With a sync interval: the time of the oldest unsynced write.
     unsynced_since: Option<Instant>,
     /// Staged records are waiting for disk space.
-    lacks_room: bool,
+    is_out_of_space: bool,
     /// A term or vote is staged or written, and not synced.
     has_vote: bool,
     syncs: u64,
@@ -47,8 +47,8 @@ impl GroupWriter {
     /// Wraps an open log.
     #[must_use]
     pub fn new(writer: Writer, fsync: Fsync) -> GroupWriter {
-        let (lacks_room, has_vote) = (false, false);
-        GroupWriter { writer, fsync, unsynced_since: None, lacks_room, has_vote, syncs: 0 }
+        let (is_out_of_space, has_vote) = (false, false);
+        GroupWriter { writer, fsync, unsynced_since: None, is_out_of_space, has_vote, syncs: 0 }
     }
 
     /// Stages the next group.
@@ -66,10 +66,10 @@ impl GroupWriter {
     /// # Errors
     /// A fatal log error.
     pub fn write(&mut self) -> Result<(), WalError> {
-        self.lacks_room = match self.writer.write() {
+        self.is_out_of_space = match self.writer.write() {
             Ok(_) => false,
             Err(error) if !error.is_fatal() => {
-                if !self.lacks_room {
+                if !self.is_out_of_space {
                     log::error!("{error}");
                 }
                 true
@@ -82,7 +82,7 @@ impl GroupWriter {
     /// Whether a write that lacked space should be retried now.
     #[must_use]
     pub fn has_room_again(&self) -> bool {
-        self.lacks_room && !self.writer.lacks_next_segment()
+        self.is_out_of_space && !self.writer.lacks_next_segment()
     }
 
     /// Syncs the written records if the policy requires it, even while later ones wait for space.
@@ -97,7 +97,7 @@ impl GroupWriter {
             self.writer.sync()?;
             self.syncs += 1;
             // The vote may be among the records that did not fit.
-            self.has_vote &= self.lacks_room;
+            self.has_vote &= self.is_out_of_space;
         }
         Ok(())
     }

@@ -65,10 +65,10 @@ impl LogQueue {
     #[must_use]
     pub fn new(node: &Node, group_bytes_max: usize) -> LogQueue {
         let status = node.status();
-        LogQueue::behind(LogTail { term: status.term, last: status.durable }, group_bytes_max)
+        LogQueue::after(LogTail { term: status.term, last: status.durable }, group_bytes_max)
     }
 
-    fn behind(recovered: LogTail, group_bytes_max: usize) -> LogQueue {
+    fn after(recovered: LogTail, group_bytes_max: usize) -> LogQueue {
         LogQueue {
             waiting: Vec::new(),
             grouped: Lsn(0),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     fn queue(records: impl IntoIterator<Item = Record>) -> LogQueue {
-        let mut queue = LogQueue::behind(LogTail::default(), 8 * KIB);
+        let mut queue = LogQueue::after(LogTail::default(), 8 * KIB);
         queue.push(&mut (1..).map(Lsn).zip(records).collect());
         queue
     }

@@ -13,7 +13,7 @@ use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
 use super::hash_secret;
 use crate::disk::Disk;
-use crate::snapshot::{self, Arrivals, SnapshotError, SnapshotInfo, SnapshotWriter};
+use crate::snapshot::{self, SnapshotError, SnapshotInfo, SnapshotReceiver, SnapshotWriter};
 
 /// Disk space to leave free for the log. Small, because only a snapshot lets the log shrink.
 const LOG_SPACE_BYTES: u64 = 16 << 20;
@@ -39,7 +39,7 @@ pub enum SnapshotJob {
     /// Finish the snapshot, and make it durable.
     Finish,
     /// Discard the snapshot that is being written.
-    GiveUp,
+    Abort,
     /// Store a chunk of the leader's snapshot.
     Part(NodeId, SnapshotChunk),
     /// Load a received snapshot, with this hash secret.
@@ -92,19 +92,19 @@ pub struct SnapshotWork {
     sessions: SessionBounds,
     /// The index and writer of the local snapshot in progress.
     writer: Option<(LogIndex, SnapshotWriter)>,
-    arrivals: Arrivals,
+    receiver: SnapshotReceiver,
 }
 
 impl SnapshotWork {
     /// Creates the executor for this cluster and disk.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, cluster: ClusterId, sessions: SessionBounds) -> SnapshotWork {
-        let arrivals = Arrivals::new(Arc::clone(&disk));
-        SnapshotWork { disk, cluster, sessions, writer: None, arrivals }
+        let receiver = SnapshotReceiver::new(Arc::clone(&disk));
+        SnapshotWork { disk, cluster, sessions, writer: None, receiver }
     }
 
-    /// Executes a job, and passes its results to `tell`.
-    pub fn handle(&mut self, job: SnapshotJob, tell: &mut dyn FnMut(SnapshotDone)) {
+    /// Executes a job, and passes its results to `send`.
+    pub fn handle(&mut self, job: SnapshotJob, send: &mut dyn FnMut(SnapshotDone)) {
         match job {
             SnapshotJob::Begin { head, bytes, secret } => {
                 // Compaction after this snapshot may drop the log entry that holds the secret.
@@ -119,25 +119,25 @@ impl SnapshotWork {
                 let index = head.end.index;
                 match self.begin(&head, bytes) {
                     Ok(writer) => self.writer = Some((index, writer)),
-                    Err(error) => tell(SnapshotDone::Failed { index, error }),
+                    Err(error) => send(SnapshotDone::Failed { index, error }),
                 }
             }
             SnapshotJob::Sessions(count, body) => {
-                self.write(tell, |writer| writer.sessions(count, &body));
+                self.write(send, |writer| writer.sessions(count, &body));
             }
             SnapshotJob::Items(count, body) => {
-                self.write(tell, |writer| writer.items(count, &body));
+                self.write(send, |writer| writer.items(count, &body));
             }
             SnapshotJob::Finish => {
                 if let Some((index, writer)) = self.writer.take() {
                     let failed = |error| SnapshotDone::Failed { index, error };
-                    tell(writer.finish().map_or_else(failed, SnapshotDone::Written));
+                    send(writer.finish().map_or_else(failed, SnapshotDone::Written));
                 }
             }
-            SnapshotJob::GiveUp => self.writer = None,
+            SnapshotJob::Abort => self.writer = None,
             SnapshotJob::Part(from, part) => {
-                if let Err(error) = self.keep(from, &part, tell) {
-                    tell(SnapshotDone::Lost { from, error });
+                if let Err(error) = self.keep(from, &part, send) {
+                    send(SnapshotDone::Lost { from, error });
                 }
             }
             SnapshotJob::Load(info, secret) => {
@@ -147,7 +147,7 @@ impl SnapshotWork {
                 );
                 let (disk, cluster) = (&*self.disk, Some(self.cluster));
                 let loaded = snapshot::load(disk, &info, cluster, THREADS, secret, self.sessions);
-                tell(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
+                send(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
             }
             SnapshotJob::Remove(snapshot) => {
                 if let Err(error) = snapshot::remove(&*self.disk, &snapshot) {
@@ -182,7 +182,7 @@ impl SnapshotWork {
 
     fn write(
         &mut self,
-        tell: &mut dyn FnMut(SnapshotDone),
+        send: &mut dyn FnMut(SnapshotDone),
         write: impl FnOnce(&mut SnapshotWriter) -> Result<(), SnapshotError>,
     ) {
         // Without a writer, the chunk belongs to a failed snapshot.
@@ -191,9 +191,9 @@ impl SnapshotWork {
         {
             let index = *index;
             self.writer = None;
-            tell(SnapshotDone::Failed { index, error });
+            send(SnapshotDone::Failed { index, error });
         }
-        tell(SnapshotDone::Took);
+        send(SnapshotDone::Took);
     }
 
     // The leader's snapshot
@@ -202,23 +202,23 @@ impl SnapshotWork {
         &mut self,
         from: NodeId,
         part: &SnapshotChunk,
-        tell: &mut dyn FnMut(SnapshotDone),
+        send: &mut dyn FnMut(SnapshotDone),
     ) -> Result<(), SnapshotError> {
-        if self.arrivals.is_beginning(part) {
+        if self.receiver.is_beginning(part) {
             let mib = part.total_bytes >> 20;
             log::info!(
                 "receiving the snapshot at index {} ({mib} MiB) from node {from}",
                 part.index
             );
             // Free the space of any partly received snapshot.
-            self.arrivals.give_up();
+            self.receiver.abort();
             self.check_space(part.total_bytes)?;
         }
-        let Some(offset) = self.arrivals.take(part)? else { return Ok(()) };
-        tell(SnapshotDone::Kept { index: part.index, file: part.file, offset });
-        if self.arrivals.is_whole() {
-            let (info, head) = self.arrivals.finish(self.cluster)?;
-            tell(SnapshotDone::Arrived(info, Box::new(head)));
+        let Some(offset) = self.receiver.take(part)? else { return Ok(()) };
+        send(SnapshotDone::Kept { index: part.index, file: part.file, offset });
+        if self.receiver.is_whole() {
+            let (info, head) = self.receiver.finish(self.cluster)?;
+            send(SnapshotDone::Arrived(info, Box::new(head)));
         }
         Ok(())
     }

@@ -233,7 +233,7 @@ impl Snapshots {
     }
 
     /// Whether the current snapshot has this index. A result may belong to an aborted one.
-    fn is_making(&self, index: LogIndex) -> bool {
+    fn is_current(&self, index: LogIndex) -> bool {
         match &self.phase {
             Phase::Idle => false,
             Phase::Walking(walking) => walking.index == index,
@@ -321,7 +321,7 @@ impl Snapshots {
                     snapshot.index,
                     snapshot.bytes
                 );
-                if self.is_making(snapshot.index) {
+                if self.is_current(snapshot.index) {
                     let answer = Answer::Number(snapshot.index.0);
                     replies.extend(self.waiting.drain(..).map(|to| Reply { to, answer }));
                     self.phase = Phase::Idle;
@@ -334,7 +334,7 @@ impl Snapshots {
                 self.add(snapshot, node);
                 self.compact_at = now.monotonic;
             }
-            SnapshotDone::Failed { index, error } if self.is_making(index) => {
+            SnapshotDone::Failed { index, error } if self.is_current(index) => {
                 log::error!("snapshot failed, so the log cannot be compacted: {error}");
                 self.fail(now, node, replies);
             }
@@ -467,9 +467,9 @@ impl Snapshots {
     }
 
     /// Aborts the current snapshot, if any. Its clients keep waiting.
-    fn give_up(&mut self, node: &mut Node) {
+    fn abort(&mut self, node: &mut Node) {
         if self.is_taking() {
-            self.jobs.push(SnapshotJob::GiveUp);
+            self.jobs.push(SnapshotJob::Abort);
         }
         if matches!(self.phase, Phase::Walking(_)) {
             self.jobs.push(SnapshotJob::Drop(Box::new(node.end_snapshot())));
@@ -480,14 +480,14 @@ impl Snapshots {
     /// Aborts the current snapshot because the leader's replaces the state. This is not a failure:
     /// the next one can start at once, and serves all waiting clients.
     fn begin_again(&mut self, now: &Now, node: &mut Node) {
-        self.give_up(node);
+        self.abort(node);
         self.wanted.append(&mut self.waiting);
         self.retry_at = now.monotonic;
     }
 
     /// Fails the current snapshot, and sends an error to all waiting clients.
     fn fail(&mut self, now: &Now, node: &mut Node, replies: &mut Vec<Reply>) {
-        self.give_up(node);
+        self.abort(node);
         self.has_failed = true;
         self.counts.failed += 1;
         self.is_wanted = false;
@@ -504,9 +504,9 @@ impl Snapshots {
         }
         self.compact_at = now.monotonic.after(COMPACTION_INTERVAL);
         // Bound the log: a member with a full disk is reachable but makes no progress.
-        let has_room =
+        let has_space =
             self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
-        let upto = node.compact(oldest, has_room);
+        let upto = node.compact(oldest, has_space);
         if upto <= self.released {
             return None;
         }

@@ -12,7 +12,7 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
 
 /// A certificate that expires within this time causes a warning.
-const ENDS_SOON: Duration = Duration::from_secs(30 * 86_400);
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
 
 /// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum Concern {
     /// The certificate has expired.
     Expired(ASN1Time),
     /// The certificate expires in the given number of days.
-    EndsSoon(ASN1Time, u64),
+    ExpiresSoon(ASN1Time, u64),
 }
 
 /// The side of a connection on which a certificate is used.
@@ -77,8 +77,8 @@ impl Validity {
         match until.saturating_sub(now) {
             _ if now < from => Some(Concern::NotYetValid(self.not_before)),
             0 => Some(Concern::Expired(self.not_after)),
-            left if left <= ENDS_SOON.as_secs() => {
-                Some(Concern::EndsSoon(self.not_after, left / 86_400))
+            left if left <= EXPIRY_WARNING.as_secs() => {
+                Some(Concern::ExpiresSoon(self.not_after, left / 86_400))
             }
             _ => None,
         }
@@ -94,7 +94,7 @@ impl fmt::Display for Concern {
             Concern::Expired(until) => {
                 write!(f, "expired at {until}, so clients reject it; replace the file")
             }
-            Concern::EndsSoon(until, days) => {
+            Concern::ExpiresSoon(until, days) => {
                 write!(f, "expires in {days} days, at {until}; replace the file")
             }
         }

@@ -19,7 +19,7 @@ use super::verifier::{Remote, Verifier};
 
 /// The locations of system CA bundles, most common first: Debian and Alpine, Red Hat, SUSE, the
 /// BSDs and macOS.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
+const SYSTEM_CA_FILES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -123,7 +123,7 @@ impl ClientFiles {
             builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
         let trust = match &self.authority {
             Some(authority) => Trust::load(authority)?,
-            None => system_authorities()?,
+            None => system_cas()?,
         };
         let verifier = Arc::new(Verifier { trust, remote: Remote::Server });
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -168,10 +168,10 @@ impl Identity {
 }
 
 /// The CAs that SSL_CERT_FILE names, as with OpenSSL, or else those of the system.
-fn system_authorities() -> Result<Trust, FileError> {
+fn system_cas() -> Result<Trust, FileError> {
     if let Some(path) = std::env::var_os("SSL_CERT_FILE") {
         return Trust::load(Path::new(&path));
     }
-    let places = SYSTEM_AUTHORITIES.map(Path::new);
+    let places = SYSTEM_CA_FILES.map(Path::new);
     Trust::load_public(places.into_iter().find(|path| path.exists()).unwrap_or(places[0]))
 }

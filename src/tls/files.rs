@@ -27,7 +27,7 @@ pub(super) enum Fault {
     Long,
     Empty,
     /// The file contains no item of the wanted type.
-    Lacks(Wanted),
+    Missing(Wanted),
     /// The key is encrypted with a passphrase.
     Encrypted,
     /// The PEM text cannot be decoded.
@@ -61,13 +61,13 @@ impl fmt::Display for FileError {
             Fault::Read(error) => write!(f, "{path}: cannot be read: {error}"),
             Fault::Long => write!(f, "{path}: too large for a certificate or key file"),
             Fault::Empty => write!(f, "{path}: the file is empty"),
-            Fault::Lacks(Wanted::Certificate) => write!(
+            Fault::Missing(Wanted::Certificate) => write!(
                 f,
                 "{path}: contains no certificate in PEM form (-----BEGIN CERTIFICATE-----); \
                  convert DER with `openssl x509 -in {path} -out {path}.pem`, or PKCS #12 with \
                  `openssl pkcs12 -in {path} -nodes -out {path}.pem`"
             ),
-            Fault::Lacks(Wanted::Key) => write!(
+            Fault::Missing(Wanted::Key) => write!(
                 f,
                 "{path}: contains no private key in PEM form (-----BEGIN PRIVATE KEY-----); \
                  convert DER or PKCS #12 with `openssl pkey -in {path} -out {path}.pem`"
@@ -118,7 +118,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let text = read(path).map_err(|fault| fault.at(path))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match all {
-        Ok(all) if all.is_empty() => Err(Fault::Lacks(Wanted::Certificate).at(path)),
+        Ok(all) if all.is_empty() => Err(Fault::Missing(Wanted::Certificate).at(path)),
         Ok(all) => Ok(all),
         Err(_) => Err(Fault::Broken.at(path)),
     }
@@ -130,7 +130,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
         let is_locked = memchr::memmem::find(&text, b"ENCRYPTED").is_some();
         match error {
             _ if is_locked => Fault::Encrypted.at(path),
-            pem::Error::NoItemsFound => Fault::Lacks(Wanted::Key).at(path),
+            pem::Error::NoItemsFound => Fault::Missing(Wanted::Key).at(path),
             _ => Fault::Broken.at(path),
         }
     })

@@ -33,9 +33,9 @@ impl MemberConfigs {
     ///
     /// # Errors
     /// A file is unreadable or invalid, or the other nodes would reject the certificate.
-    pub fn load(identity: &Identity, authority: &Path) -> Result<MemberConfigs, FileError> {
+    pub fn load(identity: &Identity, ca_file: &Path) -> Result<MemberConfigs, FileError> {
         let provider = provider();
-        let verifier = Arc::new(Verifier { trust: Trust::load(authority)?, remote: Remote::Peer });
+        let verifier = Arc::new(Verifier { trust: Trust::load(ca_file)?, remote: Remote::Peer });
         let (certified, _) = identity.load(Role::Server)?;
         check_own(&verifier, &certified.cert)
             .map_err(|error| Fault::Refused(error.into()).at(&identity.certificate))?;

@@ -256,7 +256,7 @@ fn an_end_in_order_is_told_from_one_that_is_cut() {
 }
 
 #[test]
-fn who_is_not_trusted_is_told_why() {
+fn an_untrusted_peer_gets_the_reason() {
     let (files, others) = (Files::new(), Files::new());
     let [client, server] =
         meet(files.client(Some("ada"), "[::1]"), files.server(true), 100).unwrap();

@@ -163,8 +163,8 @@ fn a_key_or_a_session_that_is_there_twice_is_refused() {
             other => panic!("{:?}", other.map(|_| ())),
         }
     };
-    assert_eq!(fault(1), (Fault::Twice, 2));
-    assert_eq!(fault(2), (Fault::Twice, 1));
+    assert_eq!(fault(1), (Fault::Duplicate, 2));
+    assert_eq!(fault(2), (Fault::Duplicate, 1));
 }
 
 #[test]

@@ -95,7 +95,7 @@ pub fn encode_response_at(
     let count;
     let number;
     let change_head;
-    let mut behind: [&[u8]; 2] = [&[]; 2];
+    let mut after: [&[u8]; 2] = [&[]; 2];
     let none = LogIndex(0);
     let (status, kind, version, body): (u8, u8, LogIndex, &[u8]) = match *response {
         Response::Value { version, value } => (status::OK, kind::VALUE, version, value),
@@ -120,13 +120,13 @@ pub fn encode_response_at(
         Response::Members(line) => (status::OK, kind::MEMBERS, none, line.as_bytes()),
         Response::SnapshotPart { index, total_bytes, bytes } => {
             number = total_bytes.to_le_bytes();
-            behind[0] = bytes;
+            after[0] = bytes;
             (status::OK, kind::SNAPSHOT_PART, index, &number)
         }
         Response::Watching { from } => (status::OK, kind::WATCHING, from, &[]),
         Response::Changed(change) => {
             change_head = head_of(&change);
-            behind = [change.key, change.value];
+            after = [change.key, change.value];
             (status::OK, kind::CHANGED, change.version, &change_head)
         }
         Response::Progress { version } => (status::OK, kind::PROGRESS, version, &[]),
@@ -134,13 +134,13 @@ pub fn encode_response_at(
         Response::NotLeader { leader } => (status::NOT_LEADER, kind::NONE, none, leader.as_bytes()),
         Response::Error { code, message } => (code as u8, kind::NONE, none, message.as_bytes()),
     };
-    let body_bytes = body.len() + behind[0].len() + behind[1].len();
+    let body_bytes = body.len() + after[0].len() + after[1].len();
     let header = header(request_id, status, kind, version, body_bytes);
     let start = out.len();
     out.reserve(HEADER_BYTES + body_bytes + CRC_BYTES);
     out.extend_from_slice(&header);
     out.extend_from_slice(body);
-    for part in behind.into_iter().filter(|part| !part.is_empty()) {
+    for part in after.into_iter().filter(|part| !part.is_empty()) {
         out.extend_from_slice(part);
     }
     put_crc(out, start);

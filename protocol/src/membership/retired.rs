@@ -35,8 +35,8 @@ impl Retired {
         if id.0 <= self.floor {
             return;
         }
-        if let Err(place) = self.ids.binary_search(&id.0) {
-            self.ids.insert(place, id.0);
+        if let Err(position) = self.ids.binary_search(&id.0) {
+            self.ids.insert(position, id.0);
         }
         if self.ids.len() > RETIRED_IDS_MAX {
             self.floor = self.ids.remove(0);

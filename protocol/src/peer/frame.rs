@@ -158,10 +158,11 @@ pub(super) fn begin(out: &mut Vec<u8>, kind: u8, flags: u8) -> usize {
     start
 }
 
-/// Completes the frame at `start`. `behind` more bytes follow, which the checksum does not cover.
-pub(super) fn finish(out: &mut [u8], start: usize, behind: usize) {
+/// Completes the frame at `start`. `trailing_bytes` more bytes follow, which the checksum does not
+/// cover.
+pub(super) fn finish(out: &mut [u8], start: usize, trailing_bytes: usize) {
     let length =
-        u32::try_from(out.len() - start + behind).expect("bounded by PEER_FRAME_BYTES_MAX");
+        u32::try_from(out.len() - start + trailing_bytes).expect("bounded by PEER_FRAME_BYTES_MAX");
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
     let crc = crc32fast::hash(&out[start + 4..]);
     out[start..start + 4].copy_from_slice(&crc.to_le_bytes());

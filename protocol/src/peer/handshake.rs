@@ -144,7 +144,7 @@ fn introduction(own: NodeId, body: &[u8]) -> Result<Result<Introduction, Rejecti
 }
 
 /// Returns the introduction in a complete frame, if it has one.
-fn said(frame: &[u8]) -> Option<Introduction> {
+fn introduction_in(frame: &[u8]) -> Option<Introduction> {
     let (_, _, body) = frame::open(frame).ok()?;
     Introduction::decode(body).ok()
 }
@@ -236,7 +236,7 @@ impl Dialer {
     /// Returns the peer's introduction, once received.
     #[must_use]
     pub fn theirs(&self) -> Option<Introduction> {
-        said(&self.transcript.welcome)
+        introduction_in(&self.transcript.welcome)
     }
 
     /// Accepts the peer and appends this side's proof.
@@ -315,8 +315,9 @@ impl Acceptor {
                 self.transcript.hello = frame.to_vec();
                 (self.own.to, self.own.lane) = (theirs.from, theirs.lane);
                 self.own.version = theirs.version;
-                let knows = theirs.from != self.own.from && self.may_be_member(&theirs, members);
-                if let Some(refusal) = Rejection::of(&self.own, &theirs, knows) {
+                let is_member =
+                    theirs.from != self.own.from && self.may_be_member(&theirs, members);
+                if let Some(refusal) = Rejection::of(&self.own, &theirs, is_member) {
                     return Err(self.fail(refusal, out));
                 }
                 put_introduction(kind::WELCOME, &self.own, &mut self.transcript.welcome);
@@ -345,7 +346,7 @@ impl Acceptor {
     /// Returns the peer's introduction, once received.
     #[must_use]
     pub fn theirs(&self) -> Option<Introduction> {
-        said(&self.transcript.hello)
+        introduction_in(&self.transcript.hello)
     }
 
     /// Returns whether the HELLO is still outstanding.

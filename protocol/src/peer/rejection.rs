@@ -150,7 +150,11 @@ impl Rejection {
 
     /// Returns a rejection if the two introductions are incompatible. Either side may be the
     /// dialer.
-    pub(super) fn of(own: &Introduction, theirs: &Introduction, knows: bool) -> Option<Rejection> {
+    pub(super) fn of(
+        own: &Introduction,
+        theirs: &Introduction,
+        is_member: bool,
+    ) -> Option<Rejection> {
         let (me, other) = (own.from, theirs.from);
         if own.has_secret != theirs.has_secret {
             let (with, without) = if own.has_secret { (me, other) } else { (other, me) };
@@ -194,7 +198,7 @@ impl Rejection {
                 ),
             ));
         }
-        if !knows {
+        if !is_member {
             return Some(Rejection::new(
                 Reason::NotMember,
                 format!(

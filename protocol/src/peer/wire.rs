@@ -117,9 +117,12 @@ pub fn encode_durable(term: Term, last: LogIndex, out: &mut Vec<u8>) {
 
 fn encode_append<'a>(append: &'a Append, out: &mut Vec<u8>) -> &'a [Batch] {
     let Append { term, prev, prev_term, commit, batches } = append;
-    let behind = batches.iter().map(|batch| batch.bytes().len()).sum();
-    assert!(APPEND_HEAD_BYTES + behind <= PEER_FRAME_BYTES_MAX, "an Append is over its limit");
-    put(out, kind::APPEND, false, &[term.0, prev.0, prev_term.0, commit.0], behind);
+    let trailing_bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
+    assert!(
+        APPEND_HEAD_BYTES + trailing_bytes <= PEER_FRAME_BYTES_MAX,
+        "an Append is over its limit"
+    );
+    put(out, kind::APPEND, false, &[term.0, prev.0, prev_term.0, commit.0], trailing_bytes);
     batches
 }
 
@@ -134,10 +137,10 @@ fn encode_chunk(chunk: &SnapshotChunk, out: &mut Vec<u8>) {
     frame::finish(out, start, 0);
 }
 
-fn put(out: &mut Vec<u8>, kind: u8, flag: bool, fields: &[u64], behind: usize) {
+fn put(out: &mut Vec<u8>, kind: u8, flag: bool, fields: &[u64], trailing_bytes: usize) {
     let start = frame::begin(out, kind, if flag { FLAG } else { 0 });
     fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
-    frame::finish(out, start, behind);
+    frame::finish(out, start, trailing_bytes);
 }
 
 /// Decodes one complete frame of the [`Open`](frame::Phase::Open) phase. The batches of an Append
@@ -371,10 +374,10 @@ fn index(number: u64) -> Result<LogIndex, DecodeError> {
     }
 }
 
-/// Validates an index and its term, which cannot exceed the sender's term `speaker`.
+/// Validates an index and its term, which cannot exceed the sender's term `sender_term`.
 #[inline]
-fn position(at: u64, at_term: u64, speaker: u64) -> Result<(LogIndex, Term), DecodeError> {
-    if at_term > speaker || at == 0 && at_term != 0 {
+fn position(at: u64, at_term: u64, sender_term: u64) -> Result<(LogIndex, Term), DecodeError> {
+    if at_term > sender_term || at == 0 && at_term != 0 {
         return Err(DecodeError::Invalid("entry term"));
     }
     Ok((index(at)?, term(at_term)?))

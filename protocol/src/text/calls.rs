@@ -105,12 +105,13 @@ impl<'a> Call<'a> {
     /// Parses the text after a verb. Returns `None` for an unknown verb.
     pub(super) fn parse(
         verb: &[u8],
-        behind: Option<&'a [u8]>,
+        arguments: Option<&'a [u8]>,
         limits: &Limits,
     ) -> Option<Result<Call<'a>, LineError<'a>>> {
         let form = Form::of(verb)?;
         let (mut words, mut count) = ([&[][..]; 3], 0);
-        for word in behind.into_iter().flat_map(|all| all.splitn(form.words_max, |b| *b == b' ')) {
+        for word in arguments.into_iter().flat_map(|all| all.splitn(form.words_max, |b| *b == b' '))
+        {
             words[count] = word;
             count += 1;
         }

@@ -20,15 +20,15 @@ pub(super) fn write_escaped(out: &mut impl fmt::Write, bytes: &[u8]) -> fmt::Res
             if character != '\\' && !character.is_control() {
                 continue;
             }
-            let behind = at + character.len_utf8();
+            let after = at + character.len_utf8();
             out.write_str(&text[plain_from..at])?;
             match character {
                 '\n' => out.write_str("\\n")?,
                 '\r' => out.write_str("\\r")?,
                 '\\' => out.write_str("\\\\")?,
-                _ => write_hex(out, &text.as_bytes()[at..behind])?,
+                _ => write_hex(out, &text.as_bytes()[at..after])?,
             }
-            plain_from = behind;
+            plain_from = after;
         }
         out.write_str(&text[plain_from..])?;
         write_hex(out, chunk.invalid())?;
@@ -54,10 +54,10 @@ pub(super) fn read_word(word: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let mut rest = word;
     while let Some(at) = memchr::memchr(b'\\', rest) {
         out.extend_from_slice(&rest[..at]);
-        let (&[_, b'x', high, low], behind) = rest[at..].split_first_chunk()? else { return None };
+        let (&[_, b'x', high, low], after) = rest[at..].split_first_chunk()? else { return None };
         let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|n| u8::try_from(n).ok());
         out.push(digit(high)? << 4 | digit(low)?);
-        rest = behind;
+        rest = after;
     }
     out.extend_from_slice(rest);
     Some(())

@@ -154,8 +154,8 @@ fn keys_line(mut reply: &[u8]) -> Option<Vec<u8>> {
     let mut line = format!("KEYS more={more}").into_bytes();
     while !reply.is_empty() {
         let length = str::from_utf8(take_line(&mut reply)?.strip_prefix(b"$")?).ok()?;
-        let (key, behind) = reply.split_at_checked(length.parse().ok()?)?;
-        reply = behind.strip_prefix(b"\r\n")?;
+        let (key, after) = reply.split_at_checked(length.parse().ok()?)?;
+        reply = after.strip_prefix(b"\r\n")?;
         line.push(b' ');
         put_word(&mut line, key);
     }
@@ -165,8 +165,8 @@ fn keys_line(mut reply: &[u8]) -> Option<Vec<u8>> {
 
 fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let end = memchr::memchr(b'\n', rest)?;
-    let (line, behind) = rest.split_at(end);
-    *rest = &behind[1..];
+    let (line, after) = rest.split_at(end);
+    *rest = &after[1..];
     line.strip_suffix(b"\r")
 }
 

@@ -67,7 +67,7 @@ impl Run<'_> {
         }
         for index in 0..self.engine.connections.len() {
             let connection = &mut self.engine.connections[index];
-            let target = view.target(connection.place);
+            let target = view.target(connection.assignment);
             let is_elsewhere = target.is_some_and(|target| target != connection.at);
             match connection.state {
                 State::Up if is_elsewhere => connection.state = State::Paused { since_ns: now_ns },
@@ -90,7 +90,7 @@ impl Run<'_> {
                 State::Down { until_ns } => {
                     if let Some(target) = target.filter(|_| now_ns >= until_ns) {
                         connection.state = State::Opening;
-                        cluster.order(index, target);
+                        cluster.request_connection(index, target);
                     }
                 }
             }

@@ -15,7 +15,7 @@ use crate::input::Input;
 use crate::socket::{OPEN_TIMEOUT, Socket, part, resolve};
 
 /// One read receives a whole window of replies, up to this size.
-const ROOM_BYTES_MIN: usize = 128 << 10;
+const SPACE_BYTES_MIN: usize = 128 << 10;
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Link {
             output: Vec::new(),
             sent: 0,
             is_full: false,
-            input: Input::with_room(ROOM_BYTES_MIN),
+            input: Input::with_space(SPACE_BYTES_MIN),
         }
     }
 
@@ -101,15 +101,15 @@ impl Link {
 
     fn connect(
         &mut self,
-        places: &[SocketAddr],
+        addresses: &[SocketAddr],
         address: &str,
         registry: &Registry,
         token: Token,
         now: Instant,
     ) -> Result<(), Failure> {
-        self.opens_until = Some(now + part(OPEN_TIMEOUT, places.len()));
-        let place = places[self.failures % places.len()];
-        let socket = Socket::connect_soon(place, address, &self.home)?;
+        self.opens_until = Some(now + part(OPEN_TIMEOUT, addresses.len()));
+        let socket_address = addresses[self.failures % addresses.len()];
+        let socket = Socket::connect_soon(socket_address, address, &self.home)?;
         socket.register(registry, token)?;
         self.socket = Some(socket);
         self.stage = Stage::Connecting;
@@ -226,12 +226,12 @@ mod tests {
     #[test]
     fn an_address_that_does_not_answer_is_left_for_the_next() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let places = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let poll = Poll::new().unwrap();
         let mut link = Link::new(&Home::default());
         link.append(&RequestHead::default(), &Request::Ping);
         let now = Instant::now();
-        link.connect(&places, "name:1", poll.registry(), Token(0), now).unwrap();
+        link.connect(&addresses, "name:1", poll.registry(), Token(0), now).unwrap();
         listeners[0].accept().unwrap();
         let until = link.wakes_at().unwrap();
         assert_eq!(until, now + OPEN_TIMEOUT / 2, "each has its part of the time");
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(flush(now), Ok(Taken::default()));
         assert_eq!(flush(until), Err(Failure::Silent));
         link.close();
-        link.connect(&places, "name:1", poll.registry(), Token(0), until).unwrap();
+        link.connect(&addresses, "name:1", poll.registry(), Token(0), until).unwrap();
         listeners[1].accept().unwrap();
     }
 }

@@ -23,10 +23,10 @@ use crate::socket::{OPEN_TIMEOUT, Ready, Socket, TICK};
 const PING_AFTER: Duration = TICK;
 
 /// The timeout of that PING.
-const PING_PATIENCE: Duration = Duration::from_millis(500);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Extends both timeouts for each byte in transit. This sets the slowest link that counts as alive.
-const PATIENCE_PER_BYTE: Duration = Duration::from_micros(1);
+const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// A PING may be late by this much, if that saves a system call for each answer.
 const PING_SLACK: Duration = Duration::from_millis(20);
@@ -66,8 +66,8 @@ struct State {
     /// `None` while a thread is receiving.
     receiver: Option<Box<Receiver>>,
     /// When the server last responded, or began to owe a reply.
-    heard_at: Instant,
-    sent_when_heard: u64,
+    received_at: Instant,
+    sent_at_last_receive: u64,
     pinged_at: Option<Instant>,
     used_at: Instant,
     news: Option<Reply>,
@@ -173,7 +173,7 @@ impl Link {
             return Err(Miss::Lost { failure: failure.clone(), may_have_arrived: false });
         }
         if let Some(along) = call.along {
-            state.put(call.head, along, Wanted::AsNews, now);
+            state.put(call.head, along, Wanted::ByNextCaller, now);
         }
         let id = state.put(call.head, call.request, Wanted::ByCaller, now);
         loop {
@@ -200,7 +200,7 @@ impl Link {
             }
             if now >= call.deadline {
                 if !state.waiting.abandon(id) {
-                    self.give_up(&mut state, Failure::Unanswered);
+                    self.fail(&mut state, Failure::Unanswered);
                 }
                 state.used_at = now;
                 self.leave(state);
@@ -249,7 +249,7 @@ impl Link {
             state = self.lock();
             state.is_sending = false;
             if ready.is_ok_and(|ready| ready.output) {
-                state.has_room(Instant::now());
+                state.has_capacity(Instant::now());
             }
         } else {
             state.waiting.sleeps(id);
@@ -269,7 +269,7 @@ impl Link {
         // On error, no bytes were written.
         state.end_sending(batch, sent.as_ref().map_or(0, |count| *count));
         if let Err(failure) = sent {
-            self.hear_the_last(&mut state, failure);
+            self.drain_after_error(&mut state, failure);
         }
         state
     }
@@ -303,16 +303,16 @@ impl Link {
 
         let mut state = self.lock();
         let mut to_wake = std::mem::take(&mut state.to_wake);
-        let given_out = state.give_out(&mut receiver, &mut to_wake);
+        let delivered = state.deliver_replies(&mut receiver, &mut to_wake);
         state.receiver = Some(receiver);
         if ready.output {
-            state.has_room(now);
+            state.has_capacity(now);
         }
-        match understood.and_then(|count| given_out.map(|()| count)) {
+        match understood.and_then(|count| delivered.map(|()| count)) {
             Ok(0) if now >= sign_due && !ready.output => self.miss_a_sign(&mut state, now),
             Ok(0) => {}
             Ok(_) => state.heard(now),
-            Err(failure) => self.give_up(&mut state, failure),
+            Err(failure) => self.fail(&mut state, failure),
         }
         if !to_wake.is_empty() {
             // Unlock first, because the woken threads need the lock.
@@ -327,17 +327,17 @@ impl Link {
     /// Handles a silence timeout: sends a PING, or fails the connection if one is already pending.
     fn miss_a_sign(&self, state: &mut State, now: Instant) {
         if state.pinged_at.is_some() {
-            self.give_up(state, Failure::Silent);
+            self.fail(state, Failure::Silent);
         } else {
             state.pinged_at = Some(now);
-            state.put(RequestHead::default(), &Request::Ping, Wanted::ByNobody, now);
+            state.put(RequestHead::default(), &Request::Ping, Wanted::Discard, now);
         }
     }
 
     /// After a send error, drains the input, which may contain the server's reason for closing.
-    fn hear_the_last(&self, state: &mut State, failure: Failure) {
+    fn drain_after_error(&self, state: &mut State, failure: Failure) {
         let Some(mut receiver) = state.receiver.take() else {
-            return self.give_up(state, failure);
+            return self.fail(state, failure);
         };
         let mut last = failure;
         for _ in 0..LAST_READS_MAX {
@@ -354,15 +354,15 @@ impl Link {
         }
         let mut to_wake = std::mem::take(&mut state.to_wake);
         // The connection is closing, so protocol errors no longer matter.
-        let _ = state.give_out(&mut receiver, &mut to_wake);
+        let _ = state.deliver_replies(&mut receiver, &mut to_wake);
         to_wake.drain(..).for_each(|sleeper| sleeper.unpark());
         state.to_wake = to_wake;
         state.receiver = Some(receiver);
-        self.give_up(state, last);
+        self.fail(state, last);
     }
 
     /// Marks the connection as broken and wakes all callers.
-    fn give_up(&self, state: &mut State, failure: Failure) {
+    fn fail(&self, state: &mut State, failure: Failure) {
         self.is_broken.store(true, Ordering::Relaxed);
         state.broken.get_or_insert(failure);
         // This also wakes threads that are blocked on the socket.
@@ -388,8 +388,8 @@ impl State {
             is_sending: false,
             is_full: false,
             receiver: Some(Box::new(receiver)),
-            heard_at: now,
-            sent_when_heard: 0,
+            received_at: now,
+            sent_at_last_receive: 0,
             pinged_at: None,
             used_at: now,
             news: None,
@@ -413,7 +413,7 @@ impl State {
         encode_request(&mut self.output, &RequestHead { id, ..head }, request);
         let from = self.queued;
         self.queued += (self.output.len() - before) as u64;
-        self.waiting.placed(from, self.queued);
+        self.waiting.set_offsets(from, self.queued);
         id
     }
 
@@ -450,37 +450,37 @@ impl State {
 
     /// Records that the server is alive.
     fn heard(&mut self, now: Instant) {
-        self.heard_at = now;
-        self.sent_when_heard = self.sent;
+        self.received_at = now;
+        self.sent_at_last_receive = self.sent;
         self.pinged_at = None;
     }
 
     /// Records that the socket is writable again, which proves that the server is reading.
-    fn has_room(&mut self, now: Instant) {
+    fn has_capacity(&mut self, now: Instant) {
         self.is_full = false;
         self.heard(now);
     }
 
     /// Returns the deadline for the server's next response.
     fn sign_due(&self) -> Instant {
-        let on_the_way = self.sent - self.sent_when_heard;
+        let on_the_way = self.sent - self.sent_at_last_receive;
         // Saturates at more than an hour.
-        let more = PATIENCE_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
+        let more = TIMEOUT_PER_BYTE * u32::try_from(on_the_way).unwrap_or(u32::MAX);
         match self.pinged_at {
-            None => self.heard_at + PING_AFTER + more,
-            Some(at) => at + PING_PATIENCE + more,
+            None => self.received_at + PING_AFTER + more,
+            Some(at) => at + PING_TIMEOUT + more,
         }
     }
 
     /// Delivers the received replies to their callers.
-    fn give_out(
+    fn deliver_replies(
         &mut self,
         receiver: &mut Receiver,
         to_wake: &mut Vec<Thread>,
     ) -> Result<(), Failure> {
         for (id, reply) in receiver.arrived.drain(..) {
             let (delivered, sleeper) = self.waiting.deliver(id, reply).ok_or(Failure::Unasked)?;
-            if let Delivered::News(reply) = delivered {
+            if let Delivered::ToNextCaller(reply) = delivered {
                 self.news = Some(reply);
             }
             to_wake.extend(sleeper);
@@ -551,7 +551,7 @@ mod tests {
         let id = state.put(RequestHead::default(), &Request::Ping, Wanted::ByCaller, now);
         assert_eq!(id, 0, "the one that the server answers");
         state.waiting.sleeps(id);
-        link.hear_the_last(&mut state, Failure::Closed);
+        link.drain_after_error(&mut state, Failure::Closed);
         assert_eq!(state.waiting.take(id), Some(Reply::Ok));
         drop(state);
         // Returns at once, as this thread has been woken already.

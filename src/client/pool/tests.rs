@@ -460,7 +460,7 @@ fn what_comes_is_received_while_something_large_is_sent() {
 }
 
 #[test]
-fn nobody_there_is_said_at_once() {
+fn a_refused_connection_fails_at_once() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);

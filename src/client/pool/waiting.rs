@@ -16,9 +16,9 @@ pub(super) enum Wanted {
     /// The caller that sent the request.
     ByCaller,
     /// The next caller to return, because the reply concerns the whole client.
-    AsNews,
+    ByNextCaller,
     /// None: the reply is discarded.
-    ByNobody,
+    Discard,
 }
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Waiting {
     }
 
     /// Records the stream offsets of the most recently added request.
-    pub(super) fn placed(&mut self, from: u64, to: u64) {
+    pub(super) fn set_offsets(&mut self, from: u64, to: u64) {
         self.waiters.last_mut().expect("a request was added").bytes = (from, to);
     }
 
@@ -75,13 +75,13 @@ impl Waiting {
                 waiter.reply = Some(reply);
                 Some((Delivered::ToCaller, waiter.sleeper.take()))
             }
-            Wanted::AsNews => {
+            Wanted::ByNextCaller => {
                 self.waiters.swap_remove(at);
-                Some((Delivered::News(reply), None))
+                Some((Delivered::ToNextCaller(reply), None))
             }
-            Wanted::ByNobody => {
+            Wanted::Discard => {
                 self.waiters.swap_remove(at);
-                Some((Delivered::ToNobody, None))
+                Some((Delivered::Discarded, None))
             }
         }
     }
@@ -97,9 +97,9 @@ impl Waiting {
     /// Abandons a request. Returns false if too many are abandoned.
     pub(super) fn abandon(&mut self, id: u32) -> bool {
         let at = self.position(id);
-        self.waiters[at].wanted = Wanted::ByNobody;
+        self.waiters[at].wanted = Wanted::Discard;
         self.waiters[at].sleeper = None;
-        let abandoned = self.waiters.iter().filter(|waiter| waiter.wanted == Wanted::ByNobody);
+        let abandoned = self.waiters.iter().filter(|waiter| waiter.wanted == Wanted::Discard);
         abandoned.count() <= ABANDONED_MAX
     }
 
@@ -150,9 +150,9 @@ pub(super) enum Delivered {
     /// Stored for its caller.
     ToCaller,
     /// The reply to a piggybacked request.
-    News(Reply),
+    ToNextCaller(Reply),
     /// Discarded.
-    ToNobody,
+    Discarded,
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     fn each_answer_goes_to_its_request_once() {
         let mut waiting = Waiting::default();
         let [first, second] = [Wanted::ByCaller; 2].map(|wanted| waiting.add(wanted));
-        let ping = waiting.add(Wanted::ByNobody);
+        let ping = waiting.add(Wanted::Discard);
         assert!(waiting.is_expecting());
         let number = |n| Reply::Number(n);
         assert!(waiting.deliver(second, number(2)).is_some());
@@ -175,7 +175,7 @@ mod tests {
         assert!(waiting.deliver(99, number(2)).is_none(), "never asked");
         assert_eq!(waiting.take(first), None);
         assert_eq!(waiting.take(second), Some(number(2)));
-        assert_eq!(deliver(&mut waiting, ping), Some(Delivered::ToNobody));
+        assert_eq!(deliver(&mut waiting, ping), Some(Delivered::Discarded));
         assert!(waiting.deliver(first, number(1)).is_some());
         assert!(!waiting.is_expecting());
         assert_eq!(waiting.take(first), Some(number(1)));
@@ -187,7 +187,7 @@ mod tests {
         let id = waiting.add(Wanted::ByCaller);
         assert!(waiting.abandon(id));
         assert!(waiting.is_expecting());
-        assert_eq!(deliver(&mut waiting, id), Some(Delivered::ToNobody));
+        assert_eq!(deliver(&mut waiting, id), Some(Delivered::Discarded));
         assert!(!waiting.is_expecting());
         let abandon = |waiting: &mut Waiting| {
             let id = waiting.add(Wanted::ByCaller);
@@ -202,7 +202,7 @@ mod tests {
         let mut waiting = Waiting::default();
         let mut add = |from, to| {
             let id = waiting.add(Wanted::ByCaller);
-            waiting.placed(from, to);
+            waiting.set_offsets(from, to);
             id
         };
         let ids = [add(0, 100), add(100, 2_000_000), add(2_000_000, 2_000_100)];
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(ended.map(|ended| ended.may_have_arrived), [true, false, false]);
         assert_eq!(ended.map(|ended| ended.is_too_long), [false, true, false]);
         waiting.add(Wanted::ByCaller);
-        waiting.placed(3_000_000, 6_000_000);
+        waiting.set_offsets(3_000_000, 6_000_000);
         assert!(!waiting.end(ids[1], 7_000_000).is_too_long, "it may be the other one");
     }
 }

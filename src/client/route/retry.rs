@@ -91,7 +91,7 @@ pub struct RetryState {
     deadline: Instant,
     search: Search,
     /// Servers that belong to another cluster or reject this client.
-    strangers: Tried,
+    foreign_servers: Tried,
     /// Set if an attempt of a write may have been applied: the reason that it has no reply.
     open: Option<EndReason>,
     /// The reason that the last attempt failed.
@@ -106,7 +106,7 @@ impl RetryState {
             kind,
             deadline,
             search: Search::default(),
-            strangers: Tried::NONE,
+            foreign_servers: Tried::NONE,
             open: None,
             reason: EndReason::Unreachable,
         }
@@ -215,9 +215,9 @@ impl RetryState {
     /// Handles a server that belongs to another cluster or rejects this client, and was sent no
     /// request. If that is true of all known servers, the call fails immediately.
     pub fn met_stranger(&mut self, router: &mut Router, node: NodeIndex, now: Instant) -> Verdict {
-        self.strangers.insert(node);
+        self.foreign_servers.insert(node);
         let verdict = self.lost(router, node, false, now);
-        if !router.knows_only(&self.strangers) {
+        if !router.knows_only(&self.foreign_servers) {
             return verdict;
         }
         Verdict::Fail(self.end(self.open.unwrap_or(EndReason::Unreachable)))

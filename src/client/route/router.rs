@@ -243,7 +243,7 @@ impl Router {
     /// Records a leader hint. The hint may be stale, so it does not end that server's backoff.
     pub fn learn_leader(&mut self, address: &str) {
         self.leader = self.index_of(address).map(|index| match self.nodes[index.0].listed {
-            Some(id) => self.place_of(id).unwrap_or(index),
+            Some(id) => self.index_of_member(id).unwrap_or(index),
             None => index,
         });
     }
@@ -257,7 +257,7 @@ impl Router {
     }
 
     /// Returns the address at which a member has answered.
-    fn place_of(&self, id: NodeId) -> Option<NodeIndex> {
+    fn index_of_member(&self, id: NodeId) -> Option<NodeIndex> {
         let is_there = |node: &Node| node.met == Some(id) && !node.is_shared;
         self.nodes.iter().position(is_there).map(NodeIndex)
     }
@@ -296,7 +296,7 @@ impl Router {
             if let Some(listed) = listed {
                 self.nodes[listed.0].listed = Some(member.id);
             }
-            let Some(index) = self.place_of(member.id).or(listed) else { continue };
+            let Some(index) = self.index_of_member(member.id).or(listed) else { continue };
             let node = &mut self.nodes[index.0];
             (node.is_voter, node.is_member) = (member.role == Role::Voter, true);
             if line.leader == Some(member.id) {

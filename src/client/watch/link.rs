@@ -19,12 +19,12 @@ use crate::route::{End, EndReason, NodeIndex};
 use crate::socket::{OPEN_TIMEOUT, Ready, Socket};
 
 /// The silence after which a probe is sent, and the timeout of the probe.
-const QUIET: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_AFTER: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The request ids of the watch and of the probes. The handshake uses 0.
 const WATCH_ID: u32 = 1;
-const QUESTION_ID: u32 = 2;
+const PROBE_ID: u32 = 2;
 
 /// A watch connection and its liveness timers.
 #[derive(Debug)]
@@ -33,14 +33,14 @@ pub struct Link {
     input: Input,
     /// Its server.
     pub node: NodeIndex,
-    heard_at: Instant,
+    received_at: Instant,
     /// When the pending probe or watch request was sent.
-    asked_at: Option<Instant>,
+    probed_at: Option<Instant>,
 }
 
 /// A message on a watch connection.
 #[derive(Debug)]
-pub enum Told {
+pub enum Message {
     /// The watch has started after this entry.
     Begun(LogIndex),
     /// A key changed. `is_last` marks the last change of its log entry.
@@ -72,12 +72,12 @@ impl Link {
             socket: Arc::new(socket),
             input,
             node,
-            heard_at: Instant::now(),
-            asked_at: None,
+            received_at: Instant::now(),
+            probed_at: None,
         };
         link.send(WATCH_ID, &Request::Watch(*watch), deadline)?;
         // Apply the probe timeout to the first reply.
-        link.asked_at = Some(link.heard_at);
+        link.probed_at = Some(link.received_at);
         Ok((link, line))
     }
 
@@ -89,7 +89,7 @@ impl Link {
     fn send(&self, id: u32, request: &Request<'_>, deadline: Instant) -> Result<(), Failure> {
         let mut bytes = Vec::new();
         let timeout_ms =
-            u16::try_from(PATIENCE.as_millis()).expect("the timeout fits in 16 bits") / 2;
+            u16::try_from(PROBE_TIMEOUT.as_millis()).expect("the timeout fits in 16 bits") / 2;
         encode_request(&mut bytes, &RequestHead { id, timeout_ms, ..Default::default() }, request);
         self.socket.send_all(&bytes, deadline)
     }
@@ -98,34 +98,34 @@ impl Link {
     ///
     /// # Errors
     /// The connection is unusable.
-    pub fn hear(&mut self, deadline: Instant) -> Result<Option<Told>, Failure> {
+    pub fn receive(&mut self, deadline: Instant) -> Result<Option<Message>, Failure> {
         loop {
             while let Some(frame) = self.input.next_answer()? {
-                self.asked_at = None;
-                if let Some(told) = told(frame.id, &frame.response)? {
-                    return Ok(Some(told));
+                self.probed_at = None;
+                if let Some(message) = message(frame.id, &frame.response)? {
+                    return Ok(Some(message));
                 }
             }
             let now = Instant::now();
-            let ends_at = match self.asked_at {
-                Some(asked_at) => asked_at + PATIENCE,
-                None => self.heard_at + QUIET,
+            let ends_at = match self.probed_at {
+                Some(probed_at) => probed_at + PROBE_TIMEOUT,
+                None => self.received_at + PROBE_AFTER,
             };
             let wanted = Ready { input: true, output: false };
             let wait = ends_at.min(deadline).saturating_duration_since(now);
             if self.socket.wait(wanted, wait)?.input {
                 self.socket.receive_now(&mut self.input)?;
-                self.heard_at = Instant::now();
+                self.received_at = Instant::now();
                 // Restart the timeout while a large reply is arriving.
-                self.asked_at = self.asked_at.map(|_| self.heard_at);
+                self.probed_at = self.probed_at.map(|_| self.received_at);
                 continue;
             }
             let now = Instant::now();
-            if now >= ends_at && self.asked_at.is_some() {
+            if now >= ends_at && self.probed_at.is_some() {
                 return Err(Failure::Silent);
             }
             if now >= ends_at {
-                self.ask(now)?;
+                self.send_probe(now)?;
             }
             if now >= deadline {
                 return Ok(None);
@@ -134,31 +134,31 @@ impl Link {
     }
 
     /// Sends the probe: an EXISTS without keys, which needs a read quorum like any other read.
-    fn ask(&mut self, now: Instant) -> Result<(), Failure> {
+    fn send_probe(&mut self, now: Instant) -> Result<(), Failure> {
         let mut scratch = Vec::new();
         let nothing = KeyList::encode(std::iter::empty(), &Limits::MAX, &mut scratch);
-        let question = Request::Read(Read::Exists(nothing.expect("an empty list is valid")));
-        self.send(QUESTION_ID, &question, now + PATIENCE)?;
-        self.asked_at = Some(now);
+        let probe = Request::Read(Read::Exists(nothing.expect("an empty list is valid")));
+        self.send(PROBE_ID, &probe, now + PROBE_TIMEOUT)?;
+        self.probed_at = Some(now);
         Ok(())
     }
 }
 
 /// Converts a frame. Returns `None` for a successful probe.
-fn told(id: u32, response: &Response<'_>) -> Result<Option<Told>, Failure> {
+fn message(id: u32, response: &Response<'_>) -> Result<Option<Message>, Failure> {
     Ok(Some(match *response {
         Response::Error { code, message } => {
             let end = End { reason: EndReason::Refused(code), is_open: false };
-            Told::Refused(Error::of(end, None).saying(message.to_owned()))
+            Message::Refused(Error::of(end, None).with_message(message.to_owned()))
         }
         _ if id != WATCH_ID => return Ok(None),
-        Response::Watching { from } => Told::Begun(from),
+        Response::Watching { from } => Message::Begun(from),
         Response::Changed(change) => {
             let (version, is_last) = (change.version, change.is_last);
-            Told::Changed { event: event(&change), version, is_last }
+            Message::Changed { event: event(&change), version, is_last }
         }
-        Response::Progress { version } => Told::Progress(version),
-        Response::Behind { .. } => Told::Behind,
+        Response::Progress { version } => Message::Progress(version),
+        Response::Behind { .. } => Message::Behind,
         _ => return Err(Failure::Unasked),
     }))
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex, Request};
 
-use self::link::{Link, Told};
+use self::link::{Link, Message};
 use self::pages::{Page, Pages};
 use super::check::check;
 use super::client::Client;
@@ -93,25 +93,25 @@ pub struct Watch {
     router: Router,
     search: Search,
     /// Servers that belong to another cluster or reject this client.
-    strangers: Tried,
+    foreign_servers: Tried,
     prefix: Vec<u8>,
     is_whole_key: bool,
     /// The last entry whose changes were queued in `events`. `None` starts at the server's
     /// position.
-    told: Option<LogIndex>,
+    position: Option<LogIndex>,
     link: Option<Link>,
     /// A server lacks the required history. Another that was not restarted may still have it.
     is_behind: bool,
     /// Set while all pairs are being listed.
     pages: Option<Pages>,
-    /// Pages that are more recent than `told`.
+    /// Pages that are more recent than `position`.
     ahead: Vec<Page>,
     /// The changes of the log entry that is being received.
     entry: Vec<WatchEvent>,
     events: VecDeque<WatchEvent>,
     stopper: WatchStopper,
     /// The error of the last failed attempt.
-    trouble: Option<Error>,
+    last_error: Option<Error>,
 }
 
 /// Ends a [`Watch`] from another thread.
@@ -197,10 +197,10 @@ impl Watch {
             client: client.clone(),
             router: client.cluster.fork_router(),
             search: Search::default(),
-            strangers: Tried::NONE,
+            foreign_servers: Tried::NONE,
             prefix: prefix.to_vec(),
             is_whole_key,
-            told: None,
+            position: None,
             link: None,
             is_behind: false,
             pages: None,
@@ -208,12 +208,12 @@ impl Watch {
             entry: Vec::new(),
             events: VecDeque::new(),
             stopper: WatchStopper::default(),
-            trouble: None,
+            last_error: None,
         };
         check(&Request::Watch(watch.request()))?;
         match from {
             WatchFrom::Now => watch.find_now()?,
-            WatchFrom::Version(version) => watch.told = Some(version),
+            WatchFrom::Version(version) => watch.position = Some(version),
             WatchFrom::AllKeys => watch.reset(),
         }
         Ok(watch)
@@ -222,10 +222,10 @@ impl Watch {
     /// Obtains the starting index from a server.
     fn find_now(&mut self) -> Result<(), Error> {
         let deadline = Instant::now() + self.client.calls().timeout();
-        while self.told.is_none() {
+        while self.position.is_none() {
             if Instant::now() >= deadline {
                 let late = Error::new(ErrorKind::NotApplied, Cause::Timeout);
-                return Err(self.trouble.take().unwrap_or(late));
+                return Err(self.last_error.take().unwrap_or(late));
             }
             self.step(deadline)?;
         }
@@ -234,7 +234,7 @@ impl Watch {
 
     fn request(&self) -> kvorum_protocol::Watch<'_> {
         let (prefix, is_whole_key) = (&self.prefix[..], self.is_whole_key);
-        kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from: self.told }
+        kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from: self.position }
     }
 
     /// Returns the next event, or `None` on timeout or if the watch was stopped. A request in
@@ -273,8 +273,8 @@ impl Watch {
     /// Makes one step of progress: receives, lists a page, or reconnects.
     fn step(&mut self, deadline: Instant) -> Result<(), Error> {
         if let Some(link) = &mut self.link {
-            match link.hear(deadline) {
-                Ok(Some(told)) => return self.take(told),
+            match link.receive(deadline) {
+                Ok(Some(message)) => return self.take(message),
                 Ok(None) => {}
                 Err(failure) => {
                     let error = Error::new(ErrorKind::NotApplied, Cause::Lost(failure));
@@ -309,7 +309,7 @@ impl Watch {
                 self.router.met(node, line.id);
                 self.router.learn_members(&line, Instant::now());
                 self.link = Some(link);
-                self.strangers.clear();
+                self.foreign_servers.clear();
                 if self.stopper.is_stopped() {
                     // The watch was stopped before this socket was registered.
                     self.stopper.stop();
@@ -318,14 +318,14 @@ impl Watch {
             Err(failure) => {
                 self.router.failed(node, Instant::now());
                 if failure.is_lasting() {
-                    self.strangers.insert(node);
+                    self.foreign_servers.insert(node);
                 }
                 let end = End { reason: EndReason::Unreachable, is_open: false };
                 let error = Error::of(end, Some(failure)).at(&address);
-                if self.router.knows_only(&self.strangers) {
+                if self.router.knows_only(&self.foreign_servers) {
                     return Err(error);
                 }
-                self.trouble = Some(error);
+                self.last_error = Some(error);
             }
         }
         Ok(())
@@ -334,51 +334,51 @@ impl Watch {
     /// Drops the connection, so that the next step tries another server.
     fn leave(&mut self, error: Error) {
         let Some(link) = self.link.take() else { return };
-        self.trouble = Some(error.at(self.router.address(link.node)));
+        self.last_error = Some(error.at(self.router.address(link.node)));
         self.router.failed(link.node, Instant::now());
         // The next server resends the whole entry.
         self.entry.clear();
     }
 
     /// Processes a message from the server.
-    fn take(&mut self, told: Told) -> Result<(), Error> {
-        match told {
-            Told::Begun(from) => {
-                self.told.get_or_insert(from);
+    fn take(&mut self, message: Message) -> Result<(), Error> {
+        match message {
+            Message::Begun(from) => {
+                self.position.get_or_insert(from);
             }
-            Told::Changed { event, version, is_last } => {
+            Message::Changed { event, version, is_last } => {
                 let key = key_of(&event).expect("a change has a key");
                 if !self.ahead.iter().any(|page| page.shows(key, version)) {
                     self.entry.push(event);
                 }
                 if is_last {
-                    self.has_heard(version);
+                    self.advance_to(version);
                     self.events.extend(self.entry.drain(..));
                 }
             }
-            Told::Progress(version) => {
-                self.has_heard(version);
+            Message::Progress(version) => {
+                self.advance_to(version);
                 // While a page is ahead of the stream, the keys are not from one consistent point.
                 if self.ahead.is_empty() {
                     self.events.push_back(WatchEvent::Progress { version });
                 }
             }
-            Told::Behind => {
+            Message::Behind => {
                 let link = self.link.take().expect("the message came from the link");
                 self.router.answered(link.node, None);
                 self.is_behind = true;
             }
-            Told::Refused(error) if error.kind() == ErrorKind::WrongUsage => return Err(error),
-            Told::Refused(error) => self.leave(error),
+            Message::Refused(error) if error.kind() == ErrorKind::WrongUsage => return Err(error),
+            Message::Refused(error) => self.leave(error),
         }
         Ok(())
     }
 
     /// Records that all changes up to this entry were received.
-    fn has_heard(&mut self, version: LogIndex) {
+    fn advance_to(&mut self, version: LogIndex) {
         self.search.succeeded();
         self.is_behind = false;
-        self.told = Some(version);
+        self.position = Some(version);
         self.ahead.retain(|page| page.version > version);
     }
 
@@ -387,7 +387,7 @@ impl Watch {
         self.is_behind = false;
         self.entry.clear();
         self.ahead.clear();
-        self.told = None;
+        self.position = None;
         self.pages = Some(Pages::default());
         self.events.push_back(WatchEvent::Reset);
     }
@@ -407,7 +407,7 @@ impl Watch {
             }
         };
         // Resume from the first page's index, to replay changes made while later pages are read.
-        self.told.get_or_insert(page.version);
+        self.position.get_or_insert(page.version);
         if page.is_last() {
             self.pages = None;
         }

@@ -148,6 +148,6 @@ mod tests {
         assert!(certificates.reload_if_changed(false).is_some());
         assert!(certificates.reload_if_changed(false).is_none());
         certificates.warn_about_validity(SystemTime::now());
-        assert!(matches!(certificates.warned, Some(Concern::EndsSoon(_, 8 | 9))));
+        assert!(matches!(certificates.warned, Some(Concern::ExpiresSoon(_, 8 | 9))));
     }
 }

@@ -4,7 +4,7 @@ use std::io::{Error, ErrorKind};
 
 use rustix::io::Errno;
 
-use super::abilities::{is_unknown_operation, knows_no_locks};
+use super::fallbacks::{is_unknown_operation, knows_no_locks};
 
 /// Returns whether the error is EMFILE or ENFILE (too many open files) rather than a disk fault.
 #[must_use]

@@ -86,8 +86,8 @@ impl AlignedBuffer {
         if self.storage.capacity() - self.storage.len() >= more {
             return;
         }
-        let room = (self.len() + more).next_power_of_two().max(16 * BLOCK_BYTES);
-        let mut storage: Vec<u8> = Vec::with_capacity(room + BLOCK_BYTES);
+        let capacity = (self.len() + more).next_power_of_two().max(16 * BLOCK_BYTES);
+        let mut storage: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
         let start = storage.as_ptr().align_offset(BLOCK_BYTES);
         storage.resize(start, 0);
         storage.extend_from_slice(self.as_slice());

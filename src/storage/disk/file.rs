@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
 
-use super::abilities::{
-    knows_no_locks, open_direct, overwrite_in_place, read, read_around_faults, sync_directory,
+use super::fallbacks::{
+    disable_copy_on_write, knows_no_locks, open_direct, read, read_around_faults, sync_directory,
     write_all,
 };
 use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, advice};
@@ -212,7 +212,7 @@ impl Disk for FileDisk {
         let path = self.path(name);
         let file = options().create(true).truncate(true).open(&path)?;
         if bytes > 0 {
-            overwrite_in_place(&file);
+            disable_copy_on_write(&file);
         }
         let file = writable(&path, file, direct_io)?;
         let mut zeros = AlignedBuffer::new();
@@ -279,7 +279,7 @@ impl DiskFile for File {
         self.sync_data()
     }
 
-    fn stands_at(&self, path: &Path) -> Option<bool> {
+    fn is_at(&self, path: &Path) -> Option<bool> {
         let own = self.metadata().ok()?;
         match fs::symlink_metadata(path) {
             Ok(named) => Some((named.dev(), named.ino()) == (own.dev(), own.ino())),

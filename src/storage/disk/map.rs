@@ -7,7 +7,7 @@ use std::ops::{Deref, Range};
 use memmap2::{Advice, Mmap, UncheckedAdvice};
 
 use super::BLOCK_BYTES;
-use super::abilities::read_whole;
+use super::fallbacks::read_whole;
 
 /// The bytes of a file: mapped, or read into memory.
 pub struct Contents(Source);

@@ -8,18 +8,18 @@
 //! - [`Disk::rename`] is atomic: a crash leaves either the old or the new name;
 //! - a write of a 512-byte sector is atomic.
 
-mod abilities;
 mod advice;
 mod aligned;
+mod fallbacks;
 mod file;
 mod map;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use abilities::{knows_no_locks, sync_directory};
 pub use advice::{advice, is_out_of_descriptors};
 pub use aligned::AlignedBuffer;
+pub use fallbacks::{knows_no_locks, sync_directory};
 pub use file::{DiskError, FileDisk};
 pub use map::Contents;
 
@@ -125,7 +125,7 @@ pub trait DiskFile: Send {
 
     /// Returns whether `path` still refers to this file, which has not been removed or replaced.
     /// Returns `None` on a disk where that cannot happen.
-    fn stands_at(&self, _path: &Path) -> Option<bool> {
+    fn is_at(&self, _path: &Path) -> Option<bool> {
         None
     }
 }

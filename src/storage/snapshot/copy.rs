@@ -35,12 +35,14 @@ pub fn copy(
     while let Some(chunk) = from.next_chunk()? {
         match chunk {
             Chunk::Sessions { body, .. } => {
-                let behind = |body| Session::decode(body).expect("the sessions were checked").2;
-                portions(body, behind, |count, bytes| to.sessions(count, bytes))?;
+                let skip_element =
+                    |body| Session::decode(body).expect("the sessions were checked").2;
+                portions(body, skip_element, |count, bytes| to.sessions(count, bytes))?;
             }
             Chunk::Items { body, .. } => {
-                let behind = |body| EncodedItem::decode(body).expect("the items were checked").1;
-                portions(body, behind, |count, bytes| to.items(count, bytes))?;
+                let skip_element =
+                    |body| EncodedItem::decode(body).expect("the items were checked").1;
+                portions(body, skip_element, |count, bytes| to.items(count, bytes))?;
             }
         }
         progress(from.offset());
@@ -48,15 +50,15 @@ pub fn copy(
     to.finish()
 }
 
-/// Splits a body at element boundaries. `behind` returns the bytes after the first element.
+/// Splits a body at element boundaries. `skip_element` returns the bytes after the first element.
 fn portions<'a>(
     body: &'a [u8],
-    behind: impl Fn(&'a [u8]) -> &'a [u8],
+    skip_element: impl Fn(&'a [u8]) -> &'a [u8],
     mut write: impl FnMut(u32, &'a [u8]) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let (mut start, mut rest, mut count) = (body, body, 0);
     while !rest.is_empty() {
-        rest = behind(rest);
+        rest = skip_element(rest);
         count += 1;
         let bytes = &start[..start.len() - rest.len()];
         if bytes.len() >= PORTION_BYTES || rest.is_empty() {

@@ -132,7 +132,7 @@ pub enum Fault {
     /// The chunk holds data modified after the snapshot's index.
     TooNew,
     /// The chunk holds a duplicate key or session.
-    Twice,
+    Duplicate,
     /// The number of the named elements differs from the declared count.
     Count(&'static str),
     /// The contents do not match the state hash in the head.
@@ -225,7 +225,7 @@ impl HeadBody {
         // Check the version first, because other versions may use a different layout.
         let version = body.first_chunk().ok_or(DecodeError::Truncated)?;
         let version = u32::from_le_bytes(*version);
-        let (fields, behind) = match version {
+        let (fields, after) = match version {
             FORMAT_OF_OLDEST | FORMAT_VERSION => {
                 body.split_first_chunk::<HEAD_FIELDS_BYTES>().ok_or(DecodeError::Truncated)?
             }
@@ -233,9 +233,9 @@ impl HeadBody {
         };
         let cluster = ClusterId(u64_at(fields, 4));
         let (metadata, head) = match version {
-            FORMAT_OF_OLDEST => (StateMetadata::default(), behind),
+            FORMAT_OF_OLDEST => (StateMetadata::default(), after),
             _ => {
-                let (metadata, head) = behind.split_first_chunk().ok_or(DecodeError::Truncated)?;
+                let (metadata, head) = after.split_first_chunk().ok_or(DecodeError::Truncated)?;
                 (StateMetadata::decode(metadata)?, head)
             }
         };
@@ -298,7 +298,7 @@ impl fmt::Display for Fault {
             Fault::TooNew => {
                 f.write_str("the chunk contains changes made after the snapshot's index")
             }
-            Fault::Twice => f.write_str("duplicate key or session"),
+            Fault::Duplicate => f.write_str("duplicate key or session"),
             Fault::Count(what) => write!(f, "the number of {what} differs from the declared count"),
             Fault::StateHash => f.write_str("the contents do not match the snapshot's state hash"),
         }

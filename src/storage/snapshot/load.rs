@@ -14,7 +14,7 @@ use super::SnapshotInfo;
 use super::error::SnapshotError;
 use super::layout::{CHUNK_HEADER_BYTES, Fault, Kind, snapshot_name};
 use super::reader::{corrupt, read_head};
-use super::sequence::{Place, Sequence};
+use super::sequence::{ChunkLocation, Sequence};
 use crate::disk::{Contents, Disk};
 
 /// The minimum encoded size of an item.
@@ -37,7 +37,7 @@ pub fn load(
     let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
     let contents = disk.read(&name).map_err(io)?;
     let source = Source { disk, name: &name, contents: &contents, is_streamed: threads == 1 };
-    let Outline { head, places, last } = source.outline(cluster)?;
+    let Outline { head, locations, last } = source.outline(cluster)?;
     if head.end.index != info.index {
         let (found, expected) = (head.end.index, info.index);
         return Err(SnapshotError::OtherIndex { path: disk.path(&name), found, expected });
@@ -45,8 +45,8 @@ pub fn load(
     let mut state = State::with_metadata(head.metadata, secret, bounds);
     // Advance the clock first, so that expired keys do not reappear.
     state.store.advance(head.end.index, head.end.time);
-    source.load_sessions(&head, &places, &mut state)?;
-    source.load_items(&head, &places, threads, &mut state)?;
+    source.load_sessions(&head, &locations, &mut state)?;
+    source.load_items(&head, &locations, threads, &mut state)?;
     if state.hash() != head.state_hash {
         return Err(corrupt(disk, &name, &last, Fault::StateHash));
     }
@@ -57,8 +57,8 @@ pub fn load(
 struct Outline {
     head: SnapshotHead,
     /// The chunks between the first and the last.
-    places: Vec<Place>,
-    last: Place,
+    locations: Vec<ChunkLocation>,
+    last: ChunkLocation,
 }
 
 struct Source<'a> {
@@ -70,19 +70,19 @@ struct Source<'a> {
 }
 
 /// The chunk at which a thread failed, and the error.
-type Stop = (Place, SnapshotError);
+type Stop = (ChunkLocation, SnapshotError);
 
 impl<'a> Source<'a> {
     /// Reads all headers, and the first and the last chunk.
     fn outline(&self, cluster: Option<ClusterId>) -> Result<Outline, SnapshotError> {
         let mut sequence = Sequence::new(self.contents.len() as u64);
-        let first = self.next_place(&mut sequence)?;
+        let first = self.next_location(&mut sequence)?;
         let (_, head) = read_head(self.disk, self.name, &first, self.bytes(&first)?, cluster)?;
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         while !sequence.has_ended() {
-            places.push(self.next_place(&mut sequence)?);
+            locations.push(self.next_location(&mut sequence)?);
         }
-        let last = places.pop().expect("a complete sequence has an end chunk");
+        let last = locations.pop().expect("a complete sequence has an end chunk");
         let body = self.body(&last)?;
         let totals = sequence.check_totals(body, head.keys);
         totals.map_err(|fault| corrupt(self.disk, self.name, &last, fault))?;
@@ -90,10 +90,10 @@ impl<'a> Source<'a> {
         if head.keys > sequence.totals().bytes / ITEM_BYTES_MIN {
             return Err(corrupt(self.disk, self.name, &first, Fault::Count("keys")));
         }
-        Ok(Outline { head, places, last })
+        Ok(Outline { head, locations, last })
     }
 
-    fn next_place(&self, sequence: &mut Sequence) -> Result<Place, SnapshotError> {
+    fn next_location(&self, sequence: &mut Sequence) -> Result<ChunkLocation, SnapshotError> {
         let (chunk, offset) = (sequence.chunk(), sequence.offset());
         let fault = |fault| match fault {
             Fault::NoChunk | Fault::Cut if offset == 0 => {
@@ -112,16 +112,16 @@ impl<'a> Source<'a> {
     }
 
     /// All bytes of a chunk.
-    fn bytes(&self, place: &Place) -> Result<&'a [u8], SnapshotError> {
-        let start = usize::try_from(place.offset).expect("the offset is inside the mapped file");
-        self.read_ahead(start, place.bytes())?;
-        Ok(&self.contents[start..start + place.bytes()])
+    fn bytes(&self, location: &ChunkLocation) -> Result<&'a [u8], SnapshotError> {
+        let start = usize::try_from(location.offset).expect("the offset is inside the mapped file");
+        self.read_ahead(start, location.bytes())?;
+        Ok(&self.contents[start..start + location.bytes()])
     }
 
     /// The body of a chunk, checked.
-    fn body(&self, place: &Place) -> Result<&'a [u8], SnapshotError> {
-        let bytes = self.bytes(place)?;
-        place.body(bytes).map_err(|fault| corrupt(self.disk, self.name, place, fault))
+    fn body(&self, location: &ChunkLocation) -> Result<&'a [u8], SnapshotError> {
+        let bytes = self.bytes(location)?;
+        location.body(bytes).map_err(|fault| corrupt(self.disk, self.name, location, fault))
     }
 
     fn read_ahead(&self, start: usize, bytes: usize) -> Result<(), SnapshotError> {
@@ -136,19 +136,19 @@ impl<'a> Source<'a> {
     fn load_sessions(
         &self,
         head: &SnapshotHead,
-        places: &[Place],
+        locations: &[ChunkLocation],
         state: &mut State,
     ) -> Result<(), SnapshotError> {
         let mut ids = HashSet::new();
-        for place in places.iter().filter(|place| place.header.kind == Kind::Sessions) {
-            let loaded = place.sessions(self.body(place)?, head.end.index, |id, session| {
+        for location in locations.iter().filter(|location| location.header.kind == Kind::Sessions) {
+            let loaded = location.sessions(self.body(location)?, head.end.index, |id, session| {
                 if !ids.insert(id) {
-                    return Err(Fault::Twice);
+                    return Err(Fault::Duplicate);
                 }
                 state.sessions.load(id, session);
                 Ok(())
             });
-            loaded.map_err(|fault| corrupt(self.disk, self.name, place, fault))?;
+            loaded.map_err(|fault| corrupt(self.disk, self.name, location, fault))?;
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl<'a> Source<'a> {
     fn load_items(
         &self,
         head: &SnapshotHead,
-        places: &[Place],
+        locations: &[ChunkLocation],
         threads: usize,
         state: &mut State,
     ) -> Result<(), SnapshotError> {
@@ -165,7 +165,7 @@ impl<'a> Source<'a> {
         // The first fault stops all threads, since the load has failed.
         let stopped = AtomicBool::new(false);
         let results: Vec<Result<Loaded, Stop>> = thread::scope(|scope| {
-            let load = |loader| self.load_shards(loader, head, places, &stopped);
+            let load = |loader| self.load_shards(loader, head, locations, &stopped);
             let running: Vec<_> =
                 loaders.into_iter().map(|loader| scope.spawn(move || load(loader))).collect();
             let joined = running.into_iter().map(thread::ScopedJoinHandle::join);
@@ -191,20 +191,20 @@ impl<'a> Source<'a> {
         &self,
         mut loader: ShardLoader<'_>,
         head: &SnapshotHead,
-        places: &[Place],
+        locations: &[ChunkLocation],
         stopped: &AtomicBool,
     ) -> Result<Loaded, Stop> {
-        for place in places {
-            if !matches!(place.header.kind, Kind::Items | Kind::Strays) {
+        for location in locations {
+            if !matches!(location.header.kind, Kind::Items | Kind::Strays) {
                 continue;
             }
             if stopped.load(Ordering::Relaxed) {
                 break;
             }
-            let loaded = self.load_chunk(place, &mut loader, head);
+            let loaded = self.load_chunk(location, &mut loader, head);
             loaded.map_err(|error| {
                 stopped.store(true, Ordering::Relaxed);
-                (*place, error)
+                (*location, error)
             })?;
         }
         Ok(loader.finish())
@@ -212,15 +212,15 @@ impl<'a> Source<'a> {
 
     fn load_chunk(
         &self,
-        place: &Place,
+        location: &ChunkLocation,
         loader: &mut ShardLoader<'_>,
         head: &SnapshotHead,
     ) -> Result<(), SnapshotError> {
-        let body = self.body(place)?;
-        let loaded = place.items(body, head.end.index, |item| {
+        let body = self.body(location)?;
+        let loaded = location.items(body, head.end.index, |item| {
             let is_new = loader.insert_own(&item);
-            is_new.then_some(()).ok_or(Fault::Twice)
+            is_new.then_some(()).ok_or(Fault::Duplicate)
         });
-        loaded.map_err(|fault| corrupt(self.disk, self.name, place, fault))
+        loaded.map_err(|fault| corrupt(self.disk, self.name, location, fault))
     }
 }

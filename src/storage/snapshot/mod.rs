@@ -3,18 +3,17 @@
 //!
 //! # Usage
 //! [`SnapshotWriter`] writes the output of a scan of the store, on a separate thread. [`Incoming`]
-//! receives another node's file, and [`Arrivals`] tracks which one. Both write a temporary file and
-//! rename it once it is complete and durable. At startup, [`remove_strays`] deletes leftover
-//! temporary files, [`list`] finds the snapshots, and [`load`] builds the state from the newest
-//! valid one. [`verify`] checks a file without building a state, [`Reader`] iterates over its
-//! contents, and [`write()`] writes a state that is not being modified.
+//! receives another node's file, and [`SnapshotReceiver`] tracks which one. Both write a temporary
+//! file and rename it once it is complete and durable. At startup, [`remove_strays`] deletes
+//! leftover temporary files, [`list`] finds the snapshots, and [`load`] builds the state from the
+//! newest valid one. [`verify`] checks a file without building a state, [`Reader`] iterates over
+//! its contents, and [`write()`] writes a state that is not being modified.
 //!
 //! # Guarantees
 //! - A file gets a snapshot name only once it is complete and durable.
 //! - A read returns exactly the written data, or fails and names the damaged location.
 //! - Writing a snapshot does not modify any other snapshot.
 
-mod arrivals;
 mod copy;
 mod downgrade;
 mod error;
@@ -24,6 +23,7 @@ mod layout;
 mod load;
 mod part;
 mod reader;
+mod receiver;
 mod sequence;
 mod whole;
 mod writer;
@@ -33,7 +33,6 @@ use std::path::PathBuf;
 
 use kvorum_protocol::LogIndex;
 
-pub use arrivals::Arrivals;
 pub use copy::copy;
 pub use downgrade::Downgrade;
 pub use error::SnapshotError;
@@ -43,6 +42,7 @@ pub use layout::{Fault, snapshot_name};
 pub use load::load;
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
+pub use receiver::SnapshotReceiver;
 pub use whole::write;
 pub use writer::SnapshotWriter;
 

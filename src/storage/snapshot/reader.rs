@@ -9,7 +9,7 @@ use kvorum_protocol::{ClusterId, LogIndex, Term};
 
 use super::error::SnapshotError;
 use super::layout::{CHUNK_HEADER_BYTES, Fault, HeadBody, Kind};
-use super::sequence::{Place, Sequence};
+use super::sequence::{ChunkLocation, Sequence};
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, ReadFile};
 
 /// Reads a snapshot, holding one chunk in memory. Only [`load`](super::load) detects duplicate
@@ -102,8 +102,8 @@ impl<'a> Reader<'a> {
         let file = disk.open_to_read(name).map_err(io)?;
         let mut sequence = Sequence::new(file.bytes().map_err(io)?);
         let mut buffer = AlignedBuffer::new();
-        let place = read_chunk(disk, name, &*file, &mut sequence, &mut buffer)?;
-        let (cluster, head) = read_head(disk, name, &place, buffer.as_slice(), cluster)?;
+        let location = read_chunk(disk, name, &*file, &mut sequence, &mut buffer)?;
+        let (cluster, head) = read_head(disk, name, &location, buffer.as_slice(), cluster)?;
         let (sessions, sums) = (HashSet::new(), <(Sum, Sum)>::default());
         Ok(Reader { disk, name, file, sequence, buffer, cluster, head, sessions, keys: 0, sums })
     }
@@ -135,24 +135,24 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         let Reader { disk, name, sequence, buffer, .. } = self;
-        let place = read_chunk(*disk, name, &*self.file, sequence, buffer)?;
-        let corrupt = |fault| corrupt(self.disk, self.name, &place, fault);
-        let body = place.body(self.buffer.as_slice()).map_err(corrupt)?;
-        let (count, cut) = (place.header.items, self.head.end.index);
-        match place.header.kind {
+        let location = read_chunk(*disk, name, &*self.file, sequence, buffer)?;
+        let corrupt = |fault| corrupt(self.disk, self.name, &location, fault);
+        let body = location.body(self.buffer.as_slice()).map_err(corrupt)?;
+        let (count, cut) = (location.header.items, self.head.end.index);
+        match location.header.kind {
             Kind::Head => unreachable!("only the first chunk is a head"),
             Kind::Sessions => {
                 let (ids, sum) = (&mut self.sessions, &mut self.sums.1);
-                let checked = place.sessions(body, cut, |id, session| {
+                let checked = location.sessions(body, cut, |id, session| {
                     *sum = sum.and(session.digest(id));
-                    ids.insert(id).then_some(()).ok_or(Fault::Twice)
+                    ids.insert(id).then_some(()).ok_or(Fault::Duplicate)
                 });
                 checked.map_err(corrupt)?;
                 Ok(Some(Chunk::Sessions { count, body }))
             }
             Kind::Items | Kind::Strays => {
                 let (keys, sum) = (&mut self.keys, &mut self.sums.0);
-                let checked = place.items(body, cut, |item| {
+                let checked = location.items(body, cut, |item| {
                     *keys += u64::from(item.fields.database < DATABASES);
                     sum.add(item.term());
                     Ok(())
@@ -179,7 +179,7 @@ fn read_chunk(
     file: &dyn ReadFile,
     sequence: &mut Sequence,
     buffer: &mut AlignedBuffer,
-) -> Result<Place, SnapshotError> {
+) -> Result<ChunkLocation, SnapshotError> {
     let (chunk, offset) = (sequence.chunk(), sequence.offset());
     let io = |source| SnapshotError::Io { action: "read", path: disk.path(name), source };
     let fault = |fault| match fault {
@@ -194,29 +194,29 @@ fn read_chunk(
     let found = file.read_at(offset, buffer.as_mut_slice()).map_err(io)?;
     buffer.truncate(found);
     let header = buffer.as_slice().first_chunk::<CHUNK_HEADER_BYTES>().ok_or(fault(Fault::Cut))?;
-    let place = sequence.next(header).map_err(fault)?;
-    if place.bytes() > BLOCK_BYTES && found == BLOCK_BYTES {
-        buffer.extend_zeros(place.bytes() - BLOCK_BYTES);
+    let location = sequence.next(header).map_err(fault)?;
+    if location.bytes() > BLOCK_BYTES && found == BLOCK_BYTES {
+        buffer.extend_zeros(location.bytes() - BLOCK_BYTES);
         let rest = &mut buffer.as_mut_slice()[BLOCK_BYTES..];
         let found = file.read_at(offset + BLOCK_BYTES as u64, rest).map_err(io)?;
         buffer.truncate(BLOCK_BYTES + found);
     }
-    if buffer.len() < place.bytes() {
+    if buffer.len() < location.bytes() {
         return Err(fault(Fault::Cut));
     }
-    Ok(place)
+    Ok(location)
 }
 
 /// Reads the first chunk, whose bytes are `bytes`.
 pub(super) fn read_head(
     disk: &dyn Disk,
     name: &str,
-    place: &Place,
+    location: &ChunkLocation,
     bytes: &[u8],
     cluster: Option<ClusterId>,
 ) -> Result<(ClusterId, SnapshotHead), SnapshotError> {
     let path = || disk.path(name);
-    let body = place.body(bytes).map_err(|fault| corrupt(disk, name, place, fault))?;
+    let body = location.body(bytes).map_err(|fault| corrupt(disk, name, location, fault))?;
     match HeadBody::decode(body) {
         Ok(HeadBody::Known(found, head)) => match cluster {
             Some(expected) if expected != found => {
@@ -225,11 +225,16 @@ pub(super) fn read_head(
             _ => Ok((found, *head)),
         },
         Ok(HeadBody::Version(found)) => Err(SnapshotError::Version { path: path(), found }),
-        Err(error) => Err(corrupt(disk, name, place, Fault::Body(error))),
+        Err(error) => Err(corrupt(disk, name, location, Fault::Body(error))),
     }
 }
 
-pub(super) fn corrupt(disk: &dyn Disk, name: &str, place: &Place, fault: Fault) -> SnapshotError {
-    let Place { chunk, offset, .. } = *place;
+pub(super) fn corrupt(
+    disk: &dyn Disk,
+    name: &str,
+    location: &ChunkLocation,
+    fault: Fault,
+) -> SnapshotError {
+    let ChunkLocation { chunk, offset, .. } = *location;
     SnapshotError::Corrupt { path: disk.path(name), chunk, offset, fault }
 }

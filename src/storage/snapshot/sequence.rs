@@ -9,7 +9,7 @@ use crate::disk::BLOCK_BYTES;
 
 /// A chunk's header and location.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct ChunkLocation {
     /// Its number, from 0.
     pub chunk: u64,
     /// Where in the file it starts.
@@ -18,7 +18,7 @@ pub struct Place {
     pub header: ChunkHeader,
 }
 
-impl Place {
+impl ChunkLocation {
     /// How many bytes of the file the chunk takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -30,9 +30,9 @@ impl Place {
     /// # Errors
     /// The chunk is truncated or corrupt.
     pub fn body<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Fault> {
-        let behind = bytes.get(CHUNK_HEADER_BYTES..).ok_or(Fault::Cut)?;
+        let after = bytes.get(CHUNK_HEADER_BYTES..).ok_or(Fault::Cut)?;
         let body_bytes = self.header.body_bytes as usize;
-        let (body, padding) = behind.split_at_checked(body_bytes).ok_or(Fault::Cut)?;
+        let (body, padding) = after.split_at_checked(body_bytes).ok_or(Fault::Cut)?;
         if crc32fast::hash(body) != self.header.body_crc {
             return Err(Fault::BodyChecksum);
         }
@@ -150,7 +150,7 @@ impl Sequence {
     ///
     /// # Errors
     /// The header is invalid or out of order.
-    pub fn next(&mut self, header: &[u8; CHUNK_HEADER_BYTES]) -> Result<Place, Fault> {
+    pub fn next(&mut self, header: &[u8; CHUNK_HEADER_BYTES]) -> Result<ChunkLocation, Fault> {
         let (header, crc) = ChunkHeader::decode(header)?;
         let (offset, chunk, prev) = self.next;
         if header.prev != prev {
@@ -159,8 +159,8 @@ impl Sequence {
         if (header.kind == Kind::Head) != (chunk == 0) || self.has_ended {
             return Err(Fault::Order);
         }
-        let place = Place { chunk, offset, header };
-        let end = offset + place.bytes() as u64;
+        let location = ChunkLocation { chunk, offset, header };
+        let end = offset + location.bytes() as u64;
         if end > self.file_bytes {
             return Err(Fault::Cut);
         }
@@ -180,7 +180,7 @@ impl Sequence {
         self.totals.chunks = chunk + 1;
         self.totals.bytes = end;
         self.next = (end, chunk + 1, crc);
-        Ok(place)
+        Ok(location)
     }
 
     /// Checks the chunks read against the last chunk's `body` and the head's key count, `keys`.
@@ -188,16 +188,16 @@ impl Sequence {
     /// # Errors
     /// A count does not match.
     pub fn check_totals(&self, body: &[u8], keys: u64) -> Result<(), Fault> {
-        let said = Totals::decode(body).map_err(Fault::Body)?;
+        let declared = Totals::decode(body).map_err(Fault::Body)?;
         let found = &self.totals;
-        for (what, said, found) in [
-            ("chunks", said.chunks, found.chunks),
-            ("keys", said.keys, found.keys),
+        for (what, declared, found) in [
+            ("chunks", declared.chunks, found.chunks),
+            ("keys", declared.keys, found.keys),
             ("keys", keys, found.keys),
-            ("sessions", said.sessions, found.sessions),
-            ("bytes", said.bytes, found.bytes),
+            ("sessions", declared.sessions, found.sessions),
+            ("bytes", declared.bytes, found.bytes),
         ] {
-            if said != found {
+            if declared != found {
                 return Err(Fault::Count(what));
             }
         }

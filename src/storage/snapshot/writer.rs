@@ -90,11 +90,11 @@ impl SnapshotWriter {
         }
         let mut rest = body;
         for _ in 0..count {
-            let (_, behind) =
+            let (_, after) =
                 EncodedItem::decode(rest).expect("the count matches the items in the body");
-            let item = &rest[..rest.len() - behind.len()];
+            let item = &rest[..rest.len() - after.len()];
             self.put(Self::items_mut, 1, item)?;
-            rest = behind;
+            rest = after;
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ impl Stage {
     }
 
     /// Returns what clients are told then.
-    fn tell(&mut self, done: SnapshotDone) -> Vec<Reply> {
+    fn send(&mut self, done: SnapshotDone) -> Vec<Reply> {
         let mut replies = Vec::new();
         self.snapshots.take_done(&Now::default(), done, &mut self.node, &mut replies);
         replies
@@ -74,18 +74,18 @@ fn who_waits_is_answered_by_the_one_that_is_being_made() {
     let mut stage = Stage::new();
     stage.snapshots.demand(FIRST);
     stage.finishing(5);
-    assert_eq!(stage.tell(installed(9)), [], "nothing has failed");
+    assert_eq!(stage.send(installed(9)), [], "nothing has failed");
     assert!(!stage.snapshots.is_taking());
-    assert!(stage.snapshots.take_jobs().any(|job| matches!(job, SnapshotJob::GiveUp)));
+    assert!(stage.snapshots.take_jobs().any(|job| matches!(job, SnapshotJob::Abort)));
 
     stage.snapshots.demand(SECOND);
     stage.finishing(12);
-    assert_eq!(stage.tell(SnapshotDone::Written(info(5))), [], "it is of an earlier state");
-    assert_eq!(stage.tell(failed(5)), []);
+    assert_eq!(stage.send(SnapshotDone::Written(info(5))), [], "it is of an earlier state");
+    assert_eq!(stage.send(failed(5)), []);
     assert!(stage.snapshots.is_taking());
     let answer = Answer::Number(12);
     let expected = [Reply { to: FIRST, answer }, Reply { to: SECOND, answer }];
-    assert_eq!(stage.tell(SnapshotDone::Written(info(12))), expected);
+    assert_eq!(stage.send(SnapshotDone::Written(info(12))), expected);
     assert!(!stage.snapshots.is_taking());
 }
 
@@ -97,7 +97,7 @@ fn a_failure_is_told_to_all_who_wait() {
     stage.snapshots.demand(SECOND);
     let answer = Answer::Refused(Refusal::SnapshotFailed);
     let expected = [Reply { to: FIRST, answer }, Reply { to: SECOND, answer }];
-    assert_eq!(stage.tell(failed(5)), expected);
+    assert_eq!(stage.send(failed(5)), expected);
     assert!(stage.snapshots.facts().has_failed);
     assert!(!stage.snapshots.is_taking());
 }
@@ -109,11 +109,11 @@ fn what_has_failed_is_tried_again_though_the_log_does_not_grow() {
     stage.snapshots.note_log(2 << 30, 2 << 30);
     assert!(stage.snapshots.is_due(&later, &stage.node));
     stage.finishing(5);
-    stage.tell(failed(5));
+    stage.send(failed(5));
     assert!(!stage.snapshots.is_due(&Now::default(), &stage.node), "not at once");
     assert!(stage.snapshots.is_due(&later, &stage.node));
     stage.finishing(6);
-    stage.tell(SnapshotDone::Written(info(6)));
+    stage.send(SnapshotDone::Written(info(6)));
     assert!(!stage.snapshots.is_due(&later, &stage.node), "all is covered");
 }
 
@@ -137,18 +137,18 @@ fn the_old_state_goes_before_the_newest_snapshot_is_loaded_as_often_as_it_takes(
         let state = State::new(1, SessionBounds::default());
         SnapshotDone::Loaded(LogIndex(index), Ok(Box::new((of_term_0(index), state))))
     };
-    stage.tell(SnapshotDone::Arrived(info(5), Box::new(of_term_0(5))));
+    stage.send(SnapshotDone::Arrived(info(5), Box::new(of_term_0(5))));
     assert!(matches!(stage.snapshots.jobs[..], [SnapshotJob::Drop(_), SnapshotJob::Load(..)]));
-    stage.tell(SnapshotDone::Arrived(info(9), Box::new(of_term_0(9))));
-    stage.tell(loaded(5));
+    stage.send(SnapshotDone::Arrived(info(9), Box::new(of_term_0(9))));
+    stage.send(loaded(5));
     assert!(stage.node.is_loading(), "that state is too old");
 
     let error = SnapshotError::NotSnapshot { path: "snapshot".into() };
-    stage.tell(SnapshotDone::Loaded(LogIndex(9), Err(error)));
+    stage.send(SnapshotDone::Loaded(LogIndex(9), Err(error)));
     let loading = &mut stage.snapshots.loading;
     assert!(loading.next_job(&Now::default(), &stage.node).is_none(), "not at once");
     let later = Now { monotonic: loading.deadline(), ..Now::default() };
     assert!(loading.next_job(&later, &stage.node).is_some());
-    stage.tell(loaded(9));
+    stage.send(loaded(9));
     assert!(!stage.node.is_loading());
 }

@@ -23,7 +23,7 @@ const SHOWN_BYTES: usize = 64;
 
 /// The number of read attempts before a log is reported as damaged. On a running node, one attempt
 /// may see a partly written record or a recycled segment.
-const LOOKS: usize = 3;
+const READ_ATTEMPTS: usize = 3;
 
 /// A summary of a log's contents.
 #[derive(Clone, Debug)]
@@ -112,7 +112,7 @@ fn print_all(directory: &Path, mut dumper: Dumper<'_>) -> Result<Summary, WalErr
         Err(error @ WalError::Output { .. }) => return Err(error),
         // The read may just have raced with the node that writes this log.
         Err(_) => {
-            let summary = look_again(directory)?;
+            let summary = read_with_retries(directory)?;
             let note = "the log changed while it was read, so the output above is incomplete";
             dumper.line(&note)?;
             summary
@@ -131,13 +131,13 @@ fn output_error(source: io::Error) -> WalError {
 /// # Errors
 /// The log is damaged or unreadable.
 pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<Summary, WalError> {
-    let summary = look_again(directory)?;
+    let summary = read_with_retries(directory)?;
     writeln!(out, "{summary}").map_err(output_error)?;
     Ok(summary)
 }
 
-fn look_again(directory: &Path) -> Result<Summary, WalError> {
-    let mut looks_left = LOOKS;
+fn read_with_retries(directory: &Path) -> Result<Summary, WalError> {
+    let mut looks_left = READ_ATTEMPTS;
     loop {
         looks_left -= 1;
         match look(directory, &mut Dumper::default()) {

@@ -26,7 +26,7 @@ pub enum WalError {
     },
     /// The disk is full. The records stay staged, a partial write has no effect, and the write can
     /// be retried once there is space.
-    NoRoom {
+    NoSpace {
         /// The segment that could not be created or written.
         path: PathBuf,
         /// The OS error.
@@ -59,7 +59,7 @@ pub enum WalError {
         fault: Fault,
     },
     /// A record has valid checksums but cannot be interpreted.
-    NotUnderstood {
+    InvalidRecord {
         /// The segment.
         path: PathBuf,
         /// The offset in the segment.
@@ -67,7 +67,7 @@ pub enum WalError {
         /// The record.
         lsn: Lsn,
         /// The reason.
-        oddity: Oddity,
+        defect: RecordDefect,
     },
     /// A file of another version of the format.
     Version {
@@ -86,7 +86,7 @@ pub enum WalError {
         fault: Fault,
     },
     /// The file that describes a pending repair is corrupt.
-    OrderDamaged {
+    PlanDamaged {
         /// The file.
         path: PathBuf,
     },
@@ -101,7 +101,7 @@ pub enum WalError {
         path: PathBuf,
     },
     /// A file has a malformed segment name.
-    StrangeFile {
+    MalformedName {
         /// The file.
         path: PathBuf,
     },
@@ -168,7 +168,7 @@ pub enum Fault {
 
 /// The reason why a record with valid checksums cannot be interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Oddity {
+pub enum RecordDefect {
     /// Its kind is not known.
     Kind(u8),
     /// The record has an unknown flag.
@@ -185,7 +185,7 @@ impl WalError {
     /// Returns whether the process must stop. Other errors can be retried later.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
-        !matches!(self, WalError::NoRoom { .. })
+        !matches!(self, WalError::NoSpace { .. })
     }
 
     /// Returns whether previously stored data is corrupt or missing.
@@ -195,8 +195,8 @@ impl WalError {
             self,
             WalError::Corrupt { .. }
                 | WalError::Missing { .. }
-                | WalError::NotUnderstood {
-                    oddity: Oddity::Replay(ReplayError::SnapshotMissing(_)),
+                | WalError::InvalidRecord {
+                    defect: RecordDefect::Replay(ReplayError::SnapshotMissing(_)),
                     ..
                 }
         )
@@ -210,8 +210,8 @@ impl WalError {
                 "{} is corrupt at offset {offset} (lsn {lsn}, index {index}): {fault}",
                 path.display()
             ),
-            WalError::NotUnderstood { path, offset, lsn, oddity } => format!(
-                "{} has an invalid record at offset {offset} (lsn {lsn}): {oddity}",
+            WalError::InvalidRecord { path, offset, lsn, defect } => format!(
+                "{} has an invalid record at offset {offset} (lsn {lsn}): {defect}",
                 path.display()
             ),
             WalError::Missing { path } => format!("{} is missing", path.display()),
@@ -220,16 +220,16 @@ impl WalError {
     }
 }
 
-const RESTORE: &str = "nothing was changed; on a cluster member, run kvorum repair to drop the damaged data and \
-     fetch it from the other members; on a single node, run kvorum restore to create a new data \
-     directory from a backup or from the intact part of this one";
+const RESTORE: &str = "nothing was changed; on a cluster member, run kvorum repair to drop the \
+    damaged data and fetch it from the other members; on a single node, run kvorum restore to \
+    create a new data directory from a backup or from the intact part of this one";
 
-const LOST: &str = "move it back if it was moved; otherwise replace the node with a new id (kvorum member \
-     remove, then kvorum member add), or restore a backup (kvorum restore)";
+const LOST: &str = "move it back if it was moved; otherwise replace the node with a new id \
+    (kvorum member remove, then kvorum member add), or restore a backup (kvorum restore)";
 
-const REPLACE: &str = "restore this node's most recent data directory, or replace the node with a new id (kvorum \
-     member remove, then kvorum member add); if no other member is left, run kvorum restore to \
-     create a new cluster from the intact data";
+const REPLACE: &str = "restore this node's most recent data directory, or replace the node with a \
+    new id (kvorum member remove, then kvorum member add); if no other member is left, run kvorum \
+    restore to create a new cluster from the intact data";
 
 impl fmt::Display for WalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -242,7 +242,7 @@ impl fmt::Display for WalError {
                 let advice = advice(source);
                 write!(f, "cannot {action} {}: {source}; {advice}{after}", path.display())
             }
-            WalError::NoRoom { path, source } => {
+            WalError::NoSpace { path, source } => {
                 let advice = advice(source);
                 write!(f, "cannot allocate space for {}: {source}; {advice}", path.display())
             }
@@ -259,7 +259,7 @@ impl fmt::Display for WalError {
             WalError::Output { source } => write!(f, "cannot write the output: {source}"),
             WalError::Stopped => f.write_str("the log was stopped by an earlier error"),
             WalError::Corrupt { .. } => write!(f, "{}; {RESTORE}", self.finding()),
-            WalError::NotUnderstood { .. } => {
+            WalError::InvalidRecord { .. } => {
                 let way =
                     if self.is_damage() { RESTORE } else { "use the kvorum release that wrote it" };
                 write!(f, "{}; {way}", self.finding())
@@ -278,7 +278,7 @@ impl fmt::Display for WalError {
                  {REPLACE}",
                 path.display()
             ),
-            WalError::OrderDamaged { path } => write!(
+            WalError::PlanDamaged { path } => write!(
                 f,
                 "{}, the plan of an interrupted repair, is damaged; {REPLACE}",
                 path.display()
@@ -290,7 +290,7 @@ impl fmt::Display for WalError {
                 write!(f, "{}; {REPLACE}", self.finding())
             }
             WalError::Missing { .. } => write!(f, "{}; {RESTORE}", self.finding()),
-            WalError::StrangeFile { path } => write!(
+            WalError::MalformedName { path } => write!(
                 f,
                 "{} has a malformed log segment name; restore its name if it is a segment, or \
                  else move it out of the directory",
@@ -327,7 +327,7 @@ impl std::error::Error for WalError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             WalError::Io { source, .. }
-            | WalError::NoRoom { source, .. }
+            | WalError::NoSpace { source, .. }
             | WalError::Output { source } => Some(source),
             _ => None,
         }
@@ -354,14 +354,14 @@ impl fmt::Display for Fault {
     }
 }
 
-impl fmt::Display for Oddity {
+impl fmt::Display for RecordDefect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Oddity::Kind(kind) => write!(f, "unknown record kind {kind}"),
-            Oddity::Flags(flags) => write!(f, "unknown record flags {flags:#04x}"),
-            Oddity::Body(error) => error.fmt(f),
-            Oddity::Order(error) => error.fmt(f),
-            Oddity::Replay(error) => error.fmt(f),
+            RecordDefect::Kind(kind) => write!(f, "unknown record kind {kind}"),
+            RecordDefect::Flags(flags) => write!(f, "unknown record flags {flags:#04x}"),
+            RecordDefect::Body(error) => error.fmt(f),
+            RecordDefect::Order(error) => error.fmt(f),
+            RecordDefect::Replay(error) => error.fmt(f),
         }
     }
 }

@@ -58,23 +58,23 @@ pub struct Fetcher {
     cursors: HashMap<NodeId, Cursor>,
 }
 
-/// A resume point: all valid batches from index `next` on are after `place`.
+/// A resume point: all valid batches from index `next` on are after `position`.
 #[derive(Clone, Copy)]
 struct Cursor {
     next: LogIndex,
-    place: Place,
+    position: ReadPosition,
 }
 
 /// A point between two records of a segment.
 #[derive(Clone, Copy)]
-struct Place {
+struct ReadPosition {
     link: Link,
     offset: u64,
     segment_bytes: u64,
 }
 
-impl Place {
-    fn start_of(header: &SegmentHeader) -> Place {
+impl ReadPosition {
+    fn start_of(header: &SegmentHeader) -> ReadPosition {
         let link = Link {
             sequence: header.sequence,
             incarnation: header.identity.incarnation,
@@ -82,16 +82,16 @@ impl Place {
             chain: header.prev,
         };
         let segment_bytes = header.segment_bytes;
-        Place { link, offset: SEGMENT_HEADER_BYTES as u64, segment_bytes }
+        ReadPosition { link, offset: SEGMENT_HEADER_BYTES as u64, segment_bytes }
     }
 
     /// Returns the position after `record`, which starts at this position.
-    fn behind(&self, record: &RecordHeader, crc: u32) -> Place {
+    fn after(&self, record: &RecordHeader, crc: u32) -> ReadPosition {
         let mut offset = self.offset + record_bytes(record.body_bytes as usize) as u64;
         if record.flags & FLAG_END_OF_GROUP != 0 {
             offset = offset.next_multiple_of(BLOCK_BYTES as u64);
         }
-        Place { link: Link { lsn: record.lsn, chain: crc, ..self.link }, offset, ..*self }
+        ReadPosition { link: Link { lsn: record.lsn, chain: crc, ..self.link }, offset, ..*self }
     }
 }
 
@@ -114,14 +114,14 @@ impl Fetcher {
         if wanted.is_complete() {
             return Ok(Vec::new());
         }
-        let place = self.place(fetch)?;
+        let position = self.position(fetch)?;
         let disk = &*self.disk;
         // Read little more than the reply needs, so that the next fetch rereads little.
         let read_bytes = fetch.bytes_max.saturating_add(HEADROOM_BYTES);
-        let window = open(disk, place.link.sequence, read_bytes)?;
-        let mut walk = Walk { disk, place, window, read_bytes };
+        let window = open(disk, position.link.sequence, read_bytes)?;
+        let mut walk = Walk { disk, position, window, read_bytes };
         let walked = walk.run(&mut wanted);
-        let cursor = Cursor { next: wanted.next, place: walk.place };
+        let cursor = Cursor { next: wanted.next, position: walk.position };
         self.cursors.insert(fetch.member, cursor);
         match walked {
             Err(error) if wanted.batches.is_empty() => Err(error),
@@ -131,24 +131,26 @@ impl Fetcher {
     }
 
     /// Returns the start position: the member's cursor, unless the member has skipped elsewhere.
-    fn place(&mut self, fetch: &Fetch) -> Result<Place, WalError> {
+    fn position(&mut self, fetch: &Fetch) -> Result<ReadPosition, WalError> {
         let cursor = self.cursors.get(&fetch.member).filter(|cursor| cursor.next <= fetch.from);
         let cursor = cursor.copied();
         if let Some(cursor) = cursor
             && cursor.next == fetch.from
         {
-            return Ok(cursor.place);
+            return Ok(cursor.position);
         }
         let start = self.segment_start(fetch.from)?;
         match cursor {
             // The member skipped forward, but not beyond the cursor's segment.
-            Some(Cursor { place, .. }) if place.link.sequence >= start.link.sequence => Ok(place),
+            Some(Cursor { position, .. }) if position.link.sequence >= start.link.sequence => {
+                Ok(position)
+            }
             _ => Ok(start),
         }
     }
 
     /// Returns the start of the last segment whose header records a log end before `from`.
-    fn segment_start(&mut self, from: LogIndex) -> Result<Place, WalError> {
+    fn segment_start(&mut self, from: LogIndex) -> Result<ReadPosition, WalError> {
         let disk = &*self.disk;
         let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
         let mut sequences: Vec<u64> = names
@@ -170,7 +172,7 @@ impl Fetcher {
             let Some(HeaderBlock::Valid(header)) = header else { continue };
             self.starts.insert(sequence, header.state.end.index);
             if header.state.end.index < from {
-                return Ok(Place::start_of(&header));
+                return Ok(ReadPosition::start_of(&header));
             }
         }
         Err(WalError::Missing { path: disk.path(&segment_name(oldest.saturating_sub(1).max(1))) })
@@ -206,8 +208,8 @@ impl Wanted<'_> {
     /// The term of the next entry.
     fn term(&self) -> Option<Term> {
         let terms = &self.fetch.terms;
-        let behind = terms.partition_point(|(first, _)| *first <= self.next);
-        terms[..behind].last().map(|(_, term)| *term)
+        let after = terms.partition_point(|(first, _)| *first <= self.next);
+        terms[..after].last().map(|(_, term)| *term)
     }
 
     fn judge(&self, header: &BatchHeader, bytes: usize) -> Verdict {
@@ -235,7 +237,7 @@ impl Wanted<'_> {
 /// A forward scan from a position.
 struct Walk<'d> {
     disk: &'d dyn Disk,
-    place: Place,
+    position: ReadPosition,
     /// The read buffer for the current segment.
     window: Window,
     /// About how much will be read.
@@ -263,7 +265,7 @@ impl Walk<'_> {
             // This is the end of the segment, or only of the data written when it was read. Check
             // the next segment first, then reread: if the next one is in use, this one is complete,
             // and a second failure is final.
-            let sequence = self.place.link.sequence + 1;
+            let sequence = self.position.link.sequence + 1;
             let next = read_header(self.disk, sequence)?;
             self.window.forget();
             let fault = match self.step(wanted)? {
@@ -289,8 +291,8 @@ impl Walk<'_> {
         wanted: &Wanted<'_>,
         fault: Fault,
     ) -> Result<(), WalError> {
-        let start = Place::start_of(header);
-        if start.link != (Link { sequence: start.link.sequence, ..self.place.link }) {
+        let start = ReadPosition::start_of(header);
+        if start.link != (Link { sequence: start.link.sequence, ..self.position.link }) {
             let fault = match fault {
                 Fault::NoRecord | Fault::OtherSegment => {
                     Fault::RecordsMissing { next_segment_starts: header.first_lsn }
@@ -300,7 +302,7 @@ impl Walk<'_> {
             return Err(self.corrupt_here(wanted, fault));
         }
         self.window = open(self.disk, start.link.sequence, self.read_bytes)?;
-        self.place = start;
+        self.position = start;
         Ok(())
     }
 
@@ -308,19 +310,19 @@ impl Walk<'_> {
     fn step(&mut self, wanted: &mut Wanted<'_>) -> Result<Step, WalError> {
         let stepped = self.try_step(wanted);
         stepped.map_err(|source| {
-            io_error(self.disk, "read", &segment_name(self.place.link.sequence), source)
+            io_error(self.disk, "read", &segment_name(self.position.link.sequence), source)
         })
     }
 
     fn try_step(&mut self, wanted: &mut Wanted<'_>) -> io::Result<Step> {
-        let Place { link, offset, segment_bytes } = self.place;
+        let ReadPosition { link, offset, segment_bytes } = self.position;
         let head = self.window.bytes(offset, RECORD_HEADER_BYTES + BATCH_HEADER_BYTES)?;
         let (record, crc) = match link.next(head) {
             Ok(found) => found,
             Err(fault) => return Ok(Step::Stop(fault)),
         };
-        let behind = self.place.behind(&record, crc);
-        if behind.offset > segment_bytes {
+        let after = self.position.after(&record, crc);
+        if after.offset > segment_bytes {
             return Ok(Step::Stop(Fault::Length));
         }
         if record.kind == KIND_BATCH {
@@ -342,17 +344,17 @@ impl Walk<'_> {
                 Err(_) => return Ok(Step::Stop(Fault::BodyChecksum)),
             }
         }
-        self.place = behind;
+        self.position = after;
         Ok(Step::Done)
     }
 
     fn corrupt_here(&self, wanted: &Wanted<'_>, fault: Fault) -> WalError {
-        self.corrupt(self.place.link.sequence, self.place.offset, wanted, fault)
+        self.corrupt(self.position.link.sequence, self.position.offset, wanted, fault)
     }
 
     fn corrupt(&self, sequence: u64, offset: u64, wanted: &Wanted<'_>, fault: Fault) -> WalError {
         let path = self.disk.path(&segment_name(sequence));
-        let lsn = self.place.link.lsn.next();
+        let lsn = self.position.link.lsn.next();
         WalError::Corrupt { path, offset, lsn, index: wanted.next, fault }
     }
 }

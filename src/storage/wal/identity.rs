@@ -36,7 +36,7 @@ impl Identity {
 
     /// Encodes the file as readable text with a checksum.
     fn encode(&self) -> String {
-        summed(self.to_string())
+        with_checksum(self.to_string())
     }
 
     fn decode(bytes: &[u8]) -> Option<Identity> {
@@ -82,7 +82,7 @@ pub(super) fn write(disk: &dyn Disk, identity: &Identity) -> io::Result<()> {
 }
 
 /// Appends a checksum line to `text`.
-pub(super) fn summed(text: String) -> String {
+pub(super) fn with_checksum(text: String) -> String {
     let crc = crc32fast::hash(text.as_bytes());
     format!("{text}crc {crc:08x}\n")
 }

@@ -40,7 +40,7 @@ mod writer;
 mod zeros;
 
 pub use dump::{Summary, Tail, dump, outline, verify};
-pub use error::{Fault, Oddity, WalError};
+pub use error::{Fault, RecordDefect, WalError};
 pub use fetch::Fetcher;
 pub use identity::{IDENTITY_NAME, Identity};
 pub use layout::footprint;

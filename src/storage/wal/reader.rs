@@ -8,14 +8,14 @@ use std::sync::mpsc::sync_channel;
 use kvorum_core::ReplayError;
 use kvorum_protocol::{LogIndex, Lsn};
 
-use super::error::{Fault, Oddity, WalError};
+use super::error::{Fault, RecordDefect, WalError};
 use super::identity::{self, IDENTITY_NAME, IDENTITY_TMP_NAME, Identity};
 use super::layout::{
     FileName, HeaderBlock, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name,
 };
 use super::record::RecordView;
 use super::repair::REPAIR_TMP_NAME;
-use super::scan::{FoundRecord, Next, NotUnderstood, Position, SegmentScan, Stop};
+use super::scan::{FoundRecord, InvalidRecord, Next, Position, SegmentScan, Stop};
 use super::spare::SPARE_TMP_NAME;
 use super::writer::Sealed;
 use crate::disk::{BLOCK_BYTES, Contents, Disk};
@@ -54,7 +54,7 @@ pub(super) fn list_files(disk: &dyn Disk) -> Result<Files, WalError> {
         match FileName::parse(&name) {
             FileName::Segment(sequence) => sequences.push(sequence),
             FileName::NoSegment => {
-                return Err(WalError::StrangeFile { path: disk.path(&name) });
+                return Err(WalError::MalformedName { path: disk.path(&name) });
             }
             FileName::Other if STRAYS.contains(&name.as_str()) => strays.push(name),
             FileName::Other => {}
@@ -191,10 +191,10 @@ fn read_with(reader: &mut Reader<'_>, sequences: &[u64]) -> Result<ReadLog, WalE
                 }
             }
         });
-        for (behind, (sequence, contents)) in (0..sequences.len()).rev().zip(segments) {
+        for (later_segments, (sequence, contents)) in (0..sequences.len()).rev().zip(segments) {
             let name = segment_name(sequence);
             let contents = contents.map_err(|source| io_error(disk, "read", &name, source))?;
-            reader.segment(sequence, contents, behind)?;
+            reader.segment(sequence, contents, later_segments)?;
         }
         Ok(())
     })?;
@@ -249,12 +249,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a segment. `behind` is the number of segments that follow it.
+    /// Reads a segment. `later_segments` is the number of segments that follow it.
     fn segment(
         &mut self,
         sequence: u64,
         contents: Contents,
-        behind: usize,
+        later_segments: usize,
     ) -> Result<(), WalError> {
         let path = || self.disk.path(&segment_name(sequence));
         let header = match SegmentHeader::decode(&contents) {
@@ -268,20 +268,20 @@ impl<'a> Reader<'a> {
         }
         let (expected, found) = (header.segment_bytes, contents.len() as u64);
         // Only the last segment may be short, if just its unwritten tail is missing.
-        if found > expected || found < expected && !self.is_last(sequence, behind) {
+        if found > expected || found < expected && !self.is_last(sequence, later_segments) {
             return Err(self.corrupt(sequence, 0, Fault::FileLength { expected, found }));
         }
         self.check_start(&header)?;
-        let told = self.visitor.segment(&header);
-        told.map_err(|source| WalError::Output { source })?;
-        let last = self.replay(contents, &header, behind)?;
+        let visited = self.visitor.segment(&header);
+        visited.map_err(|source| WalError::Output { source })?;
+        let last = self.replay(contents, &header, later_segments)?;
         self.append(last);
         Ok(())
     }
 
     /// Returns whether all later segments are unused.
-    fn is_last(&self, sequence: u64, behind: usize) -> bool {
-        (sequence + 1..).take(behind).all(|next| {
+    fn is_last(&self, sequence: u64, later_segments: usize) -> bool {
+        (sequence + 1..).take(later_segments).all(|next| {
             let next = self.disk.read(&segment_name(next));
             next.is_ok_and(|next| SegmentHeader::decode(&next) == HeaderBlock::Unused)
         })
@@ -334,13 +334,13 @@ impl<'a> Reader<'a> {
         &mut self,
         contents: Contents,
         header: &SegmentHeader,
-        behind: usize,
+        later_segments: usize,
     ) -> Result<LastSegment, WalError> {
         let sequence = header.sequence;
         let mut scan = SegmentScan::new(&contents, header);
         let mut group = Vec::new();
         let mut last_index = header.state.end.index;
-        let mut told = 0;
+        let mut reported = 0;
         let stop = loop {
             let (start, position) = (scan.offset(), *scan.position());
             self.whole = Some(Whole { sequence, offset: start, position });
@@ -348,11 +348,11 @@ impl<'a> Reader<'a> {
             if let Next::End(stop) = next {
                 break stop;
             }
-            last_index = last_index.max(self.tell(sequence, &group, scan.position())?);
+            last_index = last_index.max(self.visit_group(sequence, &group, scan.position())?);
             self.read_bytes += (scan.offset() - start) as u64;
-            if scan.offset() - told >= PROGRESS_BYTES {
-                told = scan.offset();
-                let left = (behind + 1) * contents.len() - told;
+            if scan.offset() - reported >= PROGRESS_BYTES {
+                reported = scan.offset();
+                let left = (later_segments + 1) * contents.len() - reported;
                 self.visitor.progress(self.read_bytes, self.read_bytes + left as u64);
             }
         };
@@ -394,7 +394,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes a group's records to the visitor, and returns their highest index.
-    fn tell(
+    fn visit_group(
         &mut self,
         sequence: u64,
         group: &[FoundRecord<'_>],
@@ -409,8 +409,8 @@ impl<'a> Reader<'a> {
                 VisitError::Output(source) => WalError::Output { source },
                 VisitError::Replay(error) => {
                     let (offset, lsn) = (found.offset, found.header.lsn);
-                    let oddity = Oddity::Replay(error);
-                    self.odd(sequence, NotUnderstood { offset, lsn, oddity })
+                    let defect = RecordDefect::Replay(error);
+                    self.odd(sequence, InvalidRecord { offset, lsn, defect })
                 }
             })?;
         }
@@ -429,10 +429,10 @@ impl<'a> Reader<'a> {
         WalError::Corrupt { path, offset: offset as u64, lsn, index, fault }
     }
 
-    fn odd(&self, sequence: u64, odd: NotUnderstood) -> WalError {
-        let NotUnderstood { offset, lsn, oddity } = odd;
+    fn odd(&self, sequence: u64, odd: InvalidRecord) -> WalError {
+        let InvalidRecord { offset, lsn, defect } = odd;
         let path = self.disk.path(&segment_name(sequence));
-        WalError::NotUnderstood { path, offset: offset as u64, lsn, oddity }
+        WalError::InvalidRecord { path, offset: offset as u64, lsn, defect }
     }
 }
 
@@ -440,8 +440,8 @@ impl<'a> Reader<'a> {
 /// the header is durable before the first record is written. All blocks are checked, because a
 /// fault that zeroed the header may have zeroed the first records too.
 pub(super) fn is_spare(contents: &[u8], identity: &Identity, sequence: u64) -> bool {
-    let behind = contents.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
-    let mut blocks = behind.chunks(BLOCK_BYTES);
+    let body = contents.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
+    let mut blocks = body.chunks(BLOCK_BYTES);
     !blocks.any(|block| RecordHeader::claims(block, identity.incarnation, sequence))
 }
 

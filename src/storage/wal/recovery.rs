@@ -16,7 +16,7 @@ use super::reader::{
     Files, LastSegment, ReadLog, VisitError, Visitor, io_error, list, read_identity, read_segments,
 };
 use super::record::{RecordView, repeats};
-use super::repair::{Order, REPAIR_NAME};
+use super::repair::{Plan, REPAIR_NAME};
 use super::scan::{FoundRecord, Position};
 use super::spare::{Spare, prepare};
 use super::state::LogState;
@@ -143,9 +143,9 @@ pub fn open(
         return first_boot(disk, config);
     };
     check_identity(&*disk, &identity, &config)?;
-    let order = Order::pending(&*disk, &identity)?;
-    if let Some(order) = &order {
-        order.cut(&*disk, &config, &identity)?;
+    let plan = Plan::pending(&*disk, &identity)?;
+    if let Some(plan) = &plan {
+        plan.cut(&*disk, &config, &identity)?;
     }
     let files = list(&*disk)?;
     let mut replay = Replay::new(sink);
@@ -153,8 +153,8 @@ pub fn open(
         read_segments(&*disk, &identity, &files.sequences, config.snapshot_index, &mut replay)?;
     remove_strays(&*disk, &files)?;
     let (mut writer, mut recovered) = resume(Arc::clone(&disk), config, identity, log)?;
-    if let Some(order) = order {
-        finish_repair(&*disk, &order, &mut writer, &mut recovered, sink)?;
+    if let Some(plan) = plan {
+        finish_repair(&*disk, &plan, &mut writer, &mut recovered, sink)?;
     }
     Ok((writer, recovered))
 }
@@ -162,22 +162,22 @@ pub fn open(
 /// Appends the repair record, which preserves the term, the vote and the former end of the log.
 fn finish_repair(
     disk: &dyn Disk,
-    order: &Order,
+    plan: &Plan,
     writer: &mut Writer,
     recovered: &mut Recovered,
     sink: &mut dyn RecoverySink,
 ) -> Result<(), WalError> {
-    let state = order.state_behind(&recovered.state);
+    let state = plan.state_after(&recovered.state);
     if recovered.state.repair(&state).is_err() {
-        return Err(WalError::OrderDamaged { path: disk.path(REPAIR_NAME) });
+        return Err(WalError::PlanDamaged { path: disk.path(REPAIR_NAME) });
     }
     let lsn = writer.stage_repair(&state);
     writer.write()?;
     writer.mark()?;
     recovered.last_lsn = lsn;
-    let told = sink.record(lsn, recovered.commit, &RecordView::Repair { state });
-    told.map_err(|error| order.refused(disk, lsn, error))?;
-    Order::finish(disk)
+    let replayed = sink.record(lsn, recovered.commit, &RecordView::Repair { state });
+    replayed.map_err(|error| plan.refused(disk, lsn, error))?;
+    Plan::finish(disk)
 }
 
 /// Adapts a `RecoverySink` to a `Visitor`, omitting marks and state records.

@@ -23,8 +23,8 @@ use kvorum_core::{EntryId, ReplayError};
 use kvorum_protocol::{LogIndex, Lsn, MemberList, NodeId, Op, Term, batch};
 
 use super::WalConfig;
-use super::error::{Fault, Oddity, WalError};
-use super::identity::{IDENTITY_NAME, Identity, publish, summed};
+use super::error::{Fault, RecordDefect, WalError};
+use super::identity::{IDENTITY_NAME, Identity, publish, with_checksum};
 use super::layout::{HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use super::reader::{
     VisitError, Visitor, Whole, check_gaps, io_error, is_spare, list_files, read, read_identity,
@@ -51,12 +51,12 @@ pub struct Repair {
     pub kept: LogIndex,
     /// The last list of members that was found.
     pub members: Option<MemberList>,
-    order: Order,
+    plan: Plan,
 }
 
 /// The contents of the `repair` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Order {
+pub(super) struct Plan {
     incarnation: u64,
     /// The last segment that is kept.
     sequence: u64,
@@ -97,7 +97,7 @@ impl Repair {
     /// Where the log ended before the damage.
     #[must_use]
     pub fn former_end(&self) -> EntryId {
-        self.order.promise.former_end
+        self.plan.promise.former_end
     }
 
     /// Durably records the plan, which the next [`open`](super::open) executes.
@@ -105,7 +105,7 @@ impl Repair {
     /// # Errors
     /// The write failed. The plan may or may not be on disk.
     pub fn order(&self, disk: &dyn Disk) -> Result<(), WalError> {
-        let written = publish(disk, REPAIR_TMP_NAME, REPAIR_NAME, &self.order.encode());
+        let written = publish(disk, REPAIR_TMP_NAME, REPAIR_NAME, &self.plan.encode());
         written.map_err(|source| io_error(disk, "write", REPAIR_NAME, source))
     }
 }
@@ -131,10 +131,10 @@ pub fn diagnose(
 
     let mut kept = Kept { snapshot_index, members: None };
     let (whole, damage) = read_whole_part(disk, &identity, first_run, snapshot_index, &mut kept)?;
-    let pending = Order::pending(disk, &identity)?;
+    let pending = Plan::pending(disk, &identity)?;
     // An interrupted repair may already have removed the end of the log, so use its plan.
     let promise = match pending {
-        Some(Order { promise, .. }) => promise,
+        Some(Plan { promise, .. }) => promise,
         None => last_promise(disk, &identity, &sequences)?,
     };
     let damage = damage.or(gap);
@@ -142,23 +142,22 @@ pub fn diagnose(
         return Ok(None);
     }
     let promise = promise.with_snapshot(claimed);
-    let first = sequences.first().or(pending.as_ref().map(|order| &order.sequence));
+    let first = sequences.first().or(pending.as_ref().map(|plan| &plan.sequence));
     let begun = Whole {
         sequence: *first.expect("a log has a segment"),
         offset: 0,
         position: Position::default(),
     };
     let Whole { sequence, offset, position } = whole.unwrap_or(begun);
-    let order =
-        Order { incarnation: identity.incarnation, sequence, offset: offset as u64, promise };
+    let plan = Plan { incarnation: identity.incarnation, sequence, offset: offset as u64, promise };
     // Never move the truncation point past that of an interrupted repair.
-    let order = match pending {
-        Some(earlier) if (earlier.sequence, earlier.offset) < (sequence, order.offset) => {
-            Order { promise, ..earlier }
+    let plan = match pending {
+        Some(earlier) if (earlier.sequence, earlier.offset) < (sequence, plan.offset) => {
+            Plan { promise, ..earlier }
         }
-        _ => order,
+        _ => plan,
     };
-    Ok(Some(Repair { damage, kept: position.state.end.index, members: kept.members, order }))
+    Ok(Some(Repair { damage, kept: position.state.end.index, members: kept.members, plan }))
 }
 
 /// Returns the highest index that the log has held, according to its last segment.
@@ -222,16 +221,16 @@ fn last_position_in(
     let mut scan = SegmentScan::new(contents, header);
     let mut group = Vec::new();
     loop {
-        let next = scan.next_group(&mut group).map_err(|odd| WalError::NotUnderstood {
+        let next = scan.next_group(&mut group).map_err(|odd| WalError::InvalidRecord {
             path: path(),
             offset: odd.offset as u64,
             lsn: odd.lsn,
-            oddity: odd.oddity,
+            defect: odd.defect,
         })?;
         match next {
             Next::Group => {}
             Next::End(stop) if scan.durable_record_is_lost() => {
-                if !scan.resume_behind(stop.offset) {
+                if !scan.resume_after(stop.offset) {
                     let (offset, fault) = (stop.offset as u64, stop.fault);
                     return Err(WalError::EndLost { path: path(), offset, fault });
                 }
@@ -290,20 +289,20 @@ impl Visitor for Kept {
     fn progress(&mut self, _: u64, _: u64) {}
 }
 
-impl Order {
+impl Plan {
     /// Reads the pending repair plan, if any.
     ///
     /// # Errors
     /// The file is unreadable, corrupt or from another directory.
-    pub fn pending(disk: &dyn Disk, identity: &Identity) -> Result<Option<Order>, WalError> {
+    pub fn pending(disk: &dyn Disk, identity: &Identity) -> Result<Option<Plan>, WalError> {
         let bytes = match disk.read(REPAIR_NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(|source| io_error(disk, "read", REPAIR_NAME, source))?,
         };
-        let order = Order::decode(&bytes);
-        let order = order.filter(|order| order.incarnation == identity.incarnation);
-        let damaged = || WalError::OrderDamaged { path: disk.path(REPAIR_NAME) };
-        order.map(Some).ok_or_else(damaged)
+        let plan = Plan::decode(&bytes);
+        let plan = plan.filter(|plan| plan.incarnation == identity.incarnation);
+        let damaged = || WalError::PlanDamaged { path: disk.path(REPAIR_NAME) };
+        plan.map(Some).ok_or_else(damaged)
     }
 
     /// Removes all data after the truncation point. Idempotent.
@@ -349,13 +348,13 @@ impl Order {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let file = disk.open(name)?;
-        let behind = self.offset.max(SEGMENT_HEADER_BYTES as u64)..segment_bytes;
-        write_zeros(&*file, behind, Pace::Full)?;
+        let tail = self.offset.max(SEGMENT_HEADER_BYTES as u64)..segment_bytes;
+        write_zeros(&*file, tail, Pace::Full)?;
         file.sync()
     }
 
     /// Returns the state after the repair, for a truncated log that ends with `state`.
-    pub fn state_behind(&self, state: &LogState) -> LogState {
+    pub fn state_after(&self, state: &LogState) -> LogState {
         let Promise { term, voted_for, former_end } = self.promise;
         LogState { term, voted_for, end: state.end, former_end }
     }
@@ -363,7 +362,7 @@ impl Order {
     /// Returns the error for a repair record that the state machine rejected.
     pub fn refused(&self, disk: &dyn Disk, lsn: Lsn, error: ReplayError) -> WalError {
         let (path, offset) = (disk.path(&segment_name(self.sequence)), self.offset);
-        WalError::NotUnderstood { path, offset, lsn, oddity: Oddity::Replay(error) }
+        WalError::InvalidRecord { path, offset, lsn, defect: RecordDefect::Replay(error) }
     }
 
     /// Completes the repair by removing the plan.
@@ -377,21 +376,21 @@ impl Order {
 
     /// Encodes the file as readable text with a checksum.
     fn encode(&self) -> String {
-        let Order { incarnation, sequence, offset, promise } = self;
+        let Plan { incarnation, sequence, offset, promise } = self;
         let Promise { term, voted_for, former_end } = promise;
         let vote = voted_for.map_or(0, |node| node.0);
         let EntryId { term: last_term, index: last } = former_end;
-        summed(format!(
+        with_checksum(format!(
             "kvorum repair 1\nincarnation {incarnation:016x}\nsegment {sequence}\n\
              offset {offset}\nterm {term}\nvote {vote}\nlast_term {last_term}\nlast {last}\n"
         ))
     }
 
-    fn decode(bytes: &[u8]) -> Option<Order> {
+    fn decode(bytes: &[u8]) -> Option<Plan> {
         let text = std::str::from_utf8(bytes).ok()?;
         let mut words = text.split_whitespace();
         let mut field = |name: &str| words.by_ref().find(|word| *word == name).and(words.next());
-        let order = Order {
+        let plan = Plan {
             incarnation: u64::from_str_radix(field("incarnation")?, 16).ok()?,
             sequence: field("segment")?.parse().ok().filter(|sequence| *sequence > 0)?,
             offset: field("offset")?.parse().ok()?,
@@ -405,7 +404,7 @@ impl Order {
             },
         };
         // The encoding is canonical, so re-encoding verifies every byte, including the checksum.
-        (order.encode().as_bytes() == bytes).then_some(order)
+        (plan.encode().as_bytes() == bytes).then_some(plan)
     }
 }
 
@@ -415,7 +414,7 @@ mod tests {
 
     #[test]
     fn an_order_survives_and_no_flipped_bit_or_lost_byte_passes() {
-        let order = Order {
+        let plan = Plan {
             incarnation: 0x1c,
             sequence: 7,
             offset: 8192,
@@ -425,17 +424,17 @@ mod tests {
                 former_end: EntryId { term: Term(4), index: LogIndex(1234) },
             },
         };
-        let none = Order { promise: Promise { voted_for: None, ..order.promise }, ..order };
-        assert_eq!(Order::decode(none.encode().as_bytes()), Some(none));
-        let text = order.encode();
-        assert_eq!(Order::decode(text.as_bytes()), Some(order));
+        let none = Plan { promise: Promise { voted_for: None, ..plan.promise }, ..plan };
+        assert_eq!(Plan::decode(none.encode().as_bytes()), Some(none));
+        let text = plan.encode();
+        assert_eq!(Plan::decode(text.as_bytes()), Some(plan));
         for bit in 0..text.len() * 8 {
             let mut bytes = text.clone().into_bytes();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Order::decode(&bytes), None, "bit {bit}");
+            assert_eq!(Plan::decode(&bytes), None, "bit {bit}");
         }
         for length in 0..text.len() {
-            assert_eq!(Order::decode(&text.as_bytes()[..length]), None);
+            assert_eq!(Plan::decode(&text.as_bytes()[..length]), None);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use kvorum_protocol::{DecodeError, LogIndex, Lsn};
 
-use super::error::{Fault, Oddity};
+use super::error::{Fault, RecordDefect};
 use super::layout::{
     FLAG_END_OF_GROUP, HeaderFault, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES,
     SegmentHeader, record_bytes,
@@ -109,13 +109,13 @@ pub struct Stop {
 
 /// A record with valid checksums that cannot be interpreted.
 #[derive(Clone, Copy, Debug)]
-pub struct NotUnderstood {
+pub struct InvalidRecord {
     /// The offset in the segment.
     pub offset: usize,
     /// The record.
     pub lsn: Lsn,
     /// The reason.
-    pub oddity: Oddity,
+    pub defect: RecordDefect,
 }
 
 /// Reads one segment from its start.
@@ -151,9 +151,9 @@ impl<'v> SegmentScan<'v> {
     /// record. Returns false if there is none, which ends the scan.
     ///
     /// The skipped records are unknown. Later records are validated against that state as usual.
-    pub fn resume_behind(&mut self, offset: usize) -> bool {
-        let mut blocks = self.blocks_behind(offset);
-        let found = blocks.find_map(|block| self.state_behind_group(block));
+    pub fn resume_after(&mut self, offset: usize) -> bool {
+        let mut blocks = self.blocks_after(offset);
+        let found = blocks.find_map(|block| self.state_after_group(block));
         let found = found.filter(|(_, position)| position.lsn >= self.position.lsn);
         let Some((offset, position)) = found else { return false };
         (self.offset, self.position) = (offset, position);
@@ -162,7 +162,7 @@ impl<'v> SegmentScan<'v> {
 
     /// Returns the position after the group at `block`, if it is intact and ends with a state
     /// record.
-    fn state_behind_group(&self, block: usize) -> Option<(usize, Position)> {
+    fn state_after_group(&self, block: usize) -> Option<(usize, Position)> {
         let mut offset = block;
         let mut chain = None;
         loop {
@@ -215,7 +215,7 @@ impl<'v> SegmentScan<'v> {
     ///
     /// # Errors
     /// A record has valid checksums but cannot be interpreted.
-    pub fn next_group(&mut self, group: &mut Vec<FoundRecord<'v>>) -> Result<Next, NotUnderstood> {
+    pub fn next_group(&mut self, group: &mut Vec<FoundRecord<'v>>) -> Result<Next, InvalidRecord> {
         group.clear();
         let mut position = self.position;
         let mut offset = self.offset;
@@ -229,8 +229,8 @@ impl<'v> SegmentScan<'v> {
                     let (lsn, index) = (position.lsn.next(), position.state.end.index.next());
                     return Ok(Next::End(Stop { offset, lsn, index, fault }));
                 }
-                Err(Unreadable::Odd(lsn, oddity)) => {
-                    return Err(NotUnderstood { offset, lsn, oddity });
+                Err(Unreadable::Odd(lsn, defect)) => {
+                    return Err(InvalidRecord { offset, lsn, defect });
                 }
             };
             let RecordHeader { lsn, commit, body_bytes, flags, synced, .. } = found.header;
@@ -246,10 +246,10 @@ impl<'v> SegmentScan<'v> {
                 RecordView::Mark => Ok(()),
             };
             let followed = followed.and_then(|()| position.state.check_commit(commit));
-            followed.map_err(|error| NotUnderstood {
+            followed.map_err(|error| InvalidRecord {
                 offset,
                 lsn,
-                oddity: Oddity::Order(error),
+                defect: RecordDefect::Order(error),
             })?;
             position.lsn = lsn;
             position.commit = position.commit.max(commit);
@@ -280,18 +280,18 @@ impl<'v> SegmentScan<'v> {
         // Validate `synced` despite the checksum, because recovery rewrites from that offset.
         if header.synced > offset as u64 || !header.synced.is_multiple_of(BLOCK_BYTES as u64) {
             let error = DecodeError::Invalid("the synced offset of a record");
-            return Err(Unreadable::Odd(lsn, Oddity::Body(error)));
+            return Err(Unreadable::Odd(lsn, RecordDefect::Body(error)));
         }
         if header.flags & !FLAG_END_OF_GROUP != 0 {
-            return Err(Unreadable::Odd(lsn, Oddity::Flags(header.flags)));
+            return Err(Unreadable::Odd(lsn, RecordDefect::Flags(header.flags)));
         }
         let body = rest.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + header.body_bytes as usize);
         let body = body.ok_or(Unreadable::Stop(Fault::Length))?;
         let record =
             decode_body(header.kind, header.body_crc, body).map_err(|fault| match fault {
                 BodyFault::Checksum => Unreadable::Stop(Fault::BodyChecksum),
-                BodyFault::Kind(kind) => Unreadable::Odd(lsn, Oddity::Kind(kind)),
-                BodyFault::Content(error) => Unreadable::Odd(lsn, Oddity::Body(error)),
+                BodyFault::Kind(kind) => Unreadable::Odd(lsn, RecordDefect::Kind(kind)),
+                BodyFault::Content(error) => Unreadable::Odd(lsn, RecordDefect::Body(error)),
             })?;
         Ok((FoundRecord { offset, header, record }, crc))
     }
@@ -304,7 +304,7 @@ impl<'v> SegmentScan<'v> {
     /// record there, because it would need the node's secret incarnation.
     #[must_use]
     pub fn durable_record_is_lost(&self) -> bool {
-        self.blocks_behind(self.offset + BLOCK_BYTES).any(|block| {
+        self.blocks_after(self.offset + BLOCK_BYTES).any(|block| {
             let Ok((header, _)) = RecordHeader::decode(&self.segment[block..]) else {
                 return false;
             };
@@ -324,12 +324,12 @@ impl<'v> SegmentScan<'v> {
     /// After the last group, returns the blocks that look like records of this segment, even torn
     /// ones. They must be wiped so that they are not read as records later.
     pub fn torn_blocks(&self) -> impl Iterator<Item = usize> + use<'_, 'v> {
-        self.blocks_behind(self.offset).filter(|block| {
+        self.blocks_after(self.offset).filter(|block| {
             RecordHeader::claims(&self.segment[*block..], self.incarnation, self.sequence)
         })
     }
 
-    fn blocks_behind(&self, offset: usize) -> impl Iterator<Item = usize> + use<> {
+    fn blocks_after(&self, offset: usize) -> impl Iterator<Item = usize> + use<> {
         let last = self.segment.len().saturating_sub(RECORD_HEADER_BYTES);
         (offset..=last).step_by(BLOCK_BYTES)
     }
@@ -337,7 +337,7 @@ impl<'v> SegmentScan<'v> {
 
 enum Unreadable {
     Stop(Fault),
-    Odd(Lsn, Oddity),
+    Odd(Lsn, RecordDefect),
 }
 
 #[cfg(test)]
@@ -389,7 +389,7 @@ mod tests {
     }
 
     /// Reads one good group and then one whose header is as `change` leaves it.
-    fn second(change: impl Fn(&mut RecordHeader)) -> Result<Fault, Oddity> {
+    fn second(change: impl Fn(&mut RecordHeader)) -> Result<Fault, RecordDefect> {
         let mut segment = vec![0; 16384];
         let crc = put(&mut segment, 1, 99, |_| {});
         put(&mut segment, 2, crc, change);
@@ -405,7 +405,7 @@ mod tests {
             }
             Err(odd) => {
                 assert_eq!((odd.offset, odd.lsn), (8192, Lsn(11)));
-                Err(odd.oddity)
+                Err(odd.defect)
             }
         }
     }
@@ -438,7 +438,7 @@ mod tests {
 
     #[test]
     fn no_record_tells_of_what_comes_behind_it() {
-        let odd = Oddity::Body(DecodeError::Invalid("the synced offset of a record"));
+        let odd = RecordDefect::Body(DecodeError::Invalid("the synced offset of a record"));
         for synced in [8, 8192 + 8, 12288, u64::MAX] {
             assert_eq!(second(|header| header.synced = synced), Err(odd));
         }
@@ -446,11 +446,11 @@ mod tests {
 
     #[test]
     fn what_another_version_wrote_is_not_taken_for_a_torn_tail() {
-        assert_eq!(second(|header| header.kind = 99), Err(Oddity::Kind(99)));
-        assert_eq!(second(|header| header.flags = 3), Err(Oddity::Flags(3)));
-        assert!(matches!(second(|header| header.kind = 3), Err(Oddity::Body(_))));
+        assert_eq!(second(|header| header.kind = 99), Err(RecordDefect::Kind(99)));
+        assert_eq!(second(|header| header.flags = 3), Err(RecordDefect::Flags(3)));
+        assert!(matches!(second(|header| header.kind = 3), Err(RecordDefect::Body(_))));
         let beyond = Discontinuity::Commit { commit: LogIndex(1), last: LogIndex(0) };
-        assert_eq!(second(|header| header.commit = LogIndex(1)), Err(Oddity::Order(beyond)));
+        assert_eq!(second(|header| header.commit = LogIndex(1)), Err(RecordDefect::Order(beyond)));
         // Without its own lsn, a mark could hide a record.
         assert_eq!(second(|header| header.kind = KIND_MARK), Ok(Fault::Chain));
     }

@@ -2,7 +2,7 @@
 //! file or recycling a released segment. A rollover then costs two single-block syncs, and a full
 //! disk is detected a whole segment early.
 
-mod making;
+mod prepare;
 mod worker;
 
 use std::collections::VecDeque;
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use super::layout::segment_name;
 use super::zeros::{Demand, Pace};
 use crate::disk::{Disk, advice, is_out_of_descriptors};
-pub(super) use making::{Released, SPARE_TMP_NAME, Spare, prepare};
-use making::{TooLittleSpace, check_space};
+pub(super) use prepare::{Released, SPARE_TMP_NAME, Spare, prepare};
+use prepare::{TooLittleSpace, check_space};
 use worker::{Job, Outcome, Worker, execute};
 
 /// The initial retry delay. It doubles after each failure, because an attempt may write a whole
@@ -39,7 +39,7 @@ struct Failure {
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     worker: Option<Worker>,
-    /// Without a worker, `hurries` is always set, because the writer waits for each job.
+    /// Without a worker, `is_urgent` is always set, because the writer waits for each job.
     demand: Arc<Demand>,
     job_in_flight: bool,
     ready: Option<Spare>,
@@ -50,7 +50,7 @@ pub(super) struct Spares {
     failure: Option<Failure>,
     /// The time of the last [`tend`](Spares::tend), also used to date failures until the next one.
     /// The caller supplies the clock so that it can be simulated.
-    tended_at: Option<Instant>,
+    maintained_at: Option<Instant>,
 }
 
 impl Spares {
@@ -63,7 +63,7 @@ impl Spares {
         let demand = Arc::new(Demand::default());
         let spawn = || Worker::spawn(Arc::clone(&disk), Arc::clone(&demand));
         let worker = in_background.then(spawn).flatten();
-        demand.hurries.store(worker.is_none(), Relaxed);
+        demand.is_urgent.store(worker.is_none(), Relaxed);
         let released = VecDeque::new();
         Spares {
             disk,
@@ -74,7 +74,7 @@ impl Spares {
             released,
             kept_bytes_max,
             failure: None,
-            tended_at: None,
+            maintained_at: None,
         }
     }
 
@@ -110,16 +110,17 @@ impl Spares {
     }
 
     /// Collects finished jobs and starts due ones. `sequence` and `bytes` describe the next
-    /// segment, and `hurries` means that it is needed soon. Returns the deadline for the next call.
+    /// segment, and `is_urgent` means that it is needed soon. Returns the deadline for the next
+    /// call.
     pub fn tend(
         &mut self,
         now: Instant,
         sequence: u64,
         bytes: u64,
-        hurries: bool,
+        is_urgent: bool,
     ) -> Option<Instant> {
-        self.tended_at = Some(now);
-        self.hurry(hurries);
+        self.maintained_at = Some(now);
+        self.set_urgent(is_urgent);
         self.collect();
         loop {
             if self.job_in_flight {
@@ -140,9 +141,9 @@ impl Spares {
         self.demand.has_large_groups.store(are_large, Relaxed);
     }
 
-    fn hurry(&self, hurries: bool) {
+    fn set_urgent(&self, is_urgent: bool) {
         if let Some(worker) = &self.worker {
-            worker.hurry(hurries);
+            worker.set_urgent(is_urgent);
         }
     }
 
@@ -223,10 +224,10 @@ impl Spares {
         let reason = error.kind();
         let is_out_of_descriptors = is_out_of_descriptors(error);
         let before = self.failure.as_ref();
-        let is_news = before.is_none_or(|before| {
+        let should_log = before.is_none_or(|before| {
             (before.reason, before.is_out_of_descriptors) != (reason, is_out_of_descriptors)
         });
-        if is_news {
+        if should_log {
             let path = self.disk.path(&segment_name(sequence));
             let advice = advice(error);
             log::warn!(
@@ -239,7 +240,7 @@ impl Spares {
             Some(before) if !was_cheap => (before.pause * 2).min(RETRY_PAUSE_MAX),
             _ => RETRY_PAUSE_MIN,
         };
-        let retry_at = self.tended_at.map(|now| now + pause);
+        let retry_at = self.maintained_at.map(|now| now + pause);
         self.failure = Some(Failure { reason, is_out_of_descriptors, pause, retry_at });
     }
 
@@ -251,7 +252,7 @@ impl Spares {
     /// Takes a spare of at least `bytes`, waiting for it or creating it synchronously. The caller
     /// decides how often to retry.
     pub fn take(&mut self, sequence: u64, bytes: u64) -> io::Result<Spare> {
-        self.hurry(true);
+        self.set_urgent(true);
         while self.job_in_flight {
             let worker = self.worker.as_ref().expect("only a worker leaves a job in flight");
             let outcome = worker.wait();

@@ -31,11 +31,11 @@ impl Window {
     /// # Errors
     /// The read fails.
     pub fn bytes(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
-        let is_here = self.place_of(offset).is_some_and(|at| at + len <= self.buffer.len());
+        let is_here = self.position_of(offset).is_some_and(|at| at + len <= self.buffer.len());
         if !is_here {
             self.read(offset, len)?;
         }
-        let at = self.place_of(offset).unwrap_or(self.buffer.len());
+        let at = self.position_of(offset).unwrap_or(self.buffer.len());
         Ok(&self.buffer.as_slice()[at..])
     }
 
@@ -45,14 +45,14 @@ impl Window {
     }
 
     /// Returns the buffer position of the file offset `offset`.
-    fn place_of(&self, offset: u64) -> Option<usize> {
+    fn position_of(&self, offset: u64) -> Option<usize> {
         let at = usize::try_from(offset.checked_sub(self.start)?).ok()?;
         (at <= self.buffer.len()).then_some(at)
     }
 
     fn read(&mut self, offset: u64, len: usize) -> io::Result<()> {
         let start = offset - offset % BLOCK_BYTES as u64;
-        match self.place_of(start) {
+        match self.position_of(start) {
             // Keep the buffered tail that overlaps the requested range.
             Some(at) => self.buffer.drop_front(at),
             None => self.buffer.clear(),
@@ -62,8 +62,8 @@ impl Window {
         let wanted = usize::try_from(offset - start).unwrap_or(0) + len;
         let missing = wanted.saturating_sub(here).next_multiple_of(BLOCK_BYTES);
         self.buffer.extend_zeros(missing.max(self.read_bytes));
-        let room = &mut self.buffer.as_mut_slice()[here..];
-        let read = self.file.read_at(start + here as u64, room);
+        let space = &mut self.buffer.as_mut_slice()[here..];
+        let read = self.file.read_at(start + here as u64, space);
         // Keep only whole blocks that were read, and none after an error.
         let whole = read.as_ref().map_or(0, |count| count - count % BLOCK_BYTES);
         self.buffer.truncate(here + whole);

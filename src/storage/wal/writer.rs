@@ -1,7 +1,7 @@
 //! The log writer: stages records, writes them as a group of whole blocks, and syncs them.
 
 mod capacity;
-mod tend;
+mod maintenance;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use super::scan::Position;
 use super::spare::{Released, Spare, Spares};
 use super::state::LogState;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
-use tend::{Idle, Refused, is_want_of_space};
+use maintenance::{Idle, Refused, is_out_of_space};
 
 /// Appends to the log.
 ///
@@ -64,7 +64,7 @@ pub struct Writer {
     refused: Option<Refused>,
     idle: Option<Idle>,
     /// When the active segment was last confirmed to exist at its path.
-    looked_at: Option<Instant>,
+    checked_at: Option<Instant>,
 }
 
 /// The segment that is written.
@@ -140,7 +140,7 @@ impl Writer {
             stopped: false,
             refused: None,
             idle: None,
-            looked_at: None,
+            checked_at: None,
         }
     }
 
@@ -240,12 +240,12 @@ impl Writer {
     /// written LSN, which is not yet durable.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`] leaves the remaining records staged. Any other error is fatal.
+    /// [`WalError::NoSpace`] leaves the remaining records staged. Any other error is fatal.
     pub fn write(&mut self) -> Result<Lsn, WalError> {
         self.check_running()?;
         while let Some(first) = self.staged.first() {
-            let room = self.active.bytes - self.active.offset;
-            let count = self.staged.partition_point(|record| record.end as u64 <= room);
+            let space = self.active.bytes - self.active.offset;
+            let count = self.staged.partition_point(|record| record.end as u64 <= space);
             if count == 0 {
                 let needed = (first.end as u64).next_multiple_of(BLOCK_BYTES as u64);
                 self.roll(needed)?;
@@ -399,7 +399,7 @@ impl Writer {
         self.fill_ahead(length);
         let result = self.active.file.write_at(self.active.offset, self.buffer.as_slice());
         if let Err(source) = result {
-            if !is_want_of_space(&source) {
+            if !is_out_of_space(&source) {
                 return Err(self.stop("write", source));
             }
             // Keep the records staged, but drop the closing state record, since the group may grow.
@@ -448,14 +448,14 @@ impl Writer {
         let sequence = self.active.sequence + 1;
         let bytes = needed + SEGMENT_HEADER_BYTES as u64;
         let bytes = bytes.max(self.config.segment_bytes(sequence));
-        let spare = self.spares.take(sequence, bytes).map_err(|source| WalError::NoRoom {
+        let spare = self.spares.take(sequence, bytes).map_err(|source| WalError::NoSpace {
             path: self.disk.path(&segment_name(sequence)),
             source,
         })?;
         self.sync()?;
         let header = start_header(&self.identity, &spare, &self.written);
         if let Err(source) = write_header(&*spare.file, &header) {
-            if !is_want_of_space(&source) {
+            if !is_out_of_space(&source) {
                 return Err(self.stop_at(sequence, "write", source));
             }
             // The header may be on disk anyway, so the old segment must receive no more records.

@@ -23,7 +23,7 @@ const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub struct Demand {
     /// The writer needs the segment soon. Setting this also unparks the thread.
-    pub hurries: AtomicBool,
+    pub is_urgent: AtomicBool,
     /// Its last groups were [large](super::WalConfig::large_group_bytes).
     pub has_large_groups: AtomicBool,
 }
@@ -33,7 +33,7 @@ pub struct Demand {
 pub enum Pace<'a> {
     /// At full speed, because the caller waits.
     Full,
-    /// Concurrently with log writes, pausing between pieces unless `hurries` is set.
+    /// Concurrently with log writes, pausing between pieces unless `is_urgent` is set.
     Background(&'a Demand),
 }
 
@@ -45,8 +45,8 @@ impl Pace<'_> {
 
     /// Yields the disk to the log after a piece whose write time was `took`.
     fn pause(self, took: Duration) {
-        if let Pace::Background(Demand { hurries, .. }) = self
-            && !hurries.load(Ordering::Relaxed)
+        if let Pace::Background(Demand { is_urgent, .. }) = self
+            && !is_urgent.load(Ordering::Relaxed)
         {
             thread::park_timeout(took.min(PIECE_TIME_MAX) * PAUSE_FACTOR);
         }

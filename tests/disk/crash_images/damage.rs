@@ -299,7 +299,7 @@ fn a_segment_from_elsewhere_is_refused() {
     assert!(matches!(refusal(&copy), WalError::Corrupt { fault: Fault::SegmentHeader, .. }));
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper("segment-1.log", Vec::new());
-    assert!(matches!(refusal(&copy), WalError::StrangeFile { .. }));
+    assert!(matches!(refusal(&copy), WalError::MalformedName { .. }));
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn an_operation_that_fails_stops_the_log_or_is_tried_again_and_loses_nothing() {
             match script(&disk, &mut journal) {
                 // The preparation of a segment: made up for later.
                 Ok(()) => {}
-                Err(WalError::Io { .. } | WalError::NoRoom { .. }) => {}
+                Err(WalError::Io { .. } | WalError::NoSpace { .. }) => {}
                 Err(other) => panic!("{other}"),
             }
             // The process is started again: it reads what the kernel still has in memory, which

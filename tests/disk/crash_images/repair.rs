@@ -246,6 +246,6 @@ fn an_order_of_another_directory_is_not_carried_out() {
         let mut bytes = order.clone();
         bytes[change] ^= 1;
         copy.tamper("repair", bytes);
-        assert!(matches!(read(&copy), Err(WalError::OrderDamaged { .. })));
+        assert!(matches!(read(&copy), Err(WalError::PlanDamaged { .. })));
     }
 }

@@ -2,7 +2,7 @@
 //! full disk.
 
 use kvorum::disk::Disk as _;
-use kvorum::snapshot::{self, Arrivals, Incoming, SnapshotError, SnapshotInfo};
+use kvorum::snapshot::{self, Incoming, SnapshotError, SnapshotInfo, SnapshotReceiver};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, Term};
 
@@ -183,14 +183,14 @@ fn what_arrives_and_is_not_loaded_does_not_stay() {
         bytes: bytes.into(),
     };
     let disk = MemoryDisk::new();
-    let mut arrivals = Arrivals::new(disk.handle());
-    assert_eq!(arrivals.take(&whole).unwrap(), Some(sent.bytes));
+    let mut receiver = SnapshotReceiver::new(disk.handle());
+    assert_eq!(receiver.take(&whole).unwrap(), Some(sent.bytes));
     disk.make_unreadable(&name);
-    assert!(arrivals.finish(CLUSTER).is_err());
+    assert!(receiver.finish(CLUSTER).is_err());
     assert!(disk.list().unwrap().is_empty());
 
     disk.make_unreadable("another");
-    assert_eq!(arrivals.take(&whole).unwrap(), Some(sent.bytes));
-    let (info, _) = arrivals.finish(CLUSTER).unwrap();
+    assert_eq!(receiver.take(&whole).unwrap(), Some(sent.bytes));
+    let (info, _) = receiver.finish(CLUSTER).unwrap();
     assert_eq!(snapshot::list(&disk).unwrap(), [info]);
 }

@@ -47,7 +47,7 @@ fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
             break error;
         }
     };
-    assert!(matches!(error, WalError::NoRoom { .. }) && !error.is_fatal(), "{error}");
+    assert!(matches!(error, WalError::NoSpace { .. }) && !error.is_fatal(), "{error}");
     assert!(log.writer.staged() > log.writer.durable());
     // The next attempt comes after a second and not before.
     disk.set_space(None);
@@ -82,7 +82,7 @@ fn a_write_that_finds_no_space_is_made_up_for_later() {
                 continue;
             };
             refused += 1;
-            assert!(matches!(error, WalError::NoRoom { .. }) && !error.is_fatal(), "{error}");
+            assert!(matches!(error, WalError::NoSpace { .. }) && !error.is_fatal(), "{error}");
             assert_eq!((log.writer.room(), log.writer.next_segment()), (0, NextSegment::Lacking));
             let crashed = disk.after_power_cut(Loss::Torn, after);
             Running::open(&crashed, &mut journal.clone()).unwrap();

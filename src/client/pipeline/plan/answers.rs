@@ -18,7 +18,7 @@ impl Plan {
 
     /// Processes the MEMBERS line from a successful handshake.
     pub fn introduced(&mut self, node: NodeIndex, line: &str, now: Instant) {
-        self.strangers.clear();
+        self.foreign_servers.clear();
         if let Ok(line) = MembersLine::parse(line) {
             self.router.met(node, line.id);
             self.router.learn_members(&line, now);
@@ -45,7 +45,7 @@ impl Plan {
     ) -> Result<(), Confused> {
         let Some(entry) = self.lane(node).get(id) else { return Ok(()) };
         let Entry::Request(slot) = entry else {
-            return self.heard_beside(node, id, entry, response, now);
+            return self.on_internal_reply(node, id, entry, response, now);
         };
         let answer = match (self.slots.get(slot).asked, response) {
             (Asked::Set, Response::Written { version }) => Answer::Set { version: *version },
@@ -122,11 +122,11 @@ impl Plan {
     /// Records that the server just [`lost`](Plan::lost) belongs to another cluster or rejects this
     /// client. If that is true of all known servers, the waiting requests fail.
     pub fn met_stranger(&mut self, node: NodeIndex) {
-        self.strangers.insert(node);
-        if !self.router.knows_only(&self.strangers) {
+        self.foreign_servers.insert(node);
+        if !self.router.knows_only(&self.foreign_servers) {
             return;
         }
-        self.strangers.clear();
+        self.foreign_servers.clear();
         for waiting in [self.stream.waiting.extract(|_| true), self.reads.extract(|_| true)] {
             for slot in waiting {
                 let open = self.slots.get(slot).open;
@@ -180,7 +180,7 @@ impl Plan {
 
     /// Processes the reply to an internal request: OPEN_SESSION, PING or MEMBERS.
     #[cold]
-    fn heard_beside(
+    fn on_internal_reply(
         &mut self,
         node: NodeIndex,
         id: u32,
@@ -199,7 +199,7 @@ impl Plan {
         };
         self.answered(node, id, now);
         match entry {
-            Entry::OpenSession => self.heard_of_session(node, response, now),
+            Entry::OpenSession => self.on_session_reply(node, response, now),
             Entry::Members if is_refusal => self.router.knows_no_members(node),
             _ => {}
         }
@@ -276,7 +276,7 @@ impl Plan {
 
     /// Processes the reply to OPEN_SESSION.
     #[cold]
-    fn heard_of_session(&mut self, node: NodeIndex, response: &Response<'_>, now: Instant) {
+    fn on_session_reply(&mut self, node: NodeIndex, response: &Response<'_>, now: Instant) {
         self.session_not_opened();
         if let Response::Written { version } = response {
             self.sequences.opened(version.0);

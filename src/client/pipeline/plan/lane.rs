@@ -16,7 +16,7 @@ const PONG_MAX: Duration = Duration::from_millis(500);
 
 /// Extends both timeouts for each byte sent since the server last responded, because the PING
 /// queues behind those bytes.
-const PATIENCE_PER_BYTE: Duration = Duration::from_micros(1);
+const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +43,10 @@ pub(super) struct Lane {
     /// One request whose round trip is being measured.
     measured: Option<(u32, Instant)>,
     /// When the server last responded, or began to owe a reply.
-    heard_at: Option<Instant>,
+    received_at: Option<Instant>,
     /// When the pending PING was sent.
     pinged_at: Option<Instant>,
-    /// Bytes sent since `heard_at`.
+    /// Bytes sent since `received_at`.
     on_the_way: usize,
     /// A request was abandoned that the server may still read.
     has_forgotten: bool,
@@ -69,7 +69,7 @@ impl Lane {
             entries: VecDeque::new(),
             first_id: 0,
             measured: None,
-            heard_at: None,
+            received_at: None,
             pinged_at: None,
             on_the_way: 0,
             has_forgotten: false,
@@ -150,7 +150,7 @@ impl Lane {
             CONNECTION_ID => 0,
             id => id,
         };
-        (self.measured, self.heard_at, self.pinged_at) = (None, None, None);
+        (self.measured, self.received_at, self.pinged_at) = (None, None, None);
         (self.on_the_way, self.has_forgotten) = (0, false);
         std::mem::take(&mut self.entries)
     }
@@ -158,7 +158,7 @@ impl Lane {
     /// Records that the server is alive.
     #[inline]
     pub(super) fn heard(&mut self, now: Instant) {
-        self.heard_at = Some(now);
+        self.received_at = Some(now);
         self.pinged_at = None;
         self.on_the_way = 0;
     }
@@ -179,11 +179,11 @@ impl Lane {
 
     /// `None` while nothing is due.
     pub(super) fn silence(&self, now: Instant) -> Option<Silence> {
-        let heard_at = self.heard_at.filter(|_| !self.entries.is_empty())?;
+        let received_at = self.received_at.filter(|_| !self.entries.is_empty())?;
         // Saturates at more than an hour.
-        let more = PATIENCE_PER_BYTE * u32::try_from(self.on_the_way).unwrap_or(u32::MAX);
+        let more = TIMEOUT_PER_BYTE * u32::try_from(self.on_the_way).unwrap_or(u32::MAX);
         let (until, beyond) = match self.pinged_at {
-            None => (heard_at + SILENCE_MAX + more, Silence::Long),
+            None => (received_at + SILENCE_MAX + more, Silence::Long),
             Some(pinged_at) => (pinged_at + PONG_MAX + more, Silence::TooLong),
         };
         Some(if now >= until { beyond } else { Silence::Short(until) })

@@ -1,8 +1,8 @@
 //! The I/O-free part of a pipeline: routing, retries and outcome tracking.
 //!
 //! There are no sockets and no clock; `now` is an argument. The I/O layer sends everything that
-//! [`Plan::next_sending`] yields, and reports replies ([`heard`](Plan::heard)), connection failures
-//! ([`lost`](Plan::lost)) and the passing of time ([`expire`](Plan::expire)).
+//! [`Plan::next_sending`] yields, and reports replies ([`heard`](Plan::heard)), connection
+//! failures ([`lost`](Plan::lost)) and the passing of time ([`expire`](Plan::expire)).
 //!
 //! The rules are those of a [`RetryState`](crate::route::RetryState), with state per server
 //! instead of per request:
@@ -119,7 +119,7 @@ pub struct Plan {
     reads: Waiting,
     /// Servers that rejected this client or belong to another cluster, since the last successful
     /// handshake.
-    strangers: Tried,
+    foreign_servers: Tried,
 }
 
 /// The ordered requests for the leader.
@@ -168,7 +168,7 @@ impl Plan {
                 is_opening_session: false,
             },
             reads: Waiting::default(),
-            strangers: Tried::NONE,
+            foreign_servers: Tried::NONE,
         }
     }
 

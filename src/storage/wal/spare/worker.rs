@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::{self, JoinHandle};
 
-use super::making::{Released, Spare, prepare, remove_if_there};
+use super::prepare::{Released, Spare, prepare, remove_if_there};
 use crate::disk::Disk;
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
@@ -54,9 +54,9 @@ impl Worker {
     }
 
     /// Sets whether the segment is urgent, and wakes a paused worker if so.
-    pub fn hurry(&self, hurries: bool) {
-        let did = self.demand.hurries.swap(hurries, Ordering::Relaxed);
-        if let Some(thread) = self.thread.as_ref().filter(|_| hurries && !did) {
+    pub fn set_urgent(&self, is_urgent: bool) {
+        let did = self.demand.is_urgent.swap(is_urgent, Ordering::Relaxed);
+        if let Some(thread) = self.thread.as_ref().filter(|_| is_urgent && !did) {
             thread.thread().unpark();
         }
     }
@@ -84,7 +84,7 @@ impl Drop for Worker {
     /// Waits for the job in flight, because the directory stays locked while the worker uses it.
     fn drop(&mut self) {
         self.jobs = None;
-        self.hurry(true);
+        self.set_urgent(true);
         if let Some(thread) = self.thread.take() {
             // The worker has already reported any panic.
             let _ = thread.join();

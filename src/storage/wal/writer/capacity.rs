@@ -10,7 +10,7 @@ use crate::wal::layout::SEGMENT_HEADER_BYTES;
 use crate::wal::spare::Spare;
 
 /// The retry delay after the disk had no space for a larger segment.
-const DENIAL: Duration = Duration::from_secs(1);
+const DENIAL_RETRY: Duration = Duration::from_secs(1);
 
 impl Writer {
     /// Returns the guaranteed capacity in bytes, minus the reserve for terms and votes. Each record
@@ -25,8 +25,8 @@ impl Writer {
         let active = (self.active.bytes - self.active.offset).checked_sub(staged);
         let spare = self.spare().map_or(0, |spare| spare.bytes - SEGMENT_HEADER_BYTES as u64);
         // A record that does not fit in the active segment leaves the rest of it unused.
-        let room = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
-        room.saturating_sub(self.config.reserve_bytes)
+        let capacity = active.map_or(spare.saturating_sub(staged), |active| active.max(spare));
+        capacity.saturating_sub(self.config.reserve_bytes)
     }
 
     /// Returns the next segment, if it is ready.
@@ -36,7 +36,7 @@ impl Writer {
 
     /// Returns whether the next segment could not be created, or the active one could not be
     /// overwritten. While this is true, there is no point in retrying a [`write`](Writer::write)
-    /// that failed with `NoRoom`. [`tend`](Writer::tend) returns when to check again.
+    /// that failed with `NoSpace`. [`tend`](Writer::tend) returns when to check again.
     #[must_use]
     pub fn lacks_next_segment(&self) -> bool {
         match &self.refused {
@@ -74,17 +74,17 @@ impl Writer {
         let bytes = (needed + self.config.largest_batch()).next_multiple_of(BLOCK_BYTES as u64);
         match self.spares.has_space_for(bytes) {
             true => self.wanted_bytes = bytes,
-            false => self.denied_until = Some(now + DENIAL),
+            false => self.denied_until = Some(now + DENIAL_RETRY),
         }
     }
 
     /// Drives the preparation of the next segment, and returns when to call again.
-    pub(super) fn tend_spares(&mut self, now: Instant) -> Option<Instant> {
+    pub(super) fn maintain_spares(&mut self, now: Instant) -> Option<Instant> {
         let next = self.active.sequence + 1;
         let bytes = self.config.segment_bytes(next).max(self.wanted_bytes);
-        let hurries =
+        let is_urgent =
             self.wanted_bytes > 0 || self.config.needs_next(self.active.bytes, self.active.offset);
-        let at = self.spares.tend(now, next, bytes, hurries);
+        let at = self.spares.tend(now, next, bytes, is_urgent);
         if self.spares.has_failed() || self.spares.ready(bytes).is_some() {
             self.wanted_bytes = 0;
         }

@@ -33,14 +33,14 @@ pub fn knows_no_locks(error: &io::Error) -> bool {
 /// # Errors
 /// Any other I/O error.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    static SAID: Once = Once::new();
+    static WARNED: Once = Once::new();
     match File::open(path)?.sync_all() {
         // The descriptor is valid, but some file systems return EBADF for a directory.
         Err(error)
             if is_unknown_operation(&error)
                 || Errno::from_io_error(&error) == Some(Errno::BADF) =>
         {
-            SAID.call_once(|| {
+            WARNED.call_once(|| {
                 log::warn!(
                     "{}: the file system cannot sync directories ({error}); new files may not \
                      survive a power failure",
@@ -67,7 +67,7 @@ pub(super) fn open_direct(path: &Path, options: &mut OpenOptions) -> io::Result<
 /// Writes all of `bytes`, falling back to the page cache if direct I/O fails.
 pub(super) fn write_all(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     match file.write_all_at(bytes, offset) {
-        Err(error) if gives_up_direct_io(file, &error) => file.write_all_at(bytes, offset),
+        Err(error) if fall_back_from_direct_io(file, &error) => file.write_all_at(bytes, offset),
         written => written,
     }
 }
@@ -75,14 +75,14 @@ pub(super) fn write_all(file: &File, bytes: &[u8], offset: u64) -> io::Result<()
 /// Reads some bytes, falling back to the page cache if direct I/O fails.
 pub(super) fn read(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
     match file.read_at(bytes, offset) {
-        Err(error) if gives_up_direct_io(file, &error) => file.read_at(bytes, offset),
+        Err(error) if fall_back_from_direct_io(file, &error) => file.read_at(bytes, offset),
         read => read,
     }
 }
 
 /// Disables direct I/O on the file if it may have caused the error. Returns whether it did so.
-fn gives_up_direct_io(file: &File, error: &io::Error) -> bool {
-    static SAID: Once = Once::new();
+fn fall_back_from_direct_io(file: &File, error: &io::Error) -> bool {
+    static WARNED: Once = Once::new();
     if !is_unknown_operation(error) {
         return false;
     }
@@ -90,7 +90,7 @@ fn gives_up_direct_io(file: &File, error: &io::Error) -> bool {
     if !flags.contains(OFlags::DIRECT) || fcntl_setfl(file, flags - OFlags::DIRECT).is_err() {
         return false;
     }
-    SAID.call_once(|| {
+    WARNED.call_once(|| {
         log::warn!(
             "the file system of the data directory rejects direct I/O ({error}); using the page \
              cache for the log"
@@ -101,7 +101,7 @@ fn gives_up_direct_io(file: &File, error: &io::Error) -> bool {
 
 /// Disables copy-on-write for an empty file on btrfs, where preallocation would otherwise not
 /// guarantee space for later writes. This also disables data checksums, but the log has its own.
-pub(super) fn overwrite_in_place(file: &File) {
+pub(super) fn disable_copy_on_write(file: &File) {
     if !fstatfs(file).is_ok_and(|found| found.f_type == BTRFS) {
         return;
     }

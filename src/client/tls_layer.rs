@@ -99,7 +99,7 @@ impl Secured {
         let session = &mut self.lock().session;
         let mut received = 0;
         loop {
-            match session.read(&mut Unwaited(stream), input.room()) {
+            match session.read(&mut Unwaited(stream), input.space()) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(count) => {
                     input.filled(count);

@@ -17,7 +17,7 @@ const MARK_AFTER: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The interval between checks that the active segment still exists at its path.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The start of the current idle period.
 pub(super) struct Idle {
@@ -42,7 +42,7 @@ impl Refused {
 /// Returns whether a write failed for lack of space. Only this write error can be retried: the data
 /// was not acknowledged, and the retry overwrites the same range. A failed sync is never retried,
 /// because it is unknown which data was lost.
-pub(super) fn is_want_of_space(error: &Error) -> bool {
+pub(super) fn is_out_of_space(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
@@ -55,14 +55,14 @@ impl Writer {
     /// A mark could not be written, or the directory is gone. Both are fatal.
     pub fn tend(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         self.check_running()?;
-        let look = self.look_for_log(now)?;
-        let spares = self.tend_spares(now);
+        let look = self.check_log_exists(now)?;
+        let spares = self.maintain_spares(now);
         let retry = self.refused.as_mut().and_then(|refused| {
             let retry_at = *refused.retry_at.get_or_insert(now + RETRY_PAUSE);
             refused.is_due = retry_at <= now;
             (!refused.is_due).then_some(retry_at)
         });
-        let mark = if retry.is_some() { None } else { self.tend_mark(now)? };
+        let mark = if retry.is_some() { None } else { self.maintain_mark(now)? };
         Ok([look, spares, retry, mark].into_iter().flatten().min())
     }
 
@@ -84,20 +84,21 @@ impl Writer {
     /// Records a write that failed for lack of space. Its records stay staged.
     pub(super) fn refuse(&mut self, sequence: u64, source: Error) -> WalError {
         self.refused = Some(Refused { retry_at: None, is_due: false });
-        WalError::NoRoom { path: self.disk.path(&segment_name(sequence)), source }
+        WalError::NoSpace { path: self.disk.path(&segment_name(sequence)), source }
     }
 
     /// Detects an unlinked active segment, whose data would silently vanish when the process exits.
-    fn look_for_log(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
-        if let Some(next) = self.looked_at.map(|at| at + LOOK_INTERVAL).filter(|next| now < *next) {
+    fn check_log_exists(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
+        if let Some(next) = self.checked_at.map(|at| at + CHECK_INTERVAL).filter(|next| now < *next)
+        {
             return Ok(Some(next));
         }
         let path = self.active_path();
-        match self.active.file.stands_at(&path) {
+        match self.active.file.is_at(&path) {
             None => Ok(None),
             Some(true) => {
-                self.looked_at = Some(now);
-                Ok(Some(now + LOOK_INTERVAL))
+                self.checked_at = Some(now);
+                Ok(Some(now + CHECK_INTERVAL))
             }
             Some(false) => {
                 self.stopped = true;
@@ -106,7 +107,7 @@ impl Writer {
         }
     }
 
-    fn tend_mark(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
+    fn maintain_mark(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         if self.marked {
             return Ok(None);
         }

@@ -16,18 +16,18 @@ use crate::disk::Disk;
 type Name = (LogIndex, u64, u64);
 
 /// Receives snapshots from leaders, one at a time.
-pub struct Arrivals {
+pub struct SnapshotReceiver {
     disk: Arc<dyn Disk>,
     arriving: Option<(Name, Incoming)>,
     /// The last snapshot that was received completely.
     installed: Option<Name>,
 }
 
-impl Arrivals {
+impl SnapshotReceiver {
     /// Creates a receiver that stores snapshots on `disk`.
     #[must_use]
-    pub fn new(disk: Arc<dyn Disk>) -> Arrivals {
-        Arrivals { disk, arriving: None, installed: None }
+    pub fn new(disk: Arc<dyn Disk>) -> SnapshotReceiver {
+        SnapshotReceiver { disk, arriving: None, installed: None }
     }
 
     /// Returns whether this part starts a new transfer.
@@ -53,7 +53,7 @@ impl Arrivals {
     }
 
     /// Aborts the transfer and removes the partial file.
-    pub fn give_up(&mut self) {
+    pub fn abort(&mut self) {
         self.arriving = None;
     }
 
@@ -63,7 +63,7 @@ impl Arrivals {
                 return Ok(None);
             }
             // All transfers share one temporary file name, so abort the previous one.
-            self.give_up();
+            self.abort();
             let incoming = Incoming::create(Arc::clone(&self.disk), part.index)?;
             self.arriving = Some((name(part), incoming));
         }
@@ -80,7 +80,8 @@ impl Arrivals {
         self.arriving.is_some()
     }
 
-    /// Returns whether all parts have arrived, so that [`finish`](Arrivals::finish) can be called.
+    /// Returns whether all parts have arrived, so that [`finish`](SnapshotReceiver::finish) can be
+    /// called.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.arriving
@@ -146,46 +147,46 @@ mod tests {
         }
     }
 
-    fn arrivals() -> (tempfile::TempDir, Arrivals) {
+    fn receiver() -> (tempfile::TempDir, SnapshotReceiver) {
         let temp = tempfile::tempdir().unwrap();
         let disk = FileDisk::open(temp.path(), false).unwrap();
-        (temp, Arrivals::new(Arc::new(disk)))
+        (temp, SnapshotReceiver::new(Arc::new(disk)))
     }
 
     #[test]
     fn the_next_leader_goes_on_with_the_same_file() {
-        let (_temp, mut arrivals) = arrivals();
-        assert!(arrivals.is_beginning(&part(2, 1, 0, 4)));
-        assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
+        let (_temp, mut receiver) = receiver();
+        assert!(receiver.is_beginning(&part(2, 1, 0, 4)));
+        assert_eq!(receiver.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
         // It does not know how far the file is here, and is told.
-        assert!(!arrivals.is_beginning(&part(3, 1, 0, 4)));
-        assert_eq!(arrivals.take(&part(3, 1, 0, 4)).unwrap(), Some(4));
-        assert_eq!(arrivals.take(&part(3, 1, 4, 9)).unwrap(), Some(9));
-        assert!(arrivals.is_whole());
+        assert!(!receiver.is_beginning(&part(3, 1, 0, 4)));
+        assert_eq!(receiver.take(&part(3, 1, 0, 4)).unwrap(), Some(4));
+        assert_eq!(receiver.take(&part(3, 1, 4, 9)).unwrap(), Some(9));
+        assert!(receiver.is_whole());
     }
 
     #[test]
     fn another_file_of_the_same_index_begins_from_its_start() {
-        let (temp, mut arrivals) = arrivals();
-        assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
-        assert!(arrivals.is_beginning(&part(3, 2, 0, 6)));
-        arrivals.give_up();
+        let (temp, mut receiver) = receiver();
+        assert_eq!(receiver.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
+        assert!(receiver.is_beginning(&part(3, 2, 0, 6)));
+        receiver.abort();
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "only the lock");
-        assert_eq!(arrivals.take(&part(3, 2, 0, 6)).unwrap(), Some(6));
+        assert_eq!(receiver.take(&part(3, 2, 0, 6)).unwrap(), Some(6));
         // What is left of the other one comes late.
-        assert_eq!(arrivals.take(&part(2, 1, 4, 9)).unwrap(), None);
-        assert_eq!(arrivals.take(&part(3, 2, 6, 9)).unwrap(), Some(9));
-        assert!(arrivals.is_whole());
+        assert_eq!(receiver.take(&part(2, 1, 4, 9)).unwrap(), None);
+        assert_eq!(receiver.take(&part(3, 2, 6, 9)).unwrap(), Some(9));
+        assert!(receiver.is_whole());
     }
 
     #[test]
     fn what_is_no_snapshot_begins_again() {
-        let (_temp, mut arrivals) = arrivals();
-        assert_eq!(arrivals.take(&part(2, 1, 0, 9)).unwrap(), Some(9));
-        assert!(arrivals.is_whole());
-        assert!(arrivals.finish(ClusterId(1)).is_err());
-        assert!(!arrivals.is_whole());
-        assert_eq!(arrivals.take(&part(2, 1, 4, 9)).unwrap(), None);
-        assert_eq!(arrivals.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
+        let (_temp, mut receiver) = receiver();
+        assert_eq!(receiver.take(&part(2, 1, 0, 9)).unwrap(), Some(9));
+        assert!(receiver.is_whole());
+        assert!(receiver.finish(ClusterId(1)).is_err());
+        assert!(!receiver.is_whole());
+        assert_eq!(receiver.take(&part(2, 1, 4, 9)).unwrap(), None);
+        assert_eq!(receiver.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
     }
 }
