@@ -237,8 +237,9 @@ impl Watch {
         kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from: self.position }
     }
 
-    /// Returns the next event, or `None` on timeout or if the watch was stopped. A request in
-    /// progress may slightly overrun the timeout.
+    /// Returns the next event, or `None` on timeout or if the watch was stopped. A zero timeout
+    /// polls: it returns an event that has already arrived. Reconnecting or listing the keys may
+    /// overrun the timeout.
     ///
     /// # Errors
     /// A permanent error, such as a server that is too old. Unreachable servers are retried.
@@ -247,6 +248,7 @@ impl Watch {
         // On overflow, wait practically forever.
         let deadline =
             now.checked_add(timeout).unwrap_or(now + Duration::from_secs(u32::MAX.into()));
+        let mut is_timed_out = false;
         loop {
             if self.stopper.is_stopped() {
                 return Ok(None);
@@ -254,13 +256,12 @@ impl Watch {
             if let Some(event) = self.events.pop_front() {
                 return Ok(Some(event));
             }
-            if Instant::now() >= deadline {
+            if is_timed_out {
                 return Ok(None);
             }
-            if let Err(error) = self.step(deadline) {
-                self.stopper.stop();
-                return Err(error);
-            }
+            // Check the deadline after the step, so that even a zero timeout reads the socket.
+            self.step(deadline).inspect_err(|_| self.stopper.stop())?;
+            is_timed_out = Instant::now() >= deadline;
         }
     }
 
@@ -272,16 +273,8 @@ impl Watch {
 
     /// Makes one step of progress: receives, lists a page, or reconnects.
     fn step(&mut self, deadline: Instant) -> Result<(), Error> {
-        if let Some(link) = &mut self.link {
-            match link.receive(deadline) {
-                Ok(Some(message)) => return self.take(message),
-                Ok(None) => {}
-                Err(failure) => {
-                    let error = Error::new(ErrorKind::NotApplied, Cause::Lost(failure));
-                    self.leave(error);
-                }
-            }
-            return Ok(());
+        if self.link.is_some() {
+            return self.receive(deadline);
         }
         if self.pages.is_some() {
             return self.list();
@@ -295,6 +288,20 @@ impl Watch {
             Found::Wait(until) => {
                 thread::sleep(until.min(deadline).saturating_duration_since(Instant::now()));
             }
+        }
+        Ok(())
+    }
+
+    /// Waits for a message until `deadline`. If it yields no event, as when an entry changes
+    /// several keys, continues with the messages that have already arrived.
+    fn receive(&mut self, mut deadline: Instant) -> Result<(), Error> {
+        while let Some(link) = self.link.as_mut().filter(|_| self.events.is_empty()) {
+            match link.receive(deadline) {
+                Ok(Some(message)) => self.take(message)?,
+                Ok(None) => break,
+                Err(failure) => self.leave(Error::new(ErrorKind::NotApplied, Cause::Lost(failure))),
+            }
+            deadline = Instant::now();
         }
         Ok(())
     }

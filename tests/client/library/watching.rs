@@ -6,9 +6,9 @@ use std::time::Duration;
 use kvorum::client::{Client, Watch, WatchEvent, WatchFrom};
 
 use super::{connect, options};
-use crate::support::PATIENCE;
 use crate::support::cluster::Cluster;
 use crate::support::server::Server;
+use crate::support::{PATIENCE, until};
 
 /// The next event that is no progress mark.
 fn next(watch: &mut Watch) -> WatchEvent {
@@ -107,4 +107,20 @@ fn a_watch_can_be_stopped_while_somebody_waits() {
     stopper.stop();
     waiting.join().unwrap();
     assert!(stopper.is_stopped());
+}
+
+#[test]
+fn a_zero_timeout_polls_the_connection() {
+    let server = Server::start(&[]);
+    let client = Client::connect([server.address()], options()).unwrap();
+    let start = client.set("other", "0").unwrap();
+    // The first watch is connected already, and the second connects on its first call.
+    let connected = client.watch("k").unwrap();
+    let unconnected = client.watch_from("k", WatchFrom::Version(start)).unwrap();
+    let version = client.set("k", "1").unwrap();
+    for mut watch in [connected, unconnected] {
+        let is_change = |event: &WatchEvent| !matches!(event, WatchEvent::Progress { .. });
+        let poll = || watch.wait(Duration::ZERO).unwrap().filter(is_change);
+        assert_eq!(until("the change arrives", poll), set("k", "1", version));
+    }
 }
