@@ -41,27 +41,27 @@ pub struct BusyPoll {
 }
 
 impl BusyPoll {
-    /// Calls `look` until it returns `Some`, for at most `window`. Skips polling during backoff.
-    pub fn wait<T>(&mut self, window: Duration, look: impl FnMut() -> Option<T>) -> Option<T> {
-        self.wait_by(clock::monotonic, window, look)
+    /// Calls `poll` until it returns `Some`, for at most `window`. Skips polling during backoff.
+    pub fn wait<T>(&mut self, window: Duration, poll: impl FnMut() -> Option<T>) -> Option<T> {
+        self.wait_by(clock::monotonic, window, poll)
     }
 
     fn wait_by<T>(
         &mut self,
         clock: impl Fn() -> Instant,
         window: Duration,
-        mut look: impl FnMut() -> Option<T>,
+        mut poll: impl FnMut() -> Option<T>,
     ) -> Option<T> {
         if window.is_zero() || self.backoff.skips() {
             return None;
         }
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return Some(found);
         }
         let end = clock().after(window);
         loop {
             std::thread::yield_now();
-            let found = look();
+            let found = poll();
             // A late find is a miss too: another thread held the core, and a wake-up would have
             // preempted it.
             if clock() > end {
@@ -84,19 +84,19 @@ mod tests {
 
     const US: Duration = Duration::from_micros(1);
 
-    /// Of 1000 waits of 100 us for work that comes after `gap_us`, with a look each `look_us`: how
+    /// Of 1000 waits of 100 us for work that comes after `gap_us`, with a look each `poll_us`: how
     /// many have looked, and how many have found it.
-    fn waits(busy_poll: &mut BusyPoll, gap_us: u64, look_us: u64) -> (usize, usize) {
-        let (mut looked, mut found) = (0, 0);
+    fn waits(busy_poll: &mut BusyPoll, gap_us: u64, poll_us: u64) -> (usize, usize) {
+        let (mut polled, mut found) = (0, 0);
         for _ in 0..1000 {
             let now_us = Cell::new(0);
-            let look = || (now_us.replace(now_us.get() + look_us) >= gap_us).then_some(());
-            let outcome = busy_poll.wait_by(|| Instant(1000 * now_us.get()), 100 * US, look);
-            assert!(now_us.get() <= 100 + 2 * look_us, "it looks beyond its window");
-            looked += usize::from(now_us.get() > 0);
+            let poll = || (now_us.replace(now_us.get() + poll_us) >= gap_us).then_some(());
+            let outcome = busy_poll.wait_by(|| Instant(1000 * now_us.get()), 100 * US, poll);
+            assert!(now_us.get() <= 100 + 2 * poll_us, "it looks beyond its window");
+            polled += usize::from(now_us.get() > 0);
             found += usize::from(outcome.is_some());
         }
-        (looked, found)
+        (polled, found)
     }
 
     #[test]

@@ -38,12 +38,22 @@ pub enum Accepted {
 pub struct Sockets(Vec<TcpListener>);
 
 impl Source for Sockets {
-    fn register(&mut self, registry: &Registry, token: Token, wish: Interest) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(|socket| socket.register(registry, token, wish))
+    fn register(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        interest: Interest,
+    ) -> io::Result<()> {
+        self.0.iter_mut().try_for_each(|socket| socket.register(registry, token, interest))
     }
 
-    fn reregister(&mut self, registry: &Registry, token: Token, wish: Interest) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(|socket| socket.reregister(registry, token, wish))
+    fn reregister(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        interest: Interest,
+    ) -> io::Result<()> {
+        self.0.iter_mut().try_for_each(|socket| socket.reregister(registry, token, interest))
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
@@ -180,7 +190,7 @@ fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
         match listen(address) {
             Ok(socket) => sockets.push(socket),
             // IPv6 may be disabled, and a name may also resolve to other machines.
-            Err(error) if is_elsewhere(&error) => last = error,
+            Err(error) if is_not_local(&error) => last = error,
             Err(error) => return Err(error),
         }
     }
@@ -188,16 +198,16 @@ fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
 }
 
 /// Whether a bind error means that the address is not local.
-fn is_elsewhere(error: &io::Error) -> bool {
+fn is_not_local(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT))
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
+    let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
     match listen_at(address) {
         // `[::]` means all interfaces, also on an IPv4-only machine.
-        Err(error) if address == everywhere && is_elsewhere(&error) => {
+        Err(error) if address == wildcard && is_not_local(&error) => {
             listen_at(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))
         }
         other => other,
@@ -233,7 +243,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpStream as Caller;
+    use std::net::TcpStream as Client;
 
     use super::*;
 
@@ -250,7 +260,7 @@ mod tests {
         let [one, two] = listener.local_addrs().unwrap()[..] else { panic!("two sockets") };
         assert_eq!(one.port(), two.port());
         for address in [two, one, two] {
-            let _caller = Caller::connect(address).unwrap();
+            let _client = Client::connect(address).unwrap();
             assert!(is_accepted(&mut listener), "{address}");
         }
         assert!(matches!(listener.accept().unwrap(), Accepted::Nobody));
@@ -270,7 +280,7 @@ mod tests {
     fn everywhere_includes_ipv4() {
         let mut listener = Listener::bind("[::]:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let _caller = Caller::connect(("127.0.0.1", port)).unwrap();
+        let _client = Client::connect(("127.0.0.1", port)).unwrap();
         assert!(is_accepted(&mut listener));
     }
 }

@@ -428,7 +428,7 @@ impl Reactor {
                 }
                 (Order::UseCertificates(loaded), peers) => {
                     log::info!("new connections use the certificate as it is now");
-                    let security = self.server.security.iter_mut().zip(loaded.clients);
+                    let security = self.server.tls.iter_mut().zip(loaded.clients);
                     security.for_each(|(security, tls)| security.set_config(tls));
                     peers.iter_mut().for_each(|peers| peers.set_security(loaded.peers.clone()));
                 }
@@ -580,7 +580,7 @@ impl Reactor {
             connection.dirty = false;
             let next = connection.deliver(&mut self.pool);
             self.server.count_buffers(connection);
-            self.pubsub.has_read(connection);
+            self.pubsub.resume_watches(connection);
             self.settle(id, next);
         }
         self.dirty = dirty;

@@ -62,13 +62,13 @@ pub enum Done {
 /// The reactor's handle of the thread, which begins with the first job.
 pub struct HashThread {
     waker: Arc<Waker>,
-    ends: Option<(Sender<Job>, Receiver<Done>)>,
+    channels: Option<(Sender<Job>, Receiver<Done>)>,
 }
 
 impl HashThread {
     /// Creates the handle. `waker` interrupts the reactor's poll when there are results.
     pub fn new(waker: Arc<Waker>) -> HashThread {
-        HashThread { waker, ends: None }
+        HashThread { waker, channels: None }
     }
 
     /// Queues a job. Jobs run in order. Callers bound the queue: one job per authenticating
@@ -77,23 +77,23 @@ impl HashThread {
     /// # Errors
     /// Returns the job if the thread cannot be started.
     pub fn submit(&mut self, job: Job) -> Result<(), Job> {
-        if self.ends.is_none() {
+        if self.channels.is_none() {
             match start(Arc::clone(&self.waker)) {
-                Ok(ends) => self.ends = Some(ends),
+                Ok(channels) => self.channels = Some(channels),
                 Err(error) => {
                     log::error!("nobody new can log in: no thread for passwords: {error}");
                     return Err(job);
                 }
             }
         }
-        let (jobs, _) = self.ends.as_ref().expect("it was just started");
+        let (jobs, _) = self.channels.as_ref().expect("it was just started");
         jobs.send(job).expect("the thread runs until this is dropped");
         Ok(())
     }
 
     /// Returns the results since the last call.
     pub fn take_results(&self) -> impl Iterator<Item = Done> + '_ {
-        self.ends.iter().flat_map(|(_, results)| results.try_iter())
+        self.channels.iter().flat_map(|(_, results)| results.try_iter())
     }
 }
 
@@ -120,8 +120,8 @@ fn work(job: Job) -> Done {
                 // Hash anyway, so that timing does not reveal whether the user exists.
                 hash(&password);
             }
-            let is_right = hashes.iter().any(|hash| is_hash_of(&password, hash));
-            Done::Checked(ticket, is_right)
+            let is_correct = hashes.iter().any(|hash| is_hash_of(&password, hash));
+            Done::Checked(ticket, is_correct)
         }
         Job::Prepare { ticket, modifiers, hashes } => {
             Done::Prepared(ticket, prepare(modifiers, hashes))

@@ -25,10 +25,10 @@ const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_millis(3200);
 
 /// An address starts again at the shortest delay after this long without a new wrong password.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
+const RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// The most addresses that are throttled separately. All others count as one.
-const PLACES_MAX: usize = 1024;
+const SOURCES_MAX: usize = 1024;
 
 /// The most correct passwords that are cached, and the most wrong ones.
 const KNOWN_MAX: usize = 16_384;
@@ -49,7 +49,7 @@ pub struct Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The password is correct.
-    Right,
+    Correct,
     /// The password is wrong.
     Wrong,
     /// The password is wrong, and the same address has tried it before.
@@ -67,12 +67,12 @@ pub enum Answer {
     Prepared(Digest, Vec<Vec<u8>>),
 }
 
-/// The network of a client; `None` stands for all beyond [`PLACES_MAX`].
-type Place = Option<IpAddr>;
+/// The network of a client; `None` stands for all beyond [`SOURCES_MAX`].
+type Source = Option<IpAddr>;
 
 /// The throttling state of an address.
 #[derive(Debug, Default)]
-struct Gate {
+struct Throttle {
     /// The password that is being checked.
     checks: Option<Ticket>,
     /// Whether the users have changed since that check began.
@@ -88,13 +88,13 @@ struct Gate {
     waiting: Vec<u64>,
 }
 
-impl Gate {
+impl Throttle {
     fn is_closed(&self) -> bool {
         self.checks.is_some() || self.refused.is_some()
     }
 
     fn is_idle(&self, now: Instant) -> bool {
-        !self.is_closed() && now > self.closed_until.after(FORGIVEN_AFTER)
+        !self.is_closed() && now > self.closed_until.after(RESET_AFTER)
     }
 
     /// Answers the attempt that closed the gate, and wakes the connections that wait.
@@ -109,17 +109,17 @@ impl Gate {
 #[derive(Clone, Copy, Debug)]
 enum Failure {
     /// The password that the gate of this address checks.
-    New(Place),
+    New(Source),
     Repeat(Ticket),
 }
 
 /// The logins of this node.
 #[derive(Debug, Default)]
 pub struct Logins {
-    right: HashSet<Digest>,
-    wrong: HashSet<(Place, Digest)>,
-    gates: HashMap<Place, Gate>,
-    openings: BinaryHeap<Reverse<(Instant, Place)>>,
+    correct: HashSet<Digest>,
+    wrong: HashSet<(Source, Digest)>,
+    throttles: HashMap<Source, Throttle>,
+    openings: BinaryHeap<Reverse<(Instant, Source)>>,
     /// Repeats of wrong passwords, with the times at which they are refused.
     repeats: VecDeque<(Instant, Ticket)>,
     /// Failures that wait for the next catch-up to begin, for it to end, and for the users to be
@@ -144,22 +144,22 @@ impl Logins {
         user: Digest,
         job: impl FnOnce() -> Job,
     ) -> bool {
-        let place = self.place(now, from);
-        let gate = self.gates.entry(place).or_default();
+        let source = self.source(now, from);
+        let throttle = self.throttles.entry(source).or_default();
         // The delay of a guess also holds for its repeats, which would reveal the verdict early.
-        let is_delayed = gate.refused.is_some_and(|refused| refused.digest == ticket.digest);
-        if self.wrong.contains(&(place, ticket.digest)) && !is_delayed {
+        let is_delayed = throttle.refused.is_some_and(|refused| refused.digest == ticket.digest);
+        if self.wrong.contains(&(source, ticket.digest)) && !is_delayed {
             self.unconfirmed.push(Failure::Repeat(ticket));
             return false;
         }
-        if self.right.contains(&ticket.digest) && !gate.suspects.contains(&user) {
+        if self.correct.contains(&ticket.digest) && !throttle.suspects.contains(&user) {
             return true;
         }
-        gate.suspects.insert(user);
-        if gate.is_closed() {
-            gate.waiting.push(ticket.connection);
+        throttle.suspects.insert(user);
+        if throttle.is_closed() {
+            throttle.waiting.push(ticket.connection);
         } else {
-            (gate.checks, gate.is_outdated) = (Some(ticket), false);
+            (throttle.checks, throttle.is_outdated) = (Some(ticket), false);
             self.jobs.push(job());
         }
         false
@@ -170,11 +170,11 @@ impl Logins {
         self.jobs.push(job);
     }
 
-    fn place(&mut self, now: Instant, from: IpAddr) -> Place {
+    fn source(&mut self, now: Instant, from: IpAddr) -> Source {
         let from = network(from);
-        if self.gates.len() >= PLACES_MAX && !self.gates.contains_key(&Some(from)) {
-            self.gates.retain(|_, gate| !gate.is_idle(now));
-            if self.gates.len() >= PLACES_MAX {
+        if self.throttles.len() >= SOURCES_MAX && !self.throttles.contains_key(&Some(from)) {
+            self.throttles.retain(|_, throttle| !throttle.is_idle(now));
+            if self.throttles.len() >= SOURCES_MAX {
                 return None;
             }
         }
@@ -187,29 +187,30 @@ impl Logins {
     }
 
     /// Takes a result of the hash thread.
-    pub fn take_in(&mut self, done: Done) {
-        let (ticket, is_right) = match done {
-            Done::Checked(ticket, is_right) => (ticket, is_right),
+    pub fn on_result(&mut self, done: Done) {
+        let (ticket, is_correct) = match done {
+            Done::Checked(ticket, is_correct) => (ticket, is_correct),
             Done::Prepared(ticket, modifiers) => {
                 let answer = Answer::Prepared(ticket.digest, modifiers);
                 return self.answers.push((ticket.connection, answer));
             }
         };
-        let gate = self.gates.iter_mut().find(|(_, gate)| gate.checks == Some(ticket));
-        let (place, gate) = gate.expect("a closed gate is not removed");
-        if !is_right {
-            return self.unconfirmed.push(Failure::New(*place));
+        let throttle =
+            self.throttles.iter_mut().find(|(_, throttle)| throttle.checks == Some(ticket));
+        let (source, throttle) = throttle.expect("a closed gate is not removed");
+        if !is_correct {
+            return self.unconfirmed.push(Failure::New(*source));
         }
-        if self.right.len() >= KNOWN_MAX {
-            self.right.clear();
+        if self.correct.len() >= KNOWN_MAX {
+            self.correct.clear();
         }
-        self.right.insert(ticket.digest);
-        gate.open(ticket, Verdict::Right, &mut self.answers);
+        self.correct.insert(ticket.digest);
+        throttle.open(ticket, Verdict::Correct, &mut self.answers);
     }
 
     /// Notes that the users have changed, so the running checks may use outdated hashes.
     pub fn note_changed_users(&mut self) {
-        self.gates.values_mut().for_each(|gate| gate.is_outdated = true);
+        self.throttles.values_mut().for_each(|throttle| throttle.is_outdated = true);
     }
 
     /// Returns true if the caller must begin a linearizable read now, and call
@@ -235,30 +236,30 @@ impl Logins {
     /// Schedules the refusal of a wrong password. The connection is refused only if the hashes of
     /// its user are still those of its digest; if not, it tries again.
     fn refuse(&mut self, now: Instant, failure: Failure) {
-        let place = match failure {
-            Failure::New(place) => place,
+        let source = match failure {
+            Failure::New(source) => source,
             Failure::Repeat(ticket) => {
                 return self.repeats.push_back((now.after(DELAY_MIN), ticket));
             }
         };
-        let gate = self.gates.get_mut(&place).expect("a closed gate is not removed");
-        let ticket = gate.checks.take().expect("the gate waits for this refusal");
+        let throttle = self.throttles.get_mut(&source).expect("a closed gate is not removed");
+        let ticket = throttle.checks.take().expect("the gate waits for this refusal");
         if self.wrong.len() >= KNOWN_MAX {
             self.wrong.clear();
         }
-        self.wrong.insert((place, ticket.digest));
-        if gate.is_outdated {
+        self.wrong.insert((source, ticket.digest));
+        if throttle.is_outdated {
             // It may be the first login of a new user, which must not count.
-            return gate.open(ticket, Verdict::Wrong, &mut self.answers);
+            return throttle.open(ticket, Verdict::Wrong, &mut self.answers);
         }
-        if now > gate.closed_until.after(FORGIVEN_AFTER) {
-            gate.failures = 0;
+        if now > throttle.closed_until.after(RESET_AFTER) {
+            throttle.failures = 0;
         }
-        let delay = DELAY_MIN * (1 << gate.failures.min(16));
-        gate.failures = gate.failures.saturating_add(1);
-        gate.closed_until = now.after(delay.min(DELAY_MAX));
-        gate.refused = Some(ticket);
-        self.openings.push(Reverse((gate.closed_until, place)));
+        let delay = DELAY_MIN * (1 << throttle.failures.min(16));
+        throttle.failures = throttle.failures.saturating_add(1);
+        throttle.closed_until = now.after(delay.min(DELAY_MAX));
+        throttle.refused = Some(ticket);
+        self.openings.push(Reverse((throttle.closed_until, source)));
     }
 
     /// Returns when the reactor must next look at the logins.
@@ -277,13 +278,13 @@ impl Logins {
         for failure in std::mem::take(&mut self.confirmed) {
             self.refuse(now, failure);
         }
-        while let Some(&Reverse((at, place))) = self.openings.peek()
+        while let Some(&Reverse((at, source))) = self.openings.peek()
             && at <= now
         {
             self.openings.pop();
-            let gate = self.gates.get_mut(&place).expect("a closed gate is not removed");
-            let ticket = gate.refused.expect("each opening refuses one attempt");
-            gate.open(ticket, Verdict::Wrong, &mut self.answers);
+            let throttle = self.throttles.get_mut(&source).expect("a closed gate is not removed");
+            let ticket = throttle.refused.expect("each opening refuses one attempt");
+            throttle.open(ticket, Verdict::Wrong, &mut self.answers);
         }
         while let Some(&(at, Ticket { connection, digest })) = self.repeats.front()
             && at <= now
@@ -303,7 +304,7 @@ mod tests {
     const THERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
     /// The password that [`logins`] has cached.
-    const RIGHT: u8 = 1;
+    const CORRECT: u8 = 1;
 
     fn at(ms: u64) -> Instant {
         Instant::default().after(Duration::from_millis(ms))
@@ -328,7 +329,7 @@ mod tests {
 
     /// Fails all checks, catches up at once, and returns the answers that are due.
     fn turn(logins: &mut Logins, now: u64) -> Vec<(u64, Answer)> {
-        logins.take_jobs().into_iter().for_each(|job| logins.take_in(job.fail()));
+        logins.take_jobs().into_iter().for_each(|job| logins.on_result(job.fail()));
         if logins.begin_catch_up() {
             logins.end_catch_up();
         }
@@ -336,7 +337,7 @@ mod tests {
     }
 
     fn logins() -> Logins {
-        Logins { right: HashSet::from([[RIGHT; 32]]), ..Logins::default() }
+        Logins { correct: HashSet::from([[CORRECT; 32]]), ..Logins::default() }
     }
 
     #[test]
@@ -344,9 +345,9 @@ mod tests {
         let mut logins = Logins::default();
         assert!((0..1000).all(|id| !ask(&mut logins, 0, HERE, ticket(id, 1))));
         assert_eq!(logins.take_jobs().len(), 1);
-        logins.take_in(Done::Checked(ticket(0, 1), true));
+        logins.on_result(Done::Checked(ticket(0, 1), true));
         let woken = turn(&mut logins, 0);
-        assert_eq!((&woken[0], woken.len()), (&checked(0, 1, Verdict::Right), 1000));
+        assert_eq!((&woken[0], woken.len()), (&checked(0, 1, Verdict::Correct), 1000));
         assert!((0..1000).all(|id| ask(&mut logins, 0, HERE, ticket(id, 1))));
         assert!(ask(&mut logins, 0, THERE, ticket(7, 1)));
         assert!(logins.take_jobs().is_empty());
@@ -358,14 +359,14 @@ mod tests {
         for (guess, delay) in (2..).zip([100, 200, 400, 800, 1600, 3200, 3200]) {
             assert!(!ask(&mut logins, now, HERE, ticket(2, guess)));
             assert_eq!(turn(&mut logins, now), []);
-            assert!(!ask(&mut logins, now, HERE, ticket(3, RIGHT)), "it may be a guess");
-            assert!(ask(&mut logins, now, THERE, ticket(4, RIGHT)));
+            assert!(!ask(&mut logins, now, HERE, ticket(3, CORRECT)), "it may be a guess");
+            assert!(ask(&mut logins, now, THERE, ticket(4, CORRECT)));
             assert_eq!(turn(&mut logins, now + delay - 1), []);
             now += delay;
             let expected = [checked(2, guess, Verdict::Wrong), (3, Answer::Again)];
             assert_eq!(turn(&mut logins, now), expected);
         }
-        assert!(ask(&mut logins, now, HERE, ticket(3, RIGHT)));
+        assert!(ask(&mut logins, now, HERE, ticket(3, CORRECT)));
     }
 
     #[test]
@@ -377,34 +378,34 @@ mod tests {
         for now in (1..20).map(|second| second * 1000) {
             assert!(!ask(&mut logins, now, HERE, ticket(2, 2)));
             assert!(logins.take_jobs().is_empty());
-            assert!(ask(&mut logins, now, HERE, ticket(3, RIGHT)));
+            assert!(ask(&mut logins, now, HERE, ticket(3, CORRECT)));
             assert_eq!(turn(&mut logins, now), []);
             assert_eq!(turn(&mut logins, now + 100), [checked(2, 2, Verdict::WrongAgain)]);
         }
-        assert_eq!(logins.gates[&Some(HERE)].failures, 1);
+        assert_eq!(logins.throttles[&Some(HERE)].failures, 1);
     }
 
     #[test]
     fn a_gate_that_another_user_has_closed_allows_no_guessing_against_the_cache() {
         let mut logins = logins();
         ask_as(&mut logins, 9, 0, HERE, ticket(2, 2));
-        assert!(ask(&mut logins, 0, HERE, ticket(3, RIGHT)));
+        assert!(ask(&mut logins, 0, HERE, ticket(3, CORRECT)));
         assert!(!ask(&mut logins, 0, HERE, ticket(4, 4)));
-        assert!(!ask(&mut logins, 0, HERE, ticket(5, RIGHT)), "it may be the second guess");
+        assert!(!ask(&mut logins, 0, HERE, ticket(5, CORRECT)), "it may be the second guess");
     }
 
     #[test]
     fn a_user_that_arrives_during_the_catch_up_is_no_failure() {
         let mut logins = logins();
         ask(&mut logins, 0, HERE, ticket(2, 2));
-        logins.take_in(Done::Checked(ticket(2, 2), false));
+        logins.on_result(Done::Checked(ticket(2, 2), false));
         assert!(logins.begin_catch_up());
         assert_eq!((logins.take_answers(at(4000)), logins.deadline()), (vec![], Instant::NEVER));
         logins.note_changed_users();
         logins.end_catch_up();
         assert_eq!(logins.take_answers(at(4000)), [checked(2, 2, Verdict::Wrong)]);
-        let gate = &logins.gates[&Some(HERE)];
-        assert!(gate.failures == 0 && !gate.is_closed());
+        let throttle = &logins.throttles[&Some(HERE)];
+        assert!(throttle.failures == 0 && !throttle.is_closed());
     }
 
     #[test]
@@ -413,7 +414,7 @@ mod tests {
         for number in 0..2000_u32 {
             ask(&mut logins, 0, IpAddr::V4(number.into()), ticket(number.into(), 3));
         }
-        assert_eq!(logins.gates.len(), PLACES_MAX + 1);
-        assert_eq!(logins.take_jobs().len(), PLACES_MAX + 1);
+        assert_eq!(logins.throttles.len(), SOURCES_MAX + 1);
+        assert_eq!(logins.take_jobs().len(), SOURCES_MAX + 1);
     }
 }

@@ -1,10 +1,10 @@
 //! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
-//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and `rights`
+//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and `permissions`
 //! authenticates and authorizes a connection.
 
 mod hashes;
 mod logins;
-mod rights;
+mod permissions;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,12 +17,12 @@ use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use sha2::Sha256;
 
 use crate::core::Node;
-use crate::server::connection::quotas::Share;
+use crate::server::connection::quotas::QuotaHandle;
 
 pub use hashes::{HashThread, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
-pub use rights::{Login, Lookup, Unhashed, refused};
+pub use permissions::{Login, PasswordCheck, Unhashed, refused};
 
 /// A user and its name.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,15 +38,15 @@ pub struct Access {
     account: Option<Rc<Account>>,
     has_logged_in: bool,
     /// Whether its commands need authorization. False for an unrestricted user.
-    pub is_judged: bool,
+    pub is_restricted: bool,
     /// Its share of the user's quota. `None` before authentication, or without per-user limits.
-    pub share: Option<Share>,
+    pub quota: Option<QuotaHandle>,
 }
 
 impl Access {
     fn new(account: Option<Rc<Account>>, has_logged_in: bool) -> Access {
-        let is_judged = account.as_ref().is_none_or(|account| !account.user.is_unrestricted());
-        Access { account, has_logged_in, is_judged, share: None }
+        let is_restricted = account.as_ref().is_none_or(|account| !account.user.is_unrestricted());
+        Access { account, has_logged_in, is_restricted, quota: None }
     }
 
     /// The name of its user; `default` before a login.
@@ -89,7 +89,7 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Creates a table without users until the state is [read](Users::read). `password` is the
+    /// Creates a table without users until the state is [loaded](Users::reload). `password` is the
     /// SHA-256 of this node's password for `default`, and `awaited` is the user change that must be
     /// [decided](crate::core::Recovery::open_change_of_users) first.
     pub fn new(requires_login: bool, password: Option<String>, awaited: LogIndex) -> Users {
@@ -117,12 +117,12 @@ impl Users {
     /// Whether there is a leader, and the awaited entry is applied or truncated.
     #[cold]
     fn is_decided(&self, node: &Node) -> bool {
-        let is_led = node.status().leader.is_some();
-        is_led && (node.applied() >= self.awaited || node.status().last < self.awaited)
+        let has_leader = node.status().leader.is_some();
+        has_leader && (node.applied() >= self.awaited || node.status().last < self.awaited)
     }
 
     /// Reloads the users from the state.
-    pub fn read(&mut self, node: &Node) {
+    pub fn reload(&mut self, node: &Node) {
         let store = node.store();
         self.seen = Some(store.print_of(USERS));
         if self.is_decided(node) {
@@ -164,23 +164,23 @@ impl Users {
     }
 
     /// Whether clients are served without authentication.
-    pub fn serve_anybody(&self) -> bool {
-        self.welcome().account.is_some()
+    pub fn allows_anonymous(&self) -> bool {
+        self.anonymous_access().account.is_some()
     }
 
     /// Whether any enabled user can authenticate.
-    pub fn can_be_used(&self) -> bool {
-        let has_way = |account: &Rc<Account>| {
+    pub fn can_authenticate(&self) -> bool {
+        let can_authenticate = |account: &Rc<Account>| {
             let is_default = &*account.name == DEFAULT;
             self.is_open(account)
                 || account.user.passwords().len() > 0
                 || is_default && self.password.is_some()
         };
-        self.accounts.values().any(|account| account.user.is_on() && has_way(account))
+        self.accounts.values().any(|account| account.user.is_on() && can_authenticate(account))
     }
 
     /// Returns the access of an unauthenticated client.
-    pub fn welcome(&self) -> Access {
+    pub fn anonymous_access(&self) -> Access {
         let is_known = self.awaited == LogIndex(0);
         let default = self.account(DEFAULT.as_bytes()).filter(|_| is_known);
         let default = default.filter(|account| account.user.is_on() && self.is_open(account));
@@ -192,13 +192,13 @@ impl Users {
     /// changed to restricted ones.
     pub fn renew(&self, access: &Access, listens: bool) -> Option<Access> {
         let renewed = match access.has_logged_in {
-            true => Access { share: access.share.clone(), ..self.admit(access.user())? },
-            false => self.welcome(),
+            true => Access { quota: access.quota.clone(), ..self.admit(access.user())? },
+            false => self.anonymous_access(),
         };
         let has_lost = access.account.is_some() && renewed.account.is_none();
         let has_changed = access.account != renewed.account;
-        let may_hear_too_much = has_changed && renewed.is_judged && listens;
-        (!has_lost && !may_hear_too_much).then_some(renewed)
+        let may_leak_events = has_changed && renewed.is_restricted && listens;
+        (!has_lost && !may_leak_events).then_some(renewed)
     }
 
     /// Returns the access of an authenticated user. `None` if the user is unknown or disabled.

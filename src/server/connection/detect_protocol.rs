@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn first_lines_tell_the_protocol() {
         let limits = Limits::default();
-        for (input, alone, behind_a_ping) in [
+        for (input, alone, after_ping) in [
             ("*1\r\n", Opening::Resp, Opening::Resp),
             ("PING\r\n", Opening::Ping, Opening::Ping),
             ("ping\r\nSET k v\n", Opening::Ping, Opening::Ping),
@@ -119,7 +119,7 @@ mod tests {
             ("\r\n", Opening::Text, Opening::Text),
         ] {
             let found = [false, true].map(|pinged| opening(input.as_bytes(), pinged, &limits));
-            assert_eq!(found, [alone, behind_a_ping], "{input:?}");
+            assert_eq!(found, [alone, after_ping], "{input:?}");
         }
         assert_eq!(opening(&PREFACE, false, &limits), Opening::Binary);
         assert_eq!(opening(&[b'S'; PROBE_BYTES_MAX], true, &limits), Opening::Text);

@@ -1,21 +1,21 @@
-//! One client connection: its socket, buffers and protocol. The submodules handle TLS (`securing`),
-//! input (`receiving`), output and closing (`sending`), pushes (`telling`), stalled clients
-//! (`unread`) and authentication (`users`).
+//! One client connection: its socket, buffers and protocol. The submodules handle TLS (`handshake`),
+//! input (`receiving`), output and closing (`sending`), pushes (`push`), stalled clients
+//! (`backpressure`) and authentication (`users`).
 
+mod auth;
+mod backpressure;
 pub mod detect_protocol;
-pub mod held;
+mod handshake;
+pub mod input_queue;
 pub mod outbox;
 pub mod pipe;
+mod push;
 pub mod quotas;
 mod receiving;
 pub mod replies;
 pub mod reply_queue;
-mod securing;
-pub mod security;
 mod sending;
-mod telling;
-mod unread;
-mod users;
+pub mod tls;
 
 use std::time::Duration;
 
@@ -26,17 +26,17 @@ use mio::net::TcpStream;
 use crate::core::Instant;
 use crate::core::state::store::Item;
 use crate::server::connection::detect_protocol::{Opening, opening};
-use crate::server::connection::held::Held;
+use crate::server::connection::input_queue::InputQueue;
 use crate::server::connection::outbox::{Outbox, OutboxPool};
-use crate::server::connection::security::HANDSHAKE_MAX;
-use crate::server::frontends::binary::BinarySide;
-use crate::server::frontends::resp::RespSide;
-use crate::server::frontends::text::TextSide;
-use crate::server::request::requests::ClientState;
+use crate::server::connection::tls::HANDSHAKE_MAX;
+use crate::server::frontends::binary::BinaryFrontend;
+use crate::server::frontends::resp::RespFrontend;
+use crate::server::frontends::text::TextFrontend;
+use crate::server::request::execute::ClientState;
 use crate::server::request::turn::{Pause, Served, Turn};
 use crate::tls::{SESSION_BYTES, Stream};
+use handshake::TlsState;
 use receiving::Filled;
-use securing::Security;
 
 /// Capacity that an inbox may keep beyond twice its length.
 const INBOX_SLACK_BYTES: usize = 16 << 10;
@@ -44,10 +44,10 @@ const INBOX_SLACK_BYTES: usize = 16 << 10;
 /// Longer replies are sent at once, while they are in the cache.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
-/// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_A_SECOND` received.
+/// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_PER_SECOND` received.
 /// A client that trickles bytes must not hold a connection forever.
 const UNFINISHED_MAX: Duration = Duration::from_secs(60);
-const UNFINISHED_BYTES_A_SECOND: usize = 16 << 10;
+const UNFINISHED_BYTES_PER_SECOND: usize = 16 << 10;
 
 /// How long a closed connection waits for its client to close, too.
 const LINGER_MAX: Duration = Duration::from_secs(2);
@@ -59,18 +59,18 @@ enum Protocol {
     Unknown {
         pinged: bool,
     },
-    Binary(BinarySide),
-    Text(TextSide),
-    Resp(Box<RespSide>),
+    Binary(BinaryFrontend),
+    Text(TextFrontend),
+    Resp(Box<RespFrontend>),
     /// The connection is abandoned, and its final error is queued.
-    GivenUp,
+    Abandoned,
 }
 
 /// The closing state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum CloseState {
     /// It is served.
-    No,
+    Open,
     /// It takes no more requests, and closes once its pending replies are sent.
     AfterReplies,
     /// The write side is shut down. It waits for the client to close, because unread input would
@@ -83,7 +83,7 @@ enum Ending {
 pub enum Next {
     /// Wait for its socket, or for an answer of the core.
     Wait,
-    /// Like `Wait`, but also [check](Connection::look) periodically whether the client has stalled.
+    /// Like `Wait`, but also [check](Connection::check_stall) periodically whether the client has stalled.
     AwaitClient,
     /// [Deliver](Connection::deliver) its replies in this turn, together with those of others.
     Deliver,
@@ -99,13 +99,13 @@ pub enum Next {
 #[derive(Debug)]
 pub struct Connection {
     stream: Stream<TcpStream>,
-    security: Security,
+    tls_state: TlsState,
     protocol: Protocol,
     client: ClientState,
     /// Unconsumed input: an incomplete request, or requests that wait for a pause to end.
     inbox: Vec<u8>,
     /// Input after `inbox`, buffered while the client does not read.
-    held: Held,
+    pending_input: InputQueue,
     outbox: Outbox,
     /// Bytes received and sent that the server has not counted yet.
     traffic_bytes: (usize, usize),
@@ -120,26 +120,26 @@ pub struct Connection {
     pause: Pause,
     /// It is in the reactor's list of those that wait for the log.
     awaits_backlog: bool,
-    ending: Ending,
+    close_state: CloseState,
     /// When an unfinished request, or the wait for the client's end, began.
     pub unfinished_since: Option<Instant>,
     /// The number of stall checks since the client last made progress.
-    looks: u8,
+    stall_checks: u8,
     /// It is paused because a total output limit or a memory quota is exceeded.
-    awaits_room: bool,
+    awaits_capacity: bool,
     /// Whether it is in the reactor's queue.
     pub queued: bool,
     /// Whether it is in the reactor's list of those with fresh replies.
     pub dirty: bool,
     /// Whether its watches are paused until the client reads.
-    pub is_behind: bool,
+    pub has_paused_watches: bool,
     /// Bytes of buffers that the reactor has counted for it.
     pub counted_bytes: usize,
     /// Unread bytes that the reactor has counted for it.
     pub counted_unread_bytes: usize,
     /// The reason for rejecting it, if any. The error is sent once the first bytes, or their
     /// absence, determine its format.
-    pub refused: Option<&'static str>,
+    pub rejection: Option<&'static str>,
     /// Whether it was rejected on arrival, and so does not count toward the connection limit.
     pub is_surplus: bool,
 }
@@ -149,11 +149,11 @@ impl Connection {
     pub fn new(stream: TcpStream, client: ClientState) -> Connection {
         Connection {
             stream: Stream::new(stream, None),
-            security: Security::Unknown,
+            tls_state: TlsState::Unknown,
             protocol: Protocol::Unknown { pinged: false },
             client,
             inbox: Vec::new(),
-            held: Held::default(),
+            pending_input: InputQueue::default(),
             outbox: Outbox::default(),
             traffic_bytes: (0, 0),
             readable: false,
@@ -162,23 +162,23 @@ impl Connection {
             input_ended: false,
             pause: Pause::NeedMore { at_least: 1 },
             awaits_backlog: false,
-            ending: Ending::No,
+            close_state: CloseState::Open,
             unfinished_since: None,
-            looks: 0,
-            awaits_room: false,
+            stall_checks: 0,
+            awaits_capacity: false,
             queued: false,
             dirty: false,
-            is_behind: false,
+            has_paused_watches: false,
             counted_bytes: 0,
             counted_unread_bytes: 0,
-            refused: None,
+            rejection: None,
             is_surplus: false,
         }
     }
 
     /// Creates a connection on the RESP-only port.
     pub fn of_resp(stream: TcpStream, client: ClientState) -> Connection {
-        let resp = RespSide::new(client.peer, stream.local_addr().ok());
+        let resp = RespFrontend::new(client.peer, stream.local_addr().ok());
         let protocol = Protocol::Resp(Box::new(resp));
         Connection { protocol, ..Connection::new(stream, client) }
     }
@@ -196,18 +196,18 @@ impl Connection {
 
     /// Whether an incomplete request, a handshake or the close has timed out. A large request gets
     /// proportionally more time.
-    pub fn is_overdue(&self, now: Instant) -> bool {
+    pub fn has_timed_out(&self, now: Instant) -> bool {
         let Some(since) = self.unfinished_since else { return false };
-        let patience = match self.ending {
-            Ending::No if self.security == Security::Handshake => HANDSHAKE_MAX,
-            Ending::No => {
+        let timeout = match self.close_state {
+            CloseState::Open if self.tls_state == TlsState::Handshake => HANDSHAKE_MAX,
+            CloseState::Open => {
                 let large =
-                    Duration::from_secs((self.inbox.len() / UNFINISHED_BYTES_A_SECOND) as u64);
+                    Duration::from_secs((self.inbox.len() / UNFINISHED_BYTES_PER_SECOND) as u64);
                 UNFINISHED_MAX + large
             }
-            Ending::AfterReplies | Ending::Lingering => LINGER_MAX,
+            CloseState::AfterReplies | CloseState::Lingering => LINGER_MAX,
         };
-        now.since(since) > patience
+        now.since(since) > timeout
     }
 
     /// The socket, for registering it.
@@ -231,50 +231,50 @@ impl Connection {
     pub fn buffer_bytes(&self) -> usize {
         let session = self.stream.session();
         let session_bytes = session.map_or(0, |session| SESSION_BYTES + session.unsent_bytes());
-        self.inbox.capacity() + self.held.len() + self.outbox.capacity() + session_bytes
+        self.inbox.capacity() + self.pending_input.len() + self.outbox.capacity() + session_bytes
     }
 
     /// Reads once, serves the buffered requests, and sends their replies.
     ///
-    /// `shared` is the read buffer of all connections: input is parsed in place, and the connection
+    /// `read_buffer` is the read buffer of all connections: input is parsed in place, and the connection
     /// keeps only the unconsumed rest. `ahead` is the input that was [read
     /// ahead](Connection::read_ahead).
     pub fn serve(
         &mut self,
         turn: &mut Turn<'_>,
         mut ahead: &[u8],
-        shared: &mut [u8],
+        read_buffer: &mut [u8],
         pool: &mut OutboxPool,
     ) -> Next {
         if self.pause == Pause::Abort {
             return Next::Drop;
         }
         if !self.awaits_request() {
-            self.keep(std::mem::take(&mut ahead));
+            self.defer_input(std::mem::take(&mut ahead));
         }
         if let Some(next) = self.send(pool) {
             return next;
         }
-        if self.ending != Ending::No {
-            return self.finish(turn.now.monotonic, shared);
+        if self.close_state != CloseState::Open {
+            return self.finish(turn.now.monotonic, read_buffer);
         }
-        if self.security == Security::Handshake
-            && let Some(next) = self.shake_hands(turn, shared)
+        if self.tls_state == TlsState::Handshake
+            && let Some(next) = self.continue_handshake(turn, read_buffer)
         {
             return next;
         }
-        if let Some(why) = self.refused {
-            return self.refuse(why, turn, shared, pool);
+        if let Some(why) = self.rejection {
+            return self.refuse(why, turn, read_buffer, pool);
         }
         if self.awaits_backlog {
             return Next::Wait;
         }
-        if self.has_to_read(turn.server) {
-            return self.hold(turn, shared);
+        if self.must_read_first(turn.server) {
+            return self.buffer_input(turn, read_buffer);
         }
         let inbox_bytes_max = turn.server.inbox_bytes_max(&self.client, self.inbox.capacity());
         let filled = match ahead {
-            [] => self.fill(shared, inbox_bytes_max),
+            [] => self.fill(read_buffer, inbox_bytes_max),
             input => Ok(Filled::Shared(input)),
         };
         match filled {
@@ -299,22 +299,22 @@ impl Connection {
             }
         }
         if self.client.access.needs_login() {
-            self.bound_stranger(pool);
+            self.limit_unauthenticated_input(pool);
         }
         self.after_serving(turn, pool)
     }
 
     fn shrink_inbox(&mut self) {
-        let held = self.inbox.len();
-        if held == 0 || self.inbox.capacity() > 2 * held + INBOX_SLACK_BYTES {
+        let length = self.inbox.len();
+        if length == 0 || self.inbox.capacity() > 2 * length + INBOX_SLACK_BYTES {
             self.inbox.shrink_to_fit();
         }
     }
 
     /// Hands input to the protocol that its first bytes have chosen.
     fn dispatch(&mut self, turn: &mut Turn<'_>, input: &[u8], pool: &mut OutboxPool) -> Served {
-        if self.security == Security::Unknown
-            && let Some(served) = self.look_for_tls(turn, input, pool)
+        if self.tls_state == TlsState::Unknown
+            && let Some(served) = self.detect_tls(turn, input, pool)
         {
             return served;
         }
@@ -335,7 +335,7 @@ impl Connection {
         let client = &mut self.client;
         let mut served = match &mut self.protocol {
             Protocol::Unknown { .. } => unreachable!("chosen above"),
-            Protocol::GivenUp => unreachable!("it takes no more requests"),
+            Protocol::Abandoned => unreachable!("it takes no more requests"),
             Protocol::Binary(binary) => binary.serve(client, turn, input, out),
             Protocol::Text(text) => text.serve(client, turn, input, out),
             Protocol::Resp(resp) => resp.serve(client, turn, input, out),
@@ -365,9 +365,10 @@ impl Connection {
                 return Ok(b"PING\r\n".len());
             }
             Opening::Binary => return self.greet(input, pool),
-            Opening::Text => self.protocol = Protocol::Text(TextSide::new()),
+            Opening::Text => self.protocol = Protocol::Text(TextFrontend::new()),
             Opening::Resp => {
-                let resp = RespSide::new(self.client.peer, self.stream.socket().local_addr().ok());
+                let resp =
+                    RespFrontend::new(self.client.peer, self.stream.socket().local_addr().ok());
                 self.protocol = Protocol::Resp(Box::new(resp));
             }
         }
@@ -382,7 +383,7 @@ impl Connection {
         }
         match preface {
             Ok(Some(length)) => {
-                self.protocol = Protocol::Binary(BinarySide::default());
+                self.protocol = Protocol::Binary(BinaryFrontend::default());
                 Ok(length)
             }
             Ok(None) => Err(Pause::NeedMore { at_least: PREFACE.len() }),
@@ -394,17 +395,19 @@ impl Connection {
     fn after_serving(&mut self, turn: &Turn<'_>, pool: &mut OutboxPool) -> Next {
         let now = turn.now.monotonic;
         self.client.served_at = now;
-        let waits_for_input = matches!(self.pause, Pause::NeedMore { .. }) && self.held.is_empty();
+        let waits_for_input =
+            matches!(self.pause, Pause::NeedMore { .. }) && self.pending_input.is_empty();
         match self.pause {
             Pause::Abort => return Next::Drop,
-            Pause::Close => self.ending = Ending::AfterReplies,
-            _ if waits_for_input && self.input_ended => self.ending = Ending::AfterReplies,
+            Pause::Close => self.close_state = CloseState::AfterReplies,
+            _ if waits_for_input && self.input_ended => self.close_state = CloseState::AfterReplies,
             _ => {}
         }
         // A partial request at end of input needs no timeout, which would cut off pending replies.
-        let unfinished = waits_for_input && self.ending == Ending::No && !self.inbox.is_empty();
+        let unfinished =
+            waits_for_input && self.close_state == CloseState::Open && !self.inbox.is_empty();
         self.unfinished_since = unfinished.then(|| self.unfinished_since.unwrap_or(now));
-        let is_drained = waits_for_input && !self.readable && self.ending == Ending::No;
+        let is_drained = waits_for_input && !self.readable && self.close_state == CloseState::Open;
         if is_drained && self.resp().is_some_and(|resp| resp.holds_back(self.outbox.len())) {
             return Next::Wait;
         }
@@ -414,21 +417,21 @@ impl Connection {
         if let Some(next) = self.send(pool) {
             return next;
         }
-        if self.ending != Ending::No {
+        if self.close_state != CloseState::Open {
             return Next::Again;
         }
         let resumes = match self.pause {
-            Pause::NeedMore { .. } => self.readable || !self.held.is_empty(),
+            Pause::NeedMore { .. } => self.readable || !self.pending_input.is_empty(),
             // The next `serve` handles a client that does not read.
-            Pause::Output | Pause::Share => true,
-            Pause::Answers => self.may_resume(),
+            Pause::Output | Pause::ScriptBudget => true,
+            Pause::Replies => self.may_resume(),
             Pause::Backlog => {
                 self.awaits_backlog = true;
                 return Next::AwaitBacklog;
             }
             Pause::Password | Pause::Close | Pause::Abort => false,
         };
-        if resumes { Next::Again } else { self.rest() }
+        if resumes { Next::Again } else { self.idle_step() }
     }
 
     /// Restarts the incomplete-request timeout if input was consumed.
@@ -439,11 +442,11 @@ impl Connection {
     }
 
     fn may_resume(&self) -> bool {
-        if self.client.waits_for_much() {
+        if self.client.awaits_large_replies() {
             return false;
         }
         match &self.protocol {
-            Protocol::Unknown { .. } | Protocol::GivenUp => true,
+            Protocol::Unknown { .. } | Protocol::Abandoned => true,
             Protocol::Binary(binary) => binary.may_resume(),
             Protocol::Text(text) => text.is_settled(),
             Protocol::Resp(resp) => resp.is_settled(),
@@ -452,7 +455,7 @@ impl Connection {
 
     fn is_settled(&self) -> bool {
         match &self.protocol {
-            Protocol::Unknown { .. } | Protocol::GivenUp => true,
+            Protocol::Unknown { .. } | Protocol::Abandoned => true,
             Protocol::Binary(binary) => binary.is_settled(),
             Protocol::Text(text) => text.is_settled(),
             Protocol::Resp(resp) => resp.is_settled(),
@@ -474,7 +477,7 @@ impl Connection {
             &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
         match &mut self.protocol {
             Protocol::Unknown { .. } => unreachable!("it has sent a request"),
-            Protocol::GivenUp => return,
+            Protocol::Abandoned => return,
             Protocol::Binary(binary) => binary.complete(tag, response, item, applied, out),
             Protocol::Text(text) => text.complete(tag, response, out),
             Protocol::Resp(resp) => resp.complete(tag, response, item, out),
@@ -500,14 +503,14 @@ impl Connection {
             return next;
         }
         let resumes = match self.pause {
-            Pause::Answers => self.may_resume(),
-            _ => self.ending != Ending::No,
+            Pause::Replies => self.may_resume(),
+            _ => self.close_state != CloseState::Open,
         };
-        if resumes { Next::Again } else { self.rest() }
+        if resumes { Next::Again } else { self.idle_step() }
     }
 
     /// For CLIENT LIST: the RESP side, if it speaks RESP.
-    pub fn resp(&self) -> Option<&RespSide> {
+    pub fn resp(&self) -> Option<&RespFrontend> {
         match &self.protocol {
             Protocol::Resp(resp) => Some(resp),
             _ => None,

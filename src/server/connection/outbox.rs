@@ -82,7 +82,7 @@ impl Outbox {
     #[inline]
     pub fn buffer(&mut self, pool: &mut OutboxPool) -> &mut Vec<u8> {
         if self.bytes.len() >= FULL_BYTES {
-            self.put_aside();
+            self.seal_buffer();
         }
         if self.bytes.capacity() == 0 {
             self.bytes = pool.spare.pop().unwrap_or_else(|| Vec::with_capacity(FRESH_BYTES));
@@ -103,7 +103,7 @@ impl Outbox {
     }
 
     #[cold]
-    fn put_aside(&mut self) {
+    fn seal_buffer(&mut self) {
         let mut full = std::mem::take(&mut self.bytes);
         full.shrink_to_fit();
         self.full_bytes += full.len();
@@ -113,7 +113,7 @@ impl Outbox {
     /// Appends messages without copying them. They count for this outbox like a copy.
     pub fn share(&mut self, frames: &Frames) {
         if !self.bytes.is_empty() {
-            self.put_aside();
+            self.seal_buffer();
         }
         self.full_bytes += frames.bytes().len();
         if let Some(Part::Shared(last)) = self.full.back_mut()
@@ -156,7 +156,7 @@ impl Outbox {
     }
 
     /// Drops all replies except the first buffer, which may be partly sent.
-    pub fn give_up(&mut self) {
+    pub fn abandon(&mut self) {
         match self.full.pop_front() {
             Some(Part::Own(first)) => self.bytes = first,
             Some(Part::Shared(first)) => self.bytes = first.bytes().to_vec(),
@@ -197,7 +197,7 @@ impl Outbox {
                     left -= count;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.forget_sent();
+                    self.discard_sent();
                     return Ok(Sent::Blocked);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -208,7 +208,7 @@ impl Outbox {
 
     /// Drops the sent prefix. A slow reader may never empty the outbox, which would otherwise grow
     /// without bound. Moves at most one byte per byte sent.
-    fn forget_sent(&mut self) {
+    fn discard_sent(&mut self) {
         if self.full.is_empty() && self.sent >= self.len() {
             self.bytes.drain(..self.sent);
             self.sent = 0;
@@ -234,19 +234,19 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// Takes `room` bytes, then blocks.
-    struct Narrow {
-        room: usize,
+    /// Takes `capacity` bytes, then blocks.
+    struct LimitedSocket {
+        capacity: usize,
         taken: Vec<u8>,
     }
 
-    impl Write for Narrow {
+    impl Write for LimitedSocket {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            if self.room == 0 {
+            if self.capacity == 0 {
                 return Err(ErrorKind::WouldBlock.into());
             }
-            let count = bytes.len().min(self.room).min(3);
-            self.room -= count;
+            let count = bytes.len().min(self.capacity).min(3);
+            self.capacity -= count;
             self.taken.extend_from_slice(&bytes[..count]);
             Ok(count)
         }
@@ -260,7 +260,7 @@ mod tests {
     fn an_outbox_that_is_never_empty_does_not_grow() {
         let mut pool = OutboxPool::default();
         let mut outbox = Outbox::default();
-        let mut socket = Narrow { room: 0, taken: Vec::new() };
+        let mut socket = LimitedSocket { capacity: 0, taken: Vec::new() };
         let mut expected = Vec::new();
         outbox.buffer(&mut pool).extend_from_slice(&[b'x'; 50_000]);
         expected.extend_from_slice(&[b'x'; 50_000]);
@@ -268,13 +268,13 @@ mod tests {
             let reply = vec![b'a' + u8::try_from(round % 26).unwrap(); 1000];
             outbox.buffer(&mut pool).extend_from_slice(&reply);
             expected.extend_from_slice(&reply);
-            socket.room = 1000;
+            socket.capacity = 1000;
             assert_eq!(outbox.send(&mut socket, 1 << 20).unwrap(), Sent::Blocked);
             outbox.recycle(&mut pool);
             assert_eq!(outbox.len(), 50_000);
         }
         assert!(outbox.capacity() < 300_000, "{} bytes held", outbox.capacity());
-        socket.room = 50_000;
+        socket.capacity = 50_000;
         assert_eq!(outbox.send(&mut socket, 1 << 20).unwrap(), Sent::All);
         assert_eq!(socket.taken, expected);
     }
@@ -293,21 +293,21 @@ mod tests {
         }
         assert_eq!((outbox.len(), outbox.end(0)), (8_000_000, outbox.bytes.len()));
         assert!(outbox.capacity() < 8_000_000 + 2 * FULL_BYTES);
-        let mut socket = Narrow { room: 7_450_000, taken: Vec::new() };
+        let mut socket = LimitedSocket { capacity: 7_450_000, taken: Vec::new() };
         assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
         assert_eq!(outbox.len(), 550_000);
         // Into the last buffer, whose sent part is forgotten.
-        socket.room = 500_000;
+        socket.capacity = 500_000;
         assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
         assert_eq!((outbox.len(), outbox.sent), (50_000, 0));
         for _ in 0..30 {
             outbox.buffer(&mut pool).extend_from_slice(&[80; 100_000]);
             expected.extend_from_slice(&[80; 100_000]);
         }
-        outbox.give_up();
+        outbox.abandon();
         assert!(outbox.len() < 2 * FULL_BYTES);
         outbox.buffer(&mut pool).push(b'.');
-        socket.room = usize::MAX;
+        socket.capacity = usize::MAX;
         assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
         outbox.recycle(&mut pool);
         assert_eq!((outbox.len(), outbox.capacity()), (0, 0));
@@ -324,7 +324,8 @@ mod tests {
 
         let (mut pool, mut outbox) = (OutboxPool::default(), Outbox::default());
         let channels = [OpenBuffers::default(), OpenBuffers::default()];
-        let (mut socket, mut expected) = (Narrow { room: 0, taken: Vec::new() }, Vec::new());
+        let (mut socket, mut expected) =
+            (LimitedSocket { capacity: 0, taken: Vec::new() }, Vec::new());
         for number in 0..3000_usize {
             let bytes = number.to_string().repeat(if number % 500 == 0 { 20_000 } else { 5 });
             expected.extend_from_slice(bytes.as_bytes());
@@ -333,12 +334,12 @@ mod tests {
                 0 => write(outbox.buffer(&mut pool)),
                 n => outbox.share(Fanout::new(&channels[n / 4]).frames(Version::Resp2, write)),
             }
-            socket.room = number % 200;
+            socket.capacity = number % 200;
             outbox.send(&mut socket, 1 << 20).unwrap();
             outbox.recycle(&mut pool);
             assert_eq!(outbox.len(), expected.len() - socket.taken.len());
         }
-        socket.room = usize::MAX;
+        socket.capacity = usize::MAX;
         assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::All);
         assert!(socket.taken == expected);
     }
@@ -346,12 +347,12 @@ mod tests {
     #[test]
     fn a_crowd_of_outboxes_is_not_kept() {
         let mut pool = OutboxPool::default();
-        let mut socket = Narrow { room: usize::MAX, taken: Vec::new() };
-        let mut crowd: Vec<Outbox> = (0..1000).map(|_| Outbox::default()).collect();
-        for outbox in &mut crowd {
+        let mut socket = LimitedSocket { capacity: usize::MAX, taken: Vec::new() };
+        let mut outboxes: Vec<Outbox> = (0..1000).map(|_| Outbox::default()).collect();
+        for outbox in &mut outboxes {
             outbox.buffer(&mut pool).push(b'x');
         }
-        for outbox in &mut crowd {
+        for outbox in &mut outboxes {
             assert_eq!(outbox.send(&mut socket, 1).unwrap(), Sent::All);
             outbox.recycle(&mut pool);
         }
@@ -362,13 +363,13 @@ mod tests {
     fn sends_in_portions_and_forgets_nothing() {
         let mut pool = OutboxPool::default();
         let mut outbox = Outbox::default();
-        let mut socket = Narrow { room: 5, taken: Vec::new() };
+        let mut socket = LimitedSocket { capacity: 5, taken: Vec::new() };
         outbox.buffer(&mut pool).extend_from_slice(b"0123456789");
         assert_eq!(outbox.send(&mut socket, 100).unwrap(), Sent::Blocked);
         outbox.buffer(&mut pool).extend_from_slice(b"ab");
         outbox.recycle(&mut pool);
         assert_eq!(outbox.len(), 7);
-        socket.room = 100;
+        socket.capacity = 100;
         assert_eq!(outbox.send(&mut socket, 4).unwrap(), Sent::Budget);
         assert_eq!(outbox.send(&mut socket, 100).unwrap(), Sent::All);
         assert_eq!(socket.taken, b"0123456789ab");

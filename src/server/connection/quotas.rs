@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use crate::config::ShareLimits;
 use crate::core::Instant;
-use crate::server::request::requests::ClientState;
+use crate::server::request::execute::ClientState;
 
 /// The burst allowance: the unused rate of the last second may be spent at once.
 const BURST: Duration = Duration::from_secs(1);
 
 /// The smallest table that is purged of idle entries.
-const TIDY_MIN: usize = 64;
+const PURGE_MIN: usize = 64;
 
 /// Quota usage by address or by user.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Quotas<K> {
     limits: ShareLimits,
     used: HashMap<K, Rc<Usage>>,
     /// The table size that triggers the next purge.
-    tidy_at: usize,
+    purge_at: usize,
 }
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Usage {
 
 /// One connection's share of an address's or user's usage. Released on drop.
 #[derive(Debug)]
-pub struct Share {
+pub struct QuotaHandle {
     usage: Rc<Usage>,
     buffer_bytes: Cell<usize>,
 }
@@ -48,25 +48,25 @@ pub struct Share {
 impl<K: Eq + Hash> Quotas<K> {
     /// Creates an empty table.
     pub fn new(limits: ShareLimits) -> Quotas<K> {
-        Quotas { limits, used: HashMap::new(), tidy_at: TIDY_MIN }
+        Quotas { limits, used: HashMap::new(), purge_at: PURGE_MIN }
     }
 
-    /// Registers a connection of `whom`. Returns `None` if no limit is set.
-    pub fn join(&mut self, whom: K, now: Instant) -> Option<Share> {
+    /// Registers a connection of `key`. Returns `None` if no limit is set.
+    pub fn join(&mut self, key: K, now: Instant) -> Option<QuotaHandle> {
         let limits = self.limits;
         if limits == ShareLimits::default() {
             return None;
         }
-        if self.used.len() >= self.tidy_at {
+        if self.used.len() >= self.purge_at {
             // Keep entries with rate debt, so that reconnecting does not evade the limit.
             self.used.retain(|_, usage| usage.connections() > 0 || usage.paid_until.get() > now);
-            self.tidy_at = TIDY_MIN.max(2 * self.used.len());
+            self.purge_at = PURGE_MIN.max(2 * self.used.len());
         }
         let new = || {
             Rc::new(Usage { limits, buffer_bytes: Cell::default(), paid_until: Cell::default() })
         };
-        let usage = Rc::clone(self.used.entry(whom).or_insert_with(new));
-        Some(Share { usage, buffer_bytes: Cell::default() })
+        let usage = Rc::clone(self.used.entry(key).or_insert_with(new));
+        Some(QuotaHandle { usage, buffer_bytes: Cell::default() })
     }
 }
 
@@ -77,14 +77,14 @@ impl Usage {
     }
 }
 
-impl Share {
+impl QuotaHandle {
     /// Whether there are more connections than there may be, this one included.
-    pub fn is_beyond_connections(&self) -> bool {
+    pub fn exceeds_connection_limit(&self) -> bool {
         self.usage.limits.connections_max.is_some_and(|max| self.usage.connections() > max)
     }
 
     /// Whether more requests were sent than the rate allows.
-    fn is_too_fast(&self, now: Instant) -> bool {
+    fn is_rate_limited(&self, now: Instant) -> bool {
         self.usage.paid_until.get() > now.after(BURST)
     }
 
@@ -107,15 +107,15 @@ impl Share {
     }
 }
 
-impl Clone for Share {
-    fn clone(&self) -> Share {
-        let clone = Share { usage: Rc::clone(&self.usage), buffer_bytes: Cell::default() };
+impl Clone for QuotaHandle {
+    fn clone(&self) -> QuotaHandle {
+        let clone = QuotaHandle { usage: Rc::clone(&self.usage), buffer_bytes: Cell::default() };
         clone.count_buffers(self.buffer_bytes.get());
         clone
     }
 }
 
-impl Drop for Share {
+impl Drop for QuotaHandle {
     fn drop(&mut self) {
         self.count_buffers(0);
     }
@@ -123,32 +123,32 @@ impl Drop for Share {
 
 impl ClientState {
     #[inline]
-    fn shares(&self) -> impl Iterator<Item = &Share> {
-        [&self.address_share, &self.access.share].into_iter().flatten()
+    fn quotas(&self) -> impl Iterator<Item = &QuotaHandle> {
+        [&self.address_quota, &self.access.quota].into_iter().flatten()
     }
 
     /// Whether the client's address or user is over its rate limit.
     #[inline]
-    pub fn is_too_fast(&self, now: Instant) -> bool {
-        self.shares().any(|share| share.is_too_fast(now))
+    pub fn is_rate_limited(&self, now: Instant) -> bool {
+        self.quotas().any(|quota| quota.is_rate_limited(now))
     }
 
     /// Charges `count` requests to the rate limits.
     #[inline]
     pub fn note_requests(&self, count: u64, now: Instant) {
-        self.shares().for_each(|share| share.note_requests(count, now));
+        self.quotas().for_each(|quota| quota.note_requests(count, now));
     }
 
     /// Returns the remaining memory quota; `None` if unlimited.
     #[inline]
     pub fn memory_left(&self) -> Option<usize> {
-        self.shares().filter_map(Share::memory_left).min()
+        self.quotas().filter_map(QuotaHandle::memory_left).min()
     }
 
     /// Records the current size of the connection's buffers.
     #[inline]
     pub fn count_buffers(&self, bytes: usize) {
-        self.shares().for_each(|share| share.count_buffers(bytes));
+        self.quotas().for_each(|quota| quota.count_buffers(bytes));
     }
 }
 
@@ -169,60 +169,63 @@ mod tests {
 
     const START: Instant = Instant(0);
 
-    fn join(shares: &mut Quotas<IpAddr>, address: &str) -> Share {
-        shares.join(network(address.parse().unwrap()), START).expect("there are limits")
+    fn join(quotas: &mut Quotas<IpAddr>, address: &str) -> QuotaHandle {
+        quotas.join(network(address.parse().unwrap()), START).expect("there are limits")
     }
 
     #[test]
     fn connections_are_counted_by_network() {
         let limits = ShareLimits { connections_max: Some(2), ..ShareLimits::default() };
-        let mut shares = Quotas::new(limits);
-        let one = join(&mut shares, "2001:db8::1");
-        let same = join(&mut shares, "2001:db8::2:1");
-        let other = join(&mut shares, "192.0.2.1");
-        assert!(![&one, &same, &other].into_iter().any(Share::is_beyond_connections));
-        let third = join(&mut shares, "2001:db8::3");
-        assert!(third.is_beyond_connections() && !other.is_beyond_connections());
+        let mut quotas = Quotas::new(limits);
+        let one = join(&mut quotas, "2001:db8::1");
+        let same = join(&mut quotas, "2001:db8::2:1");
+        let other = join(&mut quotas, "192.0.2.1");
+        assert!(![&one, &same, &other].into_iter().any(QuotaHandle::exceeds_connection_limit));
+        let third = join(&mut quotas, "2001:db8::3");
+        assert!(third.exceeds_connection_limit() && !other.exceeds_connection_limit());
         drop(one);
-        assert!(!third.is_beyond_connections());
+        assert!(!third.exceeds_connection_limit());
         assert!(Quotas::new(ShareLimits::default()).join("nobody is counted", START).is_none());
     }
 
     #[test]
     fn a_rate_is_kept_over_time_and_across_connections() {
         let limits = ShareLimits { requests_per_second_max: Some(100), ..ShareLimits::default() };
-        let mut shares = Quotas::new(limits);
-        let one = join(&mut shares, "192.0.2.1");
+        let mut quotas = Quotas::new(limits);
+        let one = join(&mut quotas, "192.0.2.1");
         let mut now = START;
         let mut served = 0;
         for _ in 0..1000 {
             now = now.after(Duration::from_millis(10));
-            if !one.is_too_fast(now) {
+            if !one.is_rate_limited(now) {
                 one.note_requests(7, now);
                 served += 7;
             }
         }
         // Ten seconds, and what may come at once.
         assert!((1000..=1110).contains(&served), "{served}");
-        assert!(!join(&mut shares, "192.0.2.2").is_too_fast(now));
+        assert!(!join(&mut quotas, "192.0.2.2").is_rate_limited(now));
         one.note_requests(500, now);
         drop(one);
-        shares.tidy_at = 0;
-        assert!(join(&mut shares, "192.0.2.1").is_too_fast(now), "a new connection is no way out");
-        shares.tidy_at = 0;
-        shares.join(network("192.0.2.3".parse().unwrap()), now.after(Duration::from_secs(60)));
-        assert_eq!(shares.used.len(), 1, "the others are forgotten");
+        quotas.purge_at = 0;
+        assert!(
+            join(&mut quotas, "192.0.2.1").is_rate_limited(now),
+            "a new connection is no way out"
+        );
+        quotas.purge_at = 0;
+        quotas.join(network("192.0.2.3".parse().unwrap()), now.after(Duration::from_secs(60)));
+        assert_eq!(quotas.used.len(), 1, "the others are forgotten");
     }
 
     #[test]
     fn memory_is_that_of_all_connections() {
         let limits = ShareLimits { memory_bytes_max: Some(100), ..ShareLimits::default() };
-        let mut shares = Quotas::new(limits);
-        let (one, same) = (join(&mut shares, "192.0.2.1"), join(&mut shares, "192.0.2.1"));
+        let mut quotas = Quotas::new(limits);
+        let (one, same) = (join(&mut quotas, "192.0.2.1"), join(&mut quotas, "192.0.2.1"));
         one.count_buffers(60);
         same.count_buffers(70);
         assert_eq!(one.memory_left(), Some(0));
-        assert_eq!(join(&mut shares, "192.0.2.2").memory_left(), Some(100));
+        assert_eq!(join(&mut quotas, "192.0.2.2").memory_left(), Some(100));
         same.count_buffers(10);
         assert_eq!(one.memory_left(), Some(30));
         let copy = one.clone();

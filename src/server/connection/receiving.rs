@@ -7,7 +7,7 @@ use kvorum_protocol::resp::{Decoded, Decoder};
 use kvorum_protocol::{Read::Get, Request};
 use mio::net::TcpStream;
 
-use super::{Connection, Protocol, Security};
+use super::{Connection, Protocol, TlsState};
 use crate::server::request::context::ServerContext;
 use crate::server::request::turn::Pause;
 use crate::tls::Stream;
@@ -17,10 +17,10 @@ const LARGE_READ_BYTES: usize = 1 << 20;
 
 /// Bytes read beyond a large request: enough for the next one's length, and cheap to move to the
 /// front.
-const BEHIND_BYTES: usize = 1 << 10;
+const OVERREAD_BYTES: usize = 1 << 10;
 
 /// A longer request is not decoded twice.
-const GLANCE_BYTES: usize = 256;
+const PEEK_BYTES: usize = 256;
 
 const RESP_GET: &[u8] = b"*2\r\n$3\r\nGET";
 
@@ -38,13 +38,13 @@ impl Connection {
     /// Whether the next input starts a request that can be served at once.
     pub(super) fn awaits_request(&self) -> bool {
         let is_served =
-            self.is_open() && self.refused.is_none() && self.security != Security::Handshake;
+            self.is_open() && self.rejection.is_none() && self.tls_state != TlsState::Handshake;
         let is_drained = self.inbox.is_empty() && self.unread_bytes() == 0;
         is_served && is_drained && matches!(self.pause, Pause::NeedMore { .. })
     }
 
     /// Reads ahead if the connection awaits a request, and returns the byte count. The caller must
-    /// pass the bytes to [`serve`](Connection::serve) or [`keep`](Connection::keep).
+    /// pass the bytes to [`serve`](Connection::serve) or [`defer_input`](Connection::defer_input).
     pub fn read_ahead(&mut self, buffer: &mut [u8]) -> usize {
         if !self.readable || !self.awaits_request() {
             return 0;
@@ -56,9 +56,9 @@ impl Connection {
     }
 
     /// Keeps input that was read ahead but cannot be served now.
-    pub fn keep(&mut self, input: &[u8]) {
+    pub fn defer_input(&mut self, input: &[u8]) {
         if self.is_open() {
-            self.held.push(input);
+            self.pending_input.push(input);
         }
     }
 
@@ -69,7 +69,7 @@ impl Connection {
         server: &'a mut ServerContext,
     ) -> Option<&'a [u8]> {
         let limits = server.limits();
-        let input = &input[..input.len().min(GLANCE_BYTES)];
+        let input = &input[..input.len().min(PEEK_BYTES)];
         match self.protocol {
             Protocol::Binary(_) => match decode_request(input, &limits).ok()??.0.request {
                 Ok(Request::Read(Get(key))) => Some(key),
@@ -87,34 +87,34 @@ impl Connection {
     /// `inbox_bytes_max`.
     pub(super) fn fill<'a>(
         &mut self,
-        shared: &'a mut [u8],
+        read_buffer: &'a mut [u8],
         inbox_bytes_max: usize,
     ) -> io::Result<Filled<'a>> {
         let Pause::NeedMore { at_least } = self.pause else { return Ok(Filled::Inbox) };
-        if !self.held.is_empty() {
-            self.held.take(&mut self.inbox, at_least);
+        if !self.pending_input.is_empty() {
+            self.pending_input.take(&mut self.inbox, at_least);
             if self.inbox.len() >= at_least {
                 return Ok(Filled::Inbox);
             }
         }
         let had = self.inbox.len();
-        if at_least <= shared.len() / 2 && had <= shared.len() / 2 {
+        if at_least <= read_buffer.len() / 2 && had <= read_buffer.len() / 2 {
             if !self.readable {
                 return Ok(Filled::Nothing);
             }
-            shared[..had].copy_from_slice(&self.inbox);
-            let space = shared.len() - had;
-            let count = self.read_into(space, |stream| stream.read(&mut shared[had..]))?;
+            read_buffer[..had].copy_from_slice(&self.inbox);
+            let space = read_buffer.len() - had;
+            let count = self.read_into(space, |stream| stream.read(&mut read_buffer[had..]))?;
             return Ok(if count == 0 {
                 Filled::Nothing
             } else {
-                Filled::Shared(&shared[..had + count])
+                Filled::Shared(&read_buffer[..had + count])
             });
         }
         // Read a large request directly into the inbox.
         while self.readable && self.inbox.len() < at_least.min(had + LARGE_READ_BYTES) {
             // With little spare capacity, one TLS record would take thousands of reads.
-            if self.inbox.capacity() - self.inbox.len() < BEHIND_BYTES {
+            if self.inbox.capacity() - self.inbox.len() < OVERREAD_BYTES {
                 self.grow_inbox(at_least, inbox_bytes_max)?;
             }
             let mut inbox = std::mem::take(&mut self.inbox);
@@ -131,8 +131,8 @@ impl Connection {
     /// Grows the inbox for a request of `at_least` bytes, in one step if possible. Growth is
     /// bounded by the bytes received, not by the length that the client claims.
     fn grow_inbox(&mut self, at_least: usize, inbox_bytes_max: usize) -> io::Result<()> {
-        let held = self.inbox.len();
-        if held >= inbox_bytes_max {
+        let length = self.inbox.len();
+        if length >= inbox_bytes_max {
             log::warn!(
                 "{}: closed: requests that are not finished hold too much",
                 self.client.peer
@@ -140,11 +140,11 @@ impl Connection {
             return Err(ErrorKind::OutOfMemory.into());
         }
         let in_socket = rustix::io::ioctl_fionread(self.stream.socket())?;
-        let arrived = held + usize::try_from(in_socket).expect("an int of the kernel");
+        let arrived = length + usize::try_from(in_socket).expect("an int of the kernel");
         // Grow geometrically: lines and multi-bulk commands do not declare their total length.
-        let wanted = (at_least + BEHIND_BYTES).max(held + held / 2);
+        let wanted = (at_least + OVERREAD_BYTES).max(length + length / 2);
         self.inbox
-            .reserve_exact(wanted.min(2 * arrived + BEHIND_BYTES).min(inbox_bytes_max) - held);
+            .reserve_exact(wanted.min(2 * arrived + OVERREAD_BYTES).min(inbox_bytes_max) - length);
         Ok(())
     }
 

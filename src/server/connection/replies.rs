@@ -1,6 +1,6 @@
 //! Writes replies to a connection. Most are encoded into its outbox and sent together. A large
 //! value goes from the store straight to the socket, because copying it costs nearly as much as
-//! sending it. A [zero-copy](crate::loan) value is not copied by the kernel either.
+//! sending it. A [zero-copy](crate::zero_copy) value is not copied by the kernel either.
 
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
@@ -13,10 +13,10 @@ use crate::core::state::store::Item;
 use crate::core::zero_copy::Lent;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
-const SENT_ALONE_BYTES_MIN: usize = 64 << 10;
+const DIRECT_BYTES_MIN: usize = 64 << 10;
 
 /// The threshold for the last request in the input, whose reply needs a system call anyway.
-const SENT_LAST_BYTES_MIN: usize = 4 << 10;
+const DIRECT_LAST_BYTES_MIN: usize = 4 << 10;
 
 /// Direct sends stop after this many bytes, so that other connections are served.
 const SENT_BYTES_MAX: usize = 1 << 20;
@@ -55,8 +55,8 @@ impl<'a> Replies<'a> {
     /// Whether a value of this length should be [sent](Replies::send) directly from the store.
     #[inline]
     pub fn sends(&self, value_bytes: usize) -> bool {
-        value_bytes >= SENT_LAST_BYTES_MIN
-            && (self.is_last || value_bytes >= SENT_ALONE_BYTES_MIN)
+        value_bytes >= DIRECT_LAST_BYTES_MIN
+            && (self.is_last || value_bytes >= DIRECT_BYTES_MIN)
             && self.socket.is_some()
     }
 
@@ -66,7 +66,7 @@ impl<'a> Replies<'a> {
         let mut rest = item.value();
         if let Some(lent) = item.lend() {
             self.send_copy(lent.head, &[], SendFlags::MORE);
-            let taken = self.offer_pages(&lent);
+            let taken = self.splice_pages(&lent);
             self.sent_bytes += taken;
             rest = &rest[lent.head.len() + taken..];
         }
@@ -74,7 +74,7 @@ impl<'a> Replies<'a> {
     }
 
     /// Splices the pages into the socket. Returns the bytes sent.
-    fn offer_pages(&mut self, lent: &Lent<'_>) -> usize {
+    fn splice_pages(&mut self, lent: &Lent<'_>) -> usize {
         if self.pipe.is_none() {
             *self.pipe = Pipe::new().ok();
         }
@@ -82,7 +82,7 @@ impl<'a> Replies<'a> {
     }
 
     fn send_copy(&mut self, value: &[u8], end: &[u8], flags: SendFlags) {
-        let mut taken = self.offer(value, end, flags);
+        let mut taken = self.try_send(value, end, flags);
         for part in [value, end] {
             let (_, left) = part.split_at(taken.min(part.len()));
             taken -= part.len() - left.len();
@@ -91,7 +91,7 @@ impl<'a> Replies<'a> {
     }
 
     /// Sends the outbox, `value` and `end`. Returns the bytes sent beyond the outbox.
-    fn offer(&mut self, value: &[u8], end: &[u8], flags: SendFlags) -> usize {
+    fn try_send(&mut self, value: &[u8], end: &[u8], flags: SendFlags) -> usize {
         let Some(socket) = self.socket else { return 0 };
         let unsent = &self.outbox[*self.sent..];
         let unsent_bytes = unsent.len();
@@ -151,10 +151,10 @@ mod tests {
         let mut expected = outbox[sent..].to_vec();
         let mut replies = Replies::new(&mut outbox, &mut sent, Some(&server), &mut pipe);
         let mut values = 0;
-        while replies.sends(SENT_ALONE_BYTES_MIN) {
+        while replies.sends(DIRECT_BYTES_MIN) {
             values += 1;
             replies.sent_bytes = 0;
-            let value = vec![b'a' + values % 26; SENT_ALONE_BYTES_MIN];
+            let value = vec![b'a' + values % 26; DIRECT_BYTES_MIN];
             replies.push(b'<');
             replies.send(&item(&value), b">");
             expected.extend([b"<", &value[..], b">"].concat());
@@ -165,7 +165,7 @@ mod tests {
         drop(server);
         let mut received = Vec::new();
         client.read_to_end(&mut received).unwrap();
-        assert!(received.len() > SENT_ALONE_BYTES_MIN && sent < outbox.len());
+        assert!(received.len() > DIRECT_BYTES_MIN && sent < outbox.len());
         received.extend_from_slice(&outbox[sent..]);
         assert!(received == expected, "other bytes, or in another order");
     }
@@ -177,12 +177,12 @@ mod tests {
         let socket = TcpStream::from_std(client);
         let (mut outbox, mut sent, mut pipe) = (Vec::new(), 0, None);
         let mut replies = Replies::new(&mut outbox, &mut sent, Some(&socket), &mut pipe);
-        assert!(!replies.sends(SENT_LAST_BYTES_MIN) && replies.sends(SENT_ALONE_BYTES_MIN));
+        assert!(!replies.sends(DIRECT_LAST_BYTES_MIN) && replies.sends(DIRECT_BYTES_MIN));
         replies.is_last = true;
-        assert!(replies.sends(SENT_LAST_BYTES_MIN) && !replies.sends(SENT_LAST_BYTES_MIN - 1));
+        assert!(replies.sends(DIRECT_LAST_BYTES_MIN) && !replies.sends(DIRECT_LAST_BYTES_MIN - 1));
         replies.send(&item(&[b'x'; SENT_BYTES_MAX]), b"");
-        assert!(!replies.sends(SENT_ALONE_BYTES_MIN), "others have their turn");
+        assert!(!replies.sends(DIRECT_BYTES_MIN), "others have their turn");
         let replies = Replies::new(&mut outbox, &mut sent, None, &mut pipe);
-        assert!(!replies.sends(SENT_ALONE_BYTES_MIN));
+        assert!(!replies.sends(DIRECT_BYTES_MIN));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::server::request::requests::Outcome;
+use crate::server::request::execute::Outcome;
 use crate::server::request::turn::Pause;
 
 /// The capacity that an empty queue retains.
@@ -64,22 +64,22 @@ impl<S: Copy> ReplyQueue<S> {
         self.queue.push_back(Slot::Waiting(shape));
     }
 
-    /// Adds an immediate reply, which `print` encodes. It reaches the output after all earlier
+    /// Adds an immediate reply, which `emit` encodes. It reaches the output after all earlier
     /// replies.
     #[inline]
-    pub fn reply(&mut self, out: &mut Vec<u8>, print: impl FnOnce(&mut Vec<u8>)) {
+    pub fn reply(&mut self, out: &mut Vec<u8>, emit: impl FnOnce(&mut Vec<u8>)) {
         if self.queue.is_empty() {
-            return print(out);
+            return emit(out);
         }
         let mut reply = Vec::new();
-        print(&mut reply);
+        emit(&mut reply);
         self.ready_bytes += reply.len();
         self.queue.push_back(Slot::Ready(reply.into()));
     }
 
     /// Completes the request that waits under `tag`.
     #[inline]
-    pub fn complete(&mut self, tag: u32, out: &mut Vec<u8>, print: impl FnOnce(S, &mut Vec<u8>)) {
+    pub fn complete(&mut self, tag: u32, out: &mut Vec<u8>, emit: impl FnOnce(S, &mut Vec<u8>)) {
         let at = tag.wrapping_sub(self.first_tag) as usize;
         let Some(Slot::Waiting(shape)) = self.queue.get(at) else {
             unreachable!("a request is answered once");
@@ -87,12 +87,12 @@ impl<S: Copy> ReplyQueue<S> {
         let shape = *shape;
         if at > 0 {
             let mut reply = Vec::new();
-            print(shape, &mut reply);
+            emit(shape, &mut reply);
             self.ready_bytes += reply.len();
             self.queue[at] = Slot::Ready(reply.into());
             return;
         }
-        print(shape, out);
+        emit(shape, out);
         self.pop();
         while let Some(Slot::Ready(reply)) = self.queue.front() {
             out.extend_from_slice(reply);
@@ -161,14 +161,14 @@ mod tests {
         let mut slots = ReplyQueue::new();
         slots.first_tag = u32::MAX;
         let mut out = Vec::new();
-        let print = |text: &'static str| move |out: &mut Vec<u8>| out.extend(text.as_bytes());
-        slots.reply(&mut out, print("a"));
+        let emit = |text: &'static str| move |out: &mut Vec<u8>| out.extend(text.as_bytes());
+        slots.reply(&mut out, emit("a"));
         let b = slots.next_tag();
         slots.push_waiting('b');
-        slots.reply(&mut out, print("c"));
+        slots.reply(&mut out, emit("c"));
         let d = slots.next_tag();
         slots.push_waiting('d');
-        slots.reply(&mut out, print("e"));
+        slots.reply(&mut out, emit("e"));
         assert_eq!(out, b"a");
         let shape = |shape: char, out: &mut Vec<u8>| out.push(shape as u8);
         slots.complete(d, &mut out, shape);

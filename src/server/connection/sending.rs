@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::Shutdown;
 
-use super::{Connection, Ending, Next};
+use super::{CloseState, Connection, Next};
 use crate::core::Instant;
 use crate::server::connection::outbox::{OutboxPool, Sent};
 
@@ -15,16 +15,16 @@ impl Connection {
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
         if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
             let unsent = self.unsent_bytes();
-            let printed = self.outbox.len();
+            let encoded = self.outbox.len();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
-            self.traffic_bytes.1 += printed - self.outbox.len();
+            self.traffic_bytes.1 += encoded - self.outbox.len();
             // TLS may still buffer encrypted output.
             let sent = match self.stream.flush() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Sent::Blocked),
                 flushed => flushed.and(sent),
             };
             if self.unsent_bytes() < unsent {
-                self.looks = 0;
+                self.stall_checks = 0;
             }
             match sent {
                 Ok(Sent::All) => {}
@@ -38,10 +38,10 @@ impl Connection {
     }
 
     /// Advances the close of a connection that takes no more requests.
-    pub(super) fn finish(&mut self, now: Instant, shared: &mut [u8]) -> Next {
-        if self.ending == Ending::AfterReplies {
+    pub(super) fn finish(&mut self, now: Instant, read_buffer: &mut [u8]) -> Next {
+        if self.close_state == CloseState::AfterReplies {
             if !self.is_settled() || self.unsent_bytes() > 0 {
-                return self.await_reader(shared);
+                return self.await_reader(read_buffer);
             }
             self.stream.close();
             match self.stream.flush() {
@@ -52,14 +52,14 @@ impl Connection {
             if self.stream.socket().shutdown(Shutdown::Write).is_err() {
                 return Next::Drop;
             }
-            self.ending = Ending::Lingering;
+            self.close_state = CloseState::Lingering;
             self.inbox = Vec::new();
             self.unfinished_since = Some(now);
         }
         if self.readable {
-            let space = shared.len();
+            let space = read_buffer.len();
             // The input is discarded, so bypass TLS.
-            if self.read_into(space, |stream| stream.socket().read(shared)).is_err() {
+            if self.read_into(space, |stream| stream.socket().read(read_buffer)).is_err() {
                 return Next::Drop;
             }
         }
@@ -76,20 +76,20 @@ impl Connection {
     }
 
     /// Stops taking requests. Pending replies are still sent.
-    pub fn end(&mut self) {
-        if self.ending == Ending::No {
-            self.ending = Ending::AfterReplies;
+    pub fn close(&mut self) {
+        if self.close_state == CloseState::Open {
+            self.close_state = CloseState::AfterReplies;
             self.unfinished_since = None;
         }
     }
 
     /// Whether it takes requests: neither its client nor the node has ended it.
     pub fn is_open(&self) -> bool {
-        self.ending == Ending::No
+        self.close_state == CloseState::Open
     }
 
     /// Whether output may still be pending.
-    pub fn is_owed(&self) -> bool {
-        self.ending != Ending::Lingering
+    pub fn has_pending_output(&self) -> bool {
+        self.close_state != CloseState::Lingering
     }
 }

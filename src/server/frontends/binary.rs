@@ -11,9 +11,9 @@ use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
 use crate::core::state::store::{Item, KeyHash};
 use crate::server::connection::replies::Replies;
-use crate::server::request::requests::{ClientState, Outcome, RequestOptions};
+use crate::server::request::execute::{ClientState, Outcome, RequestOptions};
 use crate::server::request::turn::{Pause, Served, Turn, WAITING_MAX};
-use crate::server::stats::observers::{command_of, show_request};
+use crate::server::stats::observers::{command_of, observe_request};
 use crate::server::stats::status::ABOUT_NODE;
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
@@ -21,11 +21,11 @@ const LOOKAHEAD: usize = 16;
 
 /// The binary side of a connection.
 #[derive(Debug, Default)]
-pub struct BinarySide {
+pub struct BinaryFrontend {
     /// Requests in the core whose answer is due.
     waiting: usize,
     /// The error that ended the stream. It is sent after all pending replies.
-    farewell: Option<FrameError>,
+    fatal_error: Option<FrameError>,
 }
 
 /// A decoded frame that waits for its cache lines.
@@ -37,7 +37,7 @@ struct Ahead<'a> {
     end: usize,
 }
 
-impl BinarySide {
+impl BinaryFrontend {
     /// Whether every request is answered.
     pub fn is_settled(&self) -> bool {
         self.waiting == 0
@@ -71,8 +71,8 @@ impl BinarySide {
                 Some(Ok(pause)) => return Served { consumed, pause },
                 Some(Err(error)) => {
                     turn.server.latencies.refuse_with(error.code());
-                    self.farewell = Some(error);
-                    self.take_leave(out);
+                    self.fatal_error = Some(error);
+                    self.send_fatal_error(out);
                     return Served { consumed: input.len(), pause: Pause::Close };
                 }
             }
@@ -104,19 +104,19 @@ impl BinarySide {
             }
         };
         let command = command_of(request);
-        let terms = RequestOptions {
+        let options = RequestOptions {
             level: head.level,
             timeout: timeout_of(head),
             min_version: head.min_version,
             hash: next.hash,
-            is_judged: false,
-            asks_node: ABOUT_NODE.contains(&command),
+            is_authorized: false,
+            is_node_command: ABOUT_NODE.contains(&command),
         };
         let applied = turn.node.applied();
-        let print = |response: &Response<'_>, item: Option<&_>| {
+        let emit = |response: &Response<'_>, item: Option<&_>| {
             reply(out, head.id, response, item, applied)
         };
-        let outcome = client.execute(turn, head.id, request, &terms, print);
+        let outcome = client.execute(turn, head.id, request, &options, emit);
         match outcome {
             Outcome::Answered => {}
             Outcome::Waiting => self.waiting += 1,
@@ -135,7 +135,7 @@ impl BinarySide {
             }
         }
         if turn.server.count_request(command) {
-            show_request(turn, client, "binary", request, outcome == Outcome::Waiting);
+            observe_request(turn, client, "binary", request, outcome == Outcome::Waiting);
         }
         Ok(())
     }
@@ -154,14 +154,14 @@ impl BinarySide {
         self.waiting -= 1;
         out.is_last = self.waiting == 0;
         reply(out, tag, response, item, applied);
-        if self.farewell.is_some() {
-            self.take_leave(out);
+        if self.fatal_error.is_some() {
+            self.send_fatal_error(out);
         }
     }
 
     #[cold]
-    fn take_leave(&mut self, out: &mut Vec<u8>) {
-        let Some(error) = self.farewell.take_if(|_| self.waiting == 0) else { return };
+    fn send_fatal_error(&mut self, out: &mut Vec<u8>) {
+        let Some(error) = self.fatal_error.take_if(|_| self.waiting == 0) else { return };
         let message = error.to_string();
         let response = Response::Error { code: error.code(), message: &message };
         encode_response(out, CONNECTION_ID, &response);

@@ -22,9 +22,9 @@ use crate::core::state::store::{Item, KeyHash};
 use crate::server::connection::replies::Replies;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::request::catch_up::CatchUp;
-use crate::server::request::requests::{ClientState, Outcome, RequestOptions};
+use crate::server::request::execute::{ClientState, Outcome, RequestOptions};
 use crate::server::request::turn::{Pause, Served, Turn};
-use crate::server::stats::observers::{ACCEPTED, Carried, DONE, show_request};
+use crate::server::stats::observers::{ACCEPTED, DONE, Executed, observe_request};
 
 /// Capacity that the scratch buffer for key lists retains.
 pub(in crate::server) const KEPT_LIST_BYTES: usize = 1 << 20;
@@ -34,9 +34,9 @@ const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is alwa
 
 /// The RESP side of a connection.
 #[derive(Debug)]
-pub struct RespSide {
+pub struct RespFrontend {
     /// The RESP version is `None` when `CLIENT REPLY` suppresses the reply.
-    slots: ReplyQueue<(Option<Version>, Shape)>,
+    replies: ReplyQueue<(Option<Version>, Shape)>,
     decoder: Decoder,
     state: ConnectionState,
     /// The peer and local addresses.
@@ -47,12 +47,12 @@ pub struct RespSide {
     catch_up: CatchUp,
 }
 
-impl RespSide {
+impl RespFrontend {
     /// A connection that has sent no command yet.
-    pub fn new(peer: SocketAddr, local: Option<SocketAddr>) -> RespSide {
+    pub fn new(peer: SocketAddr, local: Option<SocketAddr>) -> RespFrontend {
         let local = local.map_or_else(String::new, |local| local.to_string());
-        RespSide {
-            slots: ReplyQueue::new(),
+        RespFrontend {
+            replies: ReplyQueue::new(),
             decoder: Decoder::default(),
             state: ConnectionState::default(),
             addresses: [peer.to_string(), local],
@@ -63,7 +63,7 @@ impl RespSide {
 
     /// Whether every command is answered.
     pub fn is_settled(&self) -> bool {
-        self.slots.is_empty()
+        self.replies.is_empty()
     }
 
     /// Whether to delay `unsent_bytes` of replies until the next one. A client that pipelines a
@@ -71,7 +71,7 @@ impl RespSide {
     /// call.
     #[inline]
     pub fn holds_back(&self, unsent_bytes: usize) -> bool {
-        unsent_bytes == self.queued_bytes && matches!(self.slots.oldest(), Some((_, Shape::Exec)))
+        unsent_bytes == self.queued_bytes && matches!(self.replies.oldest(), Some((_, Shape::Exec)))
     }
 
     /// Returns the connection's RESP state.
@@ -107,7 +107,7 @@ impl RespSide {
             if consumed > 0 && self.decoder.is_at_start() {
                 ahead.look(turn, rest);
             }
-            let (owed, ready_bytes) = (self.slots.len(), self.slots.ready_bytes());
+            let (owed, ready_bytes) = (self.replies.len(), self.replies.ready_bytes());
             if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
                 break pause;
             }
@@ -135,12 +135,13 @@ impl RespSide {
                 Err(ProtocolError::Http) => break Pause::Abort,
                 Err(error @ ProtocolError::RequestTooLarge { .. }) => {
                     turn.server.latencies.refuse_with(ErrorCode::TooLarge);
-                    let words = format!("-ERR {error}; nothing was applied, send it in parts\r\n");
-                    self.slots.reply(out, |out| out.extend_from_slice(words.as_bytes()));
+                    let message =
+                        format!("-ERR {error}; nothing was applied, send it in parts\r\n");
+                    self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
                 }
                 Err(error) => {
                     turn.server.latencies.refuse_with(ErrorCode::BadRequest);
-                    self.slots.reply(out, |out| error.encode(out));
+                    self.replies.reply(out, |out| error.encode(out));
                     consumed = input.len();
                     break Pause::Close;
                 }
@@ -190,15 +191,15 @@ impl RespSide {
         let refusal = client.authorize(turn, args, self.state.is_in_transaction());
         let refusal = refusal.as_ref();
         let action = dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply);
-        let began = took_long_maybe(&action).then(Instant::now);
+        let began = may_be_slow(&action).then(Instant::now);
         let (last_write, start) = (client.last_write, out.len());
         if let Action::Request { request, .. } = &action
             && self.state.remembers_keys()
         {
             // Track the keys before reading, so that every later change invalidates them.
             let trackers = &mut turn.pubsub.trackers;
-            let behind = (!matches!(request, Request::Write(_))).then_some(client.last_write);
-            each_read_key(request, &mut |key| trackers.remember(client.id, key, behind));
+            let last_write = (!matches!(request, Request::Write(_))).then_some(client.last_write);
+            each_read_key(request, &mut |key| trackers.track(client.id, key, last_write));
         }
         let done = match action {
             Action::Request { request: Request::Write(_), .. }
@@ -217,7 +218,7 @@ impl RespSide {
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, hash, shape, out)
             }
-            Action::Later => Err(Pause::Answers),
+            Action::Later => Err(Pause::Replies),
             Action::Wait { wait, shape } => self.wait(client, turn, &wait, shape, out),
             Action::Reply => {
                 if let Some(code) = code_of_refusal(&reply) {
@@ -225,10 +226,10 @@ impl RespSide {
                     turn.server.latencies.refuse_with(code);
                 }
                 if self.state.wants_reply() {
-                    if self.state.is_in_transaction() && self.slots.is_empty() {
+                    if self.state.is_in_transaction() && self.replies.is_empty() {
                         self.queued_bytes += reply.len();
                     }
-                    self.slots.reply(out, |out| out.extend_from_slice(&reply));
+                    self.replies.reply(out, |out| out.extend_from_slice(&reply));
                 }
                 Ok(())
             }
@@ -238,13 +239,13 @@ impl RespSide {
         turn.server.reply = reply;
         if done.is_ok() {
             if turn.server.count_request(self.state.command()) {
-                self.show(client, turn, args, &out[start..]);
+                self.observe(client, turn, args, &out[start..]);
             }
             if client.last_write != last_write
                 && self.state.tracking().is_some_and(|tracking| tracking.skips_own)
             {
                 let (version, term) = (client.last_write, turn.node.status().term);
-                turn.pubsub.trackers.note_own(client.id, version, term);
+                turn.pubsub.trackers.note_own_write(client.id, version, term);
             }
             self.state.end_command();
             if let Some(began) = began {
@@ -254,16 +255,22 @@ impl RespSide {
         done
     }
 
-    /// Reports an executed command to the observers. `printed` is its reply, if already encoded.
+    /// Reports an executed command to the observers. `encoded` is its reply, if already encoded.
     #[cold]
-    fn show(&self, client: &ClientState, turn: &mut Turn<'_>, args: Arguments<'_>, printed: &[u8]) {
+    fn observe(
+        &self,
+        client: &ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        encoded: &[u8],
+    ) {
         // Queued commands are reported at `EXEC`.
         if turn.server.reply == b"+QUEUED\r\n" {
             return;
         }
-        let answer = match self.slots.newest() {
+        let answer = match self.replies.newest() {
             _ if !self.state.wants_reply() => Some(&b""[..]),
-            None => Some(printed),
+            None => Some(encoded),
             Some(answer) => answer,
         };
         let code = answer.and_then(|answer| answer.strip_prefix(b"-"));
@@ -276,9 +283,9 @@ impl RespSide {
         let is_refused = turn.server.reply.starts_with(b"-");
         let command = Observed::new(args);
         let database = self.state.database();
-        let carried = Carried { command, database, protocol: "resp", is_refused, outcome };
+        let executed = Executed { command, database, protocol: "resp", is_refused, outcome };
         let server = &mut *turn.server;
-        server.observers.show(turn.now, server.requests_total, client, &carried);
+        server.observers.observe(turn.now, server.requests_total, client, &executed);
     }
 
     /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
@@ -286,13 +293,13 @@ impl RespSide {
         let took = began.elapsed();
         turn.server.observers.commands.time(self.state.command(), Work::Serve, took);
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let who = [self.peer_address(), self.state.name()];
-        turn.server.control.slow_log.note(took_us, turn.now.wall_ms / 1000, args, who);
+        let client_names = [self.peer_address(), self.state.name()];
+        turn.server.control.slow_log.note(took_us, turn.now.wall_ms / 1000, args, client_names);
     }
 
     /// Returns the RESP version for the current reply, or `None` if it is suppressed.
     #[inline]
-    fn listener(&self) -> Option<Version> {
+    fn reply_version(&self) -> Option<Version> {
         self.state.wants_reply().then_some(self.state.version())
     }
 
@@ -306,21 +313,22 @@ impl RespSide {
         shape: Shape,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
-        let version = self.listener();
-        let tag = self.slots.next_tag();
+        let version = self.reply_version();
+        let tag = self.replies.next_tag();
         // After `READONLY`, reads use this node's state, even on a follower.
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
         let level = is_local.then_some(Quorum::Count(1));
-        let terms = RequestOptions { level, hash, is_judged: true, ..RequestOptions::default() };
-        let print = |response: &Response<'_>, item: Option<&Item>| {
+        let options =
+            RequestOptions { level, hash, is_authorized: true, ..RequestOptions::default() };
+        let emit = |response: &Response<'_>, item: Option<&Item>| {
             let Some(version) = version else { return };
-            match item.filter(|item| out.sends(item.value().len()) && self.slots.is_empty()) {
+            match item.filter(|item| out.sends(item.value().len()) && self.replies.is_empty()) {
                 Some(item) => send_bulk(out, item),
-                None => self.slots.reply(out, |out| encode(out, version, shape, response)),
+                None => self.replies.reply(out, |out| encode(out, version, shape, response)),
             }
         };
-        let outcome = client.execute(turn, tag, request, &terms, print);
-        self.slots.settle(outcome, (version, shape))
+        let outcome = client.execute(turn, tag, request, &options, emit);
+        self.replies.settle(outcome, (version, shape))
     }
 
     /// Executes `EXEC` or `WATCH`, which change the connection's state.
@@ -333,36 +341,36 @@ impl RespSide {
         shape: Shape,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let version = self.listener();
-        let tag = self.slots.next_tag();
+        let version = self.reply_version();
+        let tag = self.replies.next_tag();
         if shape == Shape::Watch {
             self.state.watch(args);
         }
-        let RespSide { slots, state, .. } = self;
-        let print = |response: &Response<'_>, _: Option<&_>| {
+        let RespFrontend { replies, state, .. } = self;
+        let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
                 state.end_transaction();
             }
-            slots.reply(out, |out| print_reply(state, version, shape, response, out));
+            replies.reply(out, |out| encode_reply(state, version, shape, response, out));
         };
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
-        let terms =
-            RequestOptions { is_judged: shape == Shape::Watch, ..RequestOptions::default() };
-        let outcome = client.execute(turn, tag, request, &terms, print);
+        let options =
+            RequestOptions { is_authorized: shape == Shape::Watch, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, request, &options, emit);
         match (shape, outcome) {
             (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
             (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
                 if outcome == Outcome::Waiting {
                     self.state.end_transaction();
                 }
-                if turn.server.observers.see_all() {
+                if turn.server.observers.sees_all() {
                     // Its commands, and then the EXEC itself, as in Redis.
-                    show_request(turn, client, "resp", request, outcome == Outcome::Waiting);
+                    observe_request(turn, client, "resp", request, outcome == Outcome::Waiting);
                 }
             }
             _ => {}
         }
-        self.slots.settle(outcome, (version, shape))
+        self.replies.settle(outcome, (version, shape))
     }
 
     /// Executes `WAIT` or `WAITAOF`. Later commands still execute, but their replies wait.
@@ -374,28 +382,28 @@ impl RespSide {
         shape: Shape,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let version = self.listener();
-        let tag = self.slots.next_tag();
-        let mut print = |response: &Response<'_>| {
+        let version = self.reply_version();
+        let tag = self.replies.next_tag();
+        let mut emit = |response: &Response<'_>| {
             if let Some(version) = version {
-                self.slots.reply(out, |out| encode(out, version, shape, response));
+                self.replies.reply(out, |out| encode(out, version, shape, response));
             }
         };
         let outcome = if shape == Shape::Waitaof && turn.server.config.fsync != Fsync::Always {
-            print(&Response::Error { code: ErrorCode::BadRequest, message: WAITAOF_NEEDS_FSYNC });
+            emit(&Response::Error { code: ErrorCode::BadRequest, message: WAITAOF_NEEDS_FSYNC });
             Outcome::Answered
         } else {
-            client.wait(turn, tag, wait, print)
+            client.wait(turn, tag, wait, emit)
         };
-        self.slots.settle(outcome, (version, shape))
+        self.replies.settle(outcome, (version, shape))
     }
 
     /// Appends a push.
     pub fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
-        let RespSide { slots, state, .. } = self;
+        let RespFrontend { replies, state, .. } = self;
         match push {
             // Order it after the replies to reads that preceded the change.
-            Push::Invalid { .. } => slots.reply(out, |out| state.push(push, out)),
+            Push::Invalid { .. } => replies.reply(out, |out| state.push(push, out)),
             _ => state.push(push, out),
         }
     }
@@ -409,18 +417,18 @@ impl RespSide {
         item: Option<&Item>,
         out: &mut Replies<'_>,
     ) {
-        let RespSide { slots, state, catch_up, .. } = self;
+        let RespFrontend { replies, state, catch_up, .. } = self;
         catch_up.on_response(response);
-        out.is_last = slots.len() == 1;
+        out.is_last = replies.len() == 1;
         if let Some(item) = item.filter(|item| out.sends(item.value().len()))
-            && slots.is_oldest(tag)
-            && matches!(slots.oldest(), Some((Some(_), Shape::Value)))
+            && replies.is_oldest(tag)
+            && matches!(replies.oldest(), Some((Some(_), Shape::Value)))
         {
             send_bulk(out, item);
-            return slots.complete(tag, out, |_, _| {});
+            return replies.complete(tag, out, |_, _| {});
         }
-        slots.complete(tag, out, |(version, shape), out| {
-            print_reply(state, version, shape, response, out);
+        replies.complete(tag, out, |(version, shape), out| {
+            encode_reply(state, version, shape, response, out);
         });
     }
 }
@@ -433,7 +441,7 @@ fn send_bulk(out: &mut Replies<'_>, item: &Item) {
 
 /// Encodes a response. Those to `WATCH` and `EXEC` also update the connection's state.
 #[inline]
-fn print_reply(
+fn encode_reply(
     state: &mut ConnectionState,
     version: Option<Version>,
     shape: Shape,
@@ -455,7 +463,7 @@ fn print_reply(
 
 /// Whether a command may be slow, and so is timed. Single-key reads need no clock.
 #[inline]
-fn took_long_maybe(action: &Action<'_>) -> bool {
+fn may_be_slow(action: &Action<'_>) -> bool {
     let Action::Request { request: Request::Read(read), .. } = action else { return false };
     match read {
         Read::Call(_) | Read::Transaction(_) | Read::GetMany(_) | Read::Exists(_) => true,

@@ -7,9 +7,9 @@ use kvorum_protocol::{ErrorCode, Request, Response};
 use super::resp::KEPT_LIST_BYTES;
 use crate::server::auth::refused;
 use crate::server::connection::reply_queue::ReplyQueue;
-use crate::server::request::requests::{ClientState, RequestOptions};
+use crate::server::request::execute::{ClientState, RequestOptions};
 use crate::server::request::turn::{Pause, Served, Turn};
-use crate::server::stats::observers::{command_of, show_request};
+use crate::server::stats::observers::{command_of, observe_request};
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -17,8 +17,8 @@ const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plai
 
 /// The text side of a connection.
 #[derive(Debug)]
-pub struct TextSide {
-    slots: ReplyQueue<Shape>,
+pub struct TextFrontend {
+    replies: ReplyQueue<Shape>,
     /// Bytes of the unfinished line that are known to hold no line end.
     scanned: usize,
     /// Its first line was served.
@@ -27,15 +27,15 @@ pub struct TextSide {
     watches: bool,
 }
 
-impl TextSide {
+impl TextFrontend {
     /// A connection that has sent no line yet.
-    pub fn new() -> TextSide {
-        TextSide { slots: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
+    pub fn new() -> TextFrontend {
+        TextFrontend { replies: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
     }
 
     /// Whether every request is answered.
     pub fn is_settled(&self) -> bool {
-        self.slots.is_empty()
+        self.replies.is_empty()
     }
 
     /// Serves the lines in `input`, appending replies to `out`.
@@ -65,7 +65,7 @@ impl TextSide {
     ) -> Served {
         let limits = turn.server.limits();
         let mut consumed = 0;
-        let mut words = String::new();
+        let mut message = String::new();
         loop {
             let rest = &input[consumed..];
             let (line, length) = match text::parse(rest, self.scanned, &limits) {
@@ -78,13 +78,13 @@ impl TextSide {
                 Err(StreamError::Http) => return Served { consumed, pause: Pause::Abort },
                 Err(error) => {
                     turn.server.latencies.refuse_with(ErrorCode::TooLarge);
-                    self.slots.reply(out, |out| text::encode_stream_error(out, &error));
+                    self.replies.reply(out, |out| text::encode_stream_error(out, &error));
                     return Served { consumed: input.len(), pause: Pause::Close };
                 }
             };
             if !std::mem::replace(&mut self.has_begun, true) && text::is_quoted_set(rest) {
-                let words = refuse_redis_commands(turn.server.resp_port);
-                self.slots.reply(out, |out| out.extend_from_slice(words.as_bytes()));
+                let message = refuse_redis_commands(turn.server.resp_port);
+                self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
                 return Served { consumed: input.len(), pause: Pause::Close };
             }
             // A paused line is parsed again from its start.
@@ -95,7 +95,7 @@ impl TextSide {
                 Ok(Line::Request(request)) => Ok((request, Shape::of(&request))),
                 Ok(Line::Call(call)) => Ok((call.request(scratch), call.shape())),
                 Err(_) if text::is_http_request(&rest[..length]) => {
-                    self.slots.reply(out, |out| out.extend_from_slice(HTTP_ANSWER));
+                    self.replies.reply(out, |out| out.extend_from_slice(HTTP_ANSWER));
                     return Served { consumed: input.len(), pause: Pause::Close };
                 }
                 Err(error) => Err(Some(error)),
@@ -110,21 +110,21 @@ impl TextSide {
                         return Served { consumed, pause };
                     }
                     if turn.server.count_request(command_of(&request)) {
-                        let waits = self.slots.newest() == Some(None);
-                        show_request(turn, client, "text", &request, waits);
+                        let waits = self.replies.newest() == Some(None);
+                        observe_request(turn, client, "text", &request, waits);
                     }
                     consumed += length;
                     continue;
                 }
                 Err(None) if client.access.needs_login() => {
                     turn.server.latencies.refuse_with(ErrorCode::LoginRequired);
-                    let response = refused(&Refusal::LoginRequired, &mut words);
-                    self.slots.reply(out, |out| text::encode(out, Shape::Done, &response));
+                    let response = refused(&Refusal::LoginRequired, &mut message);
+                    self.replies.reply(out, |out| text::encode(out, Shape::Done, &response));
                 }
-                Err(None) => self.slots.reply(out, text::encode_help),
+                Err(None) => self.replies.reply(out, text::encode_help),
                 Err(Some(error)) => {
                     turn.server.latencies.refuse_with(error.code());
-                    self.slots.reply(out, |out| text::encode_line_error(out, &error));
+                    self.replies.reply(out, |out| text::encode_line_error(out, &error));
                 }
             }
             turn.server.requests_total += 1;
@@ -139,7 +139,7 @@ impl TextSide {
         request: Option<&Request<'_>>,
         out: &[u8],
     ) -> Option<Pause> {
-        let (owed, ready_bytes) = (self.slots.len(), self.slots.ready_bytes());
+        let (owed, ready_bytes) = (self.replies.len(), self.replies.ready_bytes());
         if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
             return Some(pause);
         }
@@ -153,7 +153,7 @@ impl TextSide {
                 | Request::ChangeMembers { .. }
                 | Request::Snapshot
                 | Request::Watch(_),
-            ) if !self.slots.is_empty() => Some(Pause::Answers),
+            ) if !self.replies.is_empty() => Some(Pause::Replies),
             _ => None,
         }
     }
@@ -170,21 +170,21 @@ impl TextSide {
             turn.server.latencies.refuse_with(ErrorCode::BadRequest);
             let message = "this connection watches already; open another for each watch";
             let response = Response::Error { code: ErrorCode::BadRequest, message };
-            self.slots.reply(out, |out| text::encode(out, shape, &response));
+            self.replies.reply(out, |out| text::encode(out, shape, &response));
             return Ok(());
         }
-        let tag = self.slots.next_tag();
-        let print = |response: &Response<'_>, _: Option<&_>| {
+        let tag = self.replies.next_tag();
+        let emit = |response: &Response<'_>, _: Option<&_>| {
             self.watches |= matches!(response, Response::Watching { .. });
-            self.slots.reply(out, |out| text::encode(out, shape, response));
+            self.replies.reply(out, |out| text::encode(out, shape, response));
         };
-        let outcome = client.execute(turn, tag, request, &RequestOptions::default(), print);
-        self.slots.settle(outcome, shape)
+        let outcome = client.execute(turn, tag, request, &RequestOptions::default(), emit);
+        self.replies.settle(outcome, shape)
     }
 
     /// Completes a waiting request.
     pub fn complete(&mut self, tag: u32, response: &Response<'_>, out: &mut Vec<u8>) {
-        self.slots.complete(tag, out, |shape, out| text::encode(out, shape, response));
+        self.replies.complete(tag, out, |shape, out| text::encode(out, shape, response));
     }
 }
 

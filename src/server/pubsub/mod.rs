@@ -2,16 +2,14 @@
 //!
 //! [`Watchers`] receive their events once per turn, after everything is applied.
 //!
-//! Pub/sub `subscribers` and `trackers` (which cache the keys in `copies`, or follow prefixes) are
+//! Pub/sub `subscribers` and `trackers` (which cache the keys in `table`, or follow prefixes) are
 //! notified earlier, before the replies to the applied entries. So by the time a write is answered,
 //! its invalidations are queued for all clients of the same node.
 
-mod copies;
 pub mod frames;
 mod subscribers;
 mod trackers;
-
-use kvorum_protocol::LogIndex;
+mod tracking_table;
 
 use self::subscribers::Subscribers;
 use self::trackers::Trackers;
@@ -29,7 +27,7 @@ pub struct PubSub {
     pub watchers: Watchers,
     /// History position already sent to subscribers and tracking clients, which are notified before
     /// replies. `None` without any.
-    first: Option<Position>,
+    position: Option<Position>,
     /// Pub/sub subscribers.
     pub subscribers: Subscribers,
     /// Clients with client-side caching.
@@ -37,52 +35,47 @@ pub struct PubSub {
 }
 
 impl PubSub {
-    /// Prepares for a new watch; see [`Watchers::open`].
-    pub fn open(&mut self, node: &Node) -> LogIndex {
-        self.watchers.open(node)
-    }
-
     /// Whether there are no subscribers or tracking clients.
     #[inline]
-    pub fn has_no_first(&self) -> bool {
-        self.first.is_none()
+    pub fn is_idle(&self) -> bool {
+        self.position.is_none()
     }
 
     /// Prepares for a new subscriber or tracking client, which sees entries applied from now on.
-    pub fn open_first(&mut self, node: &mut Node) {
-        let first = self.first.get_or_insert_with(|| node.here());
-        node.hold_history(Some(first));
+    pub fn hold_history(&mut self, node: &mut Node) {
+        let position = self.position.get_or_insert_with(|| node.here());
+        node.hold_history(Some(position));
     }
 
     /// Notifies subscribers and tracking clients of the entries applied since the last call. They
     /// cannot lag: a client that does not read is closed.
     pub fn notify_before_replies(&mut self, node: &mut Node, sender: &mut PushSender<'_>) {
         let is_needed = !self.subscribers.is_empty() || !self.trackers.is_empty();
-        let Some(mut first) = self.first.take().filter(|_| is_needed) else {
+        let Some(mut position) = self.position.take().filter(|_| is_needed) else {
             return node.hold_history(None);
         };
         let PubSub { subscribers, trackers, .. } = self;
         let notices = node.notices();
         loop {
-            let step = node.read_whole_history(&mut first, |told| {
-                subscribers.hear(told, notices, sender);
-                if let Told::Event(event) = told {
-                    trackers.hear(event, node, sender);
+            let step = node.read_whole_history(&mut position, |item| {
+                subscribers.on_event(item, notices, sender);
+                if let Told::Event(event) = item {
+                    trackers.on_event(event, node, sender);
                 }
             });
             match step {
                 Step::Entry => {}
                 Step::End => break,
                 Step::Lost => {
-                    subscribers.lose(sender);
-                    trackers.lose(sender);
-                    first = node.here();
+                    subscribers.on_gap(sender);
+                    trackers.on_gap(sender);
+                    position = node.here();
                 }
             }
         }
-        trackers.make_room(sender);
-        node.hold_history(Some(&first));
-        self.first = Some(first);
+        trackers.evict(sender);
+        node.hold_history(Some(&position));
+        self.position = Some(position);
     }
 
     /// Returns the next timer deadline.
@@ -93,9 +86,9 @@ impl PubSub {
 
     /// Resumes a connection's paused watches if its client has read enough.
     #[inline]
-    pub fn has_read(&mut self, connection: &mut Connection) {
-        if connection.is_behind && connection.can_be_told(false) {
-            connection.is_behind = false;
+    pub fn resume_watches(&mut self, connection: &mut Connection) {
+        if connection.has_paused_watches && connection.accepts_pushes(false) {
+            connection.has_paused_watches = false;
             self.watchers.resume(connection.id());
         }
     }
@@ -107,11 +100,11 @@ impl PubSub {
 
     /// Removes a closed connection's watches, subscriptions and tracking.
     #[inline]
-    pub fn forget(&mut self, connection: u64) {
+    pub fn remove(&mut self, connection: u64) {
         self.watchers.forget(connection);
-        if !self.has_no_first() {
-            self.subscribers.forget(connection);
-            self.trackers.forget(connection);
+        if !self.is_idle() {
+            self.subscribers.remove_all(connection);
+            self.trackers.disable(connection);
         }
     }
 }

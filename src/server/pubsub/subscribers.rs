@@ -57,7 +57,7 @@ impl Subscribers {
     }
 
     /// Returns the memory left for subscriptions, in bytes.
-    pub fn room_bytes(&self) -> usize {
+    pub fn bytes_left(&self) -> usize {
         SUBSCRIPTION_BYTES_MAX.saturating_sub(self.bytes)
     }
 
@@ -94,16 +94,16 @@ impl Subscribers {
     pub fn remove(&mut self, id: u64, kind: SubscriptionKind, name: Box<[u8]>) {
         let Some(names) = self.connections.get_mut(&id) else { return };
         let key = (kind, name.into());
-        let has_listened = names.remove(&key);
+        let was_subscribed = names.remove(&key);
         if names.is_empty() {
             self.connections.remove(&id);
         }
-        if has_listened {
-            self.forget_name(id, kind, &key.1);
+        if was_subscribed {
+            self.remove_name(id, kind, &key.1);
         }
     }
 
-    fn forget_name(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
+    fn remove_name(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
         self.bytes -= kind.weight(name);
         let listeners = self.of_mut(kind);
         let ids = &mut listeners.get_mut(name).expect("somebody listens").ids;
@@ -114,9 +114,9 @@ impl Subscribers {
     }
 
     /// Removes all subscriptions of a connection.
-    pub fn forget(&mut self, id: u64) {
+    pub fn remove_all(&mut self, id: u64) {
         for (kind, name) in self.connections.remove(&id).into_iter().flatten() {
-            self.forget_name(id, kind, &name);
+            self.remove_name(id, kind, &name);
         }
     }
 
@@ -137,8 +137,8 @@ impl Subscribers {
 
     /// Delivers a published message or a keyspace notification from the history.
     #[inline]
-    pub fn hear(&self, told: &Told<'_>, notices: Notices, sender: &mut PushSender<'_>) {
-        match *told {
+    pub fn on_event(&self, item: &Told<'_>, notices: Notices, sender: &mut PushSender<'_>) {
+        match *item {
             Told::Published { channel, message, is_sharded: false } => {
                 self.publish(channel, message, sender);
             }
@@ -194,9 +194,9 @@ impl Subscribers {
     }
 
     /// Closes all subscribers after messages were lost, so that they notice the gap.
-    pub fn lose(&self, sender: &mut PushSender<'_>) {
+    pub fn on_gap(&self, sender: &mut PushSender<'_>) {
         self.connections.keys().for_each(|id| {
-            sender.dismiss(*id, "messages were published that this node has skipped");
+            sender.disconnect(*id, "messages were published that this node has skipped");
         });
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use kvorum_commands::{Push, Tracking, TrackingMode};
 use kvorum_protocol::{Event, LogIndex, Term, What};
 
-use super::copies::{Copies, Reader};
+use super::tracking_table::{Reader, TrackingTable};
 use crate::core::Node;
 use crate::server::reactor::PushSender;
 use crate::watch::{Index, Target};
@@ -40,7 +40,7 @@ fn keys_with(prefix: &[u8]) -> Target {
 #[derive(Default)]
 pub struct Trackers {
     trackers: HashMap<u64, Tracker>,
-    copies: Copies,
+    table: TrackingTable,
     /// The connections in `BCAST` mode, by prefix.
     prefixes: Index<u64>,
     /// In the order of their versions.
@@ -63,7 +63,7 @@ impl Trackers {
 
     /// Returns the number of tracked keys.
     pub fn keys(&self) -> usize {
-        self.copies.len()
+        self.table.len()
     }
 
     /// Enables tracking for a connection. Invalidations go to `redirect`, if given.
@@ -88,29 +88,29 @@ impl Trackers {
     }
 
     /// Disables tracking for a connection.
-    pub fn forget(&mut self, id: u64) {
+    pub fn disable(&mut self, id: u64) {
         self.remove(id);
         if self.trackers.is_empty() {
-            self.copies = Copies::default();
+            self.table = TrackingTable::default();
             self.own_writes = VecDeque::new();
         }
     }
 
-    /// Tracks a key that a connection reads after its write `behind`. `None` means that the read is
+    /// Tracks a key that a connection reads after its write `last_write`. `None` means that the read is
     /// part of its next write.
-    pub fn remember(&mut self, id: u64, key: &[u8], behind: Option<LogIndex>) {
-        self.copies.add(key, Reader { id, behind: behind.unwrap_or(LogIndex(u64::MAX)) });
+    pub fn track(&mut self, id: u64, key: &[u8], last_write: Option<LogIndex>) {
+        self.table.add(key, Reader { id, last_write: last_write.unwrap_or(LogIndex(u64::MAX)) });
     }
 
     /// Records a write by a `NOLOOP` connection.
-    pub fn note_own(&mut self, connection: u64, version: LogIndex, term: Term) {
+    pub fn note_own_write(&mut self, connection: u64, version: LogIndex, term: Term) {
         // Entries from an earlier term may have been replaced.
         while self.own_writes.pop_back_if(|last| last.version >= version).is_some() {}
         self.own_writes.push_back(OwnWrite { version, term, connection });
     }
 
     /// Sends the invalidations for an event.
-    pub fn hear(&mut self, event: &Event<'_>, node: &Node, sender: &mut PushSender<'_>) {
+    pub fn on_event(&mut self, event: &Event<'_>, node: &Node, sender: &mut PushSender<'_>) {
         if self.is_empty() {
             return;
         }
@@ -121,7 +121,7 @@ impl Trackers {
             What::Replaced if self.replaced == event.version => return,
             What::Replaced => {
                 self.replaced = event.version;
-                return self.lose(sender);
+                return self.on_gap(sender);
             }
         };
         while self.own_writes.pop_front_if(|first| first.version < event.version).is_some() {}
@@ -129,37 +129,43 @@ impl Trackers {
         let own = own.filter(|own| own.version == event.version);
         let own = own.filter(|own| own.term == node.status().term);
         let writer = own.map(|own| own.connection);
-        for reader in self.copies.remove(key) {
-            if writer == Some(reader.id) && reader.behind >= event.version {
+        for reader in self.table.remove(key) {
+            if writer == Some(reader.id) && reader.last_write >= event.version {
                 // It already caches the new value.
-                self.copies.add(key, reader);
+                self.table.add(key, reader);
             } else {
-                self.tell(reader.id, Some(key), writer, sender);
+                self.invalidate(reader.id, Some(key), writer, sender);
             }
         }
-        self.prefixes.each(ANY_DATABASE, key, |id| self.tell(id, Some(key), writer, sender));
+        self.prefixes.each(ANY_DATABASE, key, |id| self.invalidate(id, Some(key), writer, sender));
     }
 
     /// Invalidates all keys.
-    pub fn lose(&mut self, sender: &mut PushSender<'_>) {
-        self.copies = Copies::default();
-        self.trackers.keys().for_each(|id| self.tell(*id, None, None, sender));
+    pub fn on_gap(&mut self, sender: &mut PushSender<'_>) {
+        self.table = TrackingTable::default();
+        self.trackers.keys().for_each(|id| self.invalidate(*id, None, None, sender));
     }
 
     /// Evicts tracked keys beyond the table's limits, and invalidates them at their readers.
-    pub fn make_room(&mut self, sender: &mut PushSender<'_>) {
-        while let Some((key, readers)) = self.copies.take_surplus() {
-            readers.iter().for_each(|reader| self.tell(reader.id, Some(&key), None, sender));
+    pub fn evict(&mut self, sender: &mut PushSender<'_>) {
+        while let Some((key, readers)) = self.table.pop_excess() {
+            readers.iter().for_each(|reader| self.invalidate(reader.id, Some(&key), None, sender));
         }
     }
 
-    fn tell(&self, id: u64, key: Option<&[u8]>, writer: Option<u64>, sender: &mut PushSender<'_>) {
+    fn invalidate(
+        &self,
+        id: u64,
+        key: Option<&[u8]>,
+        writer: Option<u64>,
+        sender: &mut PushSender<'_>,
+    ) {
         let Some(Tracker { tracking, redirect }) = self.trackers.get(&id) else { return };
         if tracking.skips_own && writer == Some(id) {
             return;
         }
         match (tracking.redirect, *redirect) {
-            (Some(_), Some(other)) if sender.reaches(other) => {
+            (Some(_), Some(other)) if sender.is_open(other) => {
                 sender.push(other, &Push::Invalid { key, is_redirected: true });
             }
             (Some(number), _) => sender.push(id, &Push::NobodyThere(number)),

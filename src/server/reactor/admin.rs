@@ -24,7 +24,7 @@ pub enum Ending {
 
 impl Reactor {
     /// Starts answering status queries.
-    pub fn inform(&mut self, responder: StatusResponder) {
+    pub fn serve_admin(&mut self, responder: StatusResponder) {
         let (waker, activity) = (Arc::clone(&self.waker), Arc::clone(&self.activity));
         responder.begin(waker, self.log_thread.times(), activity);
         self.responder = Some(responder);

@@ -16,10 +16,10 @@ use crate::server::clock;
 use crate::server::connection::detect_protocol::{
     TOO_MANY_CONNECTIONS, TOO_MANY_FROM_ADDRESS, refusal,
 };
-use crate::server::connection::quotas::{Share, network};
+use crate::server::connection::quotas::{QuotaHandle, network};
 use crate::server::connection::{Connection, Next};
 use crate::server::listener::{Accepted, Listener};
-use crate::server::request::requests::ClientState;
+use crate::server::request::execute::ClientState;
 use crate::server::request::turn::Turn;
 
 /// Accepts per turn, so that a connection storm does not starve existing clients.
@@ -119,11 +119,11 @@ impl Reactor {
         }
         self.server.connections_total += 1;
         let is_full = self.connections.len() - self.surplus >= self.server.connections_max;
-        let share = self.server.address_shares.join(network(peer.ip()), now.monotonic);
+        let share = self.server.address_quotas.join(network(peer.ip()), now.monotonic);
         let refused = if is_full {
             Some(TOO_MANY_CONNECTIONS)
         } else {
-            let is_beyond = share.as_ref().is_some_and(Share::is_beyond_connections);
+            let is_beyond = share.as_ref().is_some_and(QuotaHandle::exceeds_connection_limit);
             is_beyond.then_some(TOO_MANY_FROM_ADDRESS)
         };
         if let Some(why) = refused {
@@ -137,14 +137,14 @@ impl Reactor {
         let slot = self.connections.vacant_entry();
         let id = u64::from(self.generation) << 32 | slot.key() as u64;
         let number = self.server.connections_total;
-        let access = self.server.users.welcome();
+        let access = self.server.users.anonymous_access();
         let mut client = ClientState::new(id, number, peer, now.monotonic, access);
-        client.address_share = share;
+        client.address_quota = share;
         let mut connection = Box::new(match speaks_resp {
             true => Connection::of_resp(stream, client),
             false => Connection::new(stream, client),
         });
-        connection.refused = refused;
+        connection.rejection = refused;
         connection.is_surplus = refused.is_some();
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(connection.source(), token(id), interest)?;
@@ -156,7 +156,7 @@ impl Reactor {
     /// Serves each queued connection once, until the turn's time is up or the open batch has
     /// `writes_max` entries.
     pub(super) fn serve_queue(&mut self, now: &Now, writes_max: Option<usize>) {
-        self.server.security.iter_mut().for_each(|it| it.handshakes.begin_turn());
+        self.server.tls.iter_mut().for_each(|it| it.handshakes.begin_turn());
         let script_steps_end = self.node.state().script_steps() + self.node.config().slice_steps;
         let queued = self.queue.len();
         for served in 0..queued {
@@ -165,9 +165,9 @@ impl Reactor {
             let input = self.read_ahead.take(id, self.node.store());
             let Some(mut connection) = take_connection(&mut self.connections, id) else { continue };
             connection.queued = false;
-            if connection.client().is_too_fast(now.monotonic) {
+            if connection.client().is_rate_limited(now.monotonic) {
                 self.server.slowed_total += 1;
-                connection.keep(input);
+                connection.defer_input(input);
                 self.server.count_buffers(&mut connection);
                 self.connections[slot_of(id)] = Some(connection);
                 self.slowed.push(id);
@@ -199,10 +199,10 @@ impl Reactor {
             let held_bytes = connection.counted_bytes.max(connection.buffer_bytes());
             self.server.count_buffers(&mut connection);
             if connection.is_open() {
-                self.pubsub.has_read(&mut connection);
+                self.pubsub.resume_watches(&mut connection);
             } else {
                 // Unsubscribe now: the client may close the socket much later.
-                self.pubsub.forget(id);
+                self.pubsub.remove(id);
             }
             self.connections[slot_of(id)] = Some(connection);
             self.settle(id, next);
@@ -271,8 +271,8 @@ impl Reactor {
         let Some(mut connection) = take_connection(&mut self.connections, id) else { return };
         self.connections.remove(slot_of(id));
         self.server.forget_buffers(&connection);
-        self.pubsub.forget(id);
-        self.server.observers.forget(id);
+        self.pubsub.remove(id);
+        self.server.observers.remove_monitor(id);
         self.surplus -= usize::from(connection.is_surplus);
         // Closing the descriptor would do; a failure here means that it is gone already.
         let _ = self.poll.registry().deregister(connection.source());
@@ -287,11 +287,11 @@ impl Reactor {
         let (mut overdue, mut stuck) = (Vec::new(), Vec::new());
         let (mut is_unfinished, mut is_watched) = (false, false);
         for connection in self.connections.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut()) {
-            if connection.is_overdue(now.monotonic) {
+            if connection.has_timed_out(now.monotonic) {
                 overdue.push(connection.id());
             }
             is_unfinished |= connection.unfinished_since.is_some();
-            match connection.look() {
+            match connection.check_stall() {
                 Some(true) => stuck.push(connection.id()),
                 Some(false) => is_watched = true,
                 None => {}
@@ -318,8 +318,8 @@ impl Reactor {
         let output_bytes_max = self.server.output_bytes_max();
         let is_urgent = self.server.buffers_are_full();
         let all = self.connections.iter().filter_map(|(_, slot)| slot.as_deref());
-        let greedy = all.filter(|connection| !connection.is_given_up());
-        let greedy = greedy.filter(|connection| is_urgent || connection.is_stuck());
+        let greedy = all.filter(|connection| !connection.is_abandoned());
+        let greedy = greedy.filter(|connection| is_urgent || connection.is_stalled());
         let mut greedy: Vec<(usize, u64)> =
             greedy.map(|connection| (connection.unread_bytes(), connection.id())).collect();
         greedy.sort_unstable();
@@ -332,7 +332,7 @@ impl Reactor {
                  those of all clients are over {output_bytes_max} (--client-output-max)"
             );
             log::warn!("{}: {message}", connection.client().peer);
-            connection.give_up(now, &message, &mut self.pool);
+            connection.abandon(now, &message, &mut self.pool);
             self.server.count_buffers(connection);
             if connection.unread_bytes() > FAREWELL_BYTES_MAX {
                 self.drop_connection(id);

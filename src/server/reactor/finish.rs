@@ -78,7 +78,7 @@ impl Reactor {
         let ids: Vec<u64> = all.map(Connection::id).collect();
         for id in ids {
             if let Some(connection) = connection_mut(&mut self.connections, id) {
-                connection.end();
+                connection.close();
                 enqueue(connection, id, &mut self.queue);
             }
         }
@@ -89,10 +89,10 @@ impl Reactor {
             }
         }
         let deadline = deadline.min(clock::monotonic().after(REPLIES_MAX));
-        let is_owed = |(_, slot): (usize, &Option<Box<Connection>>)| {
-            slot.as_deref().is_some_and(Connection::is_owed)
+        let has_pending_output = |(_, slot): (usize, &Option<Box<Connection>>)| {
+            slot.as_deref().is_some_and(Connection::has_pending_output)
         };
-        while self.connections.iter().any(is_owed) && clock::monotonic() < deadline {
+        while self.connections.iter().any(has_pending_output) && clock::monotonic() < deadline {
             self.turn(events)?;
         }
         self.log_thread.stop().map_err(Fatal::Log)

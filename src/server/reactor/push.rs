@@ -30,7 +30,7 @@ pub struct PushSender<'a> {
     is_over_output_max: bool,
     bytes_left: usize,
     /// Connections to be closed, and why.
-    dismissed: Vec<(u64, &'static str)>,
+    disconnected: Vec<(u64, &'static str)>,
 }
 
 impl Listeners for PushSender<'_> {
@@ -41,10 +41,10 @@ impl Listeners for PushSender<'_> {
         let Some(connection) = connection_mut(self.connections, id) else {
             return Backpressure::Open;
         };
-        if connection.can_be_told(self.is_over_output_max) {
+        if connection.accepts_pushes(self.is_over_output_max) {
             return Backpressure::Open;
         }
-        connection.is_behind = true;
+        connection.has_paused_watches = true;
         Backpressure::Full
     }
 
@@ -53,18 +53,18 @@ impl Listeners for PushSender<'_> {
     }
 
     fn answer(&mut self, id: u64, tag: u32, response: &Response<'_>) {
-        self.tell(id, |connection, pool| connection.answer(pool, tag, response));
+        self.send(id, |connection, pool| connection.stream_response(pool, tag, response));
     }
 }
 
 impl PushSender<'_> {
-    /// Lets `say` write to a connection, regardless of backpressure. Does nothing if it is closed.
-    pub fn tell(&mut self, id: u64, say: impl FnOnce(&mut Connection, &mut OutboxPool)) {
+    /// Lets `write` write to a connection, regardless of backpressure. Does nothing if it is closed.
+    pub fn send(&mut self, id: u64, write: impl FnOnce(&mut Connection, &mut OutboxPool)) {
         let Some(connection) = connection_mut(self.connections, id) else { return };
         let before = connection.unread_bytes();
-        say(connection, self.pool);
-        let said = connection.unread_bytes() - before;
-        let cost = if connection.dirty { said } else { said + WRITE_BYTES };
+        write(connection, self.pool);
+        let written = connection.unread_bytes() - before;
+        let cost = if connection.dirty { written } else { written + WRITE_BYTES };
         self.bytes_left = self.bytes_left.saturating_sub(cost);
         mark_dirty(connection, id, self.dirty);
     }
@@ -81,25 +81,25 @@ impl PushSender<'_> {
 
     fn push_with(&mut self, id: u64, push: impl FnOnce(&mut Connection, &mut OutboxPool)) {
         let mut is_full = false;
-        self.tell(id, |connection, pool| {
+        self.send(id, |connection, pool| {
             is_full = connection.unread_bytes() > UNREAD_BYTES_MAX;
             if !is_full {
                 push(connection, pool);
             }
         });
         if is_full {
-            self.dismiss(id, "its client does not read what it listens to");
+            self.disconnect(id, "its client does not read what it listens to");
         }
     }
 
     /// Whether a connection exists and is not closing.
-    pub fn reaches(&mut self, id: u64) -> bool {
+    pub fn is_open(&mut self, id: u64) -> bool {
         connection_mut(self.connections, id).is_some_and(|connection| connection.is_open())
     }
 
     /// Schedules a connection to be closed.
-    pub fn dismiss(&mut self, id: u64, why: &'static str) {
-        self.dismissed.push((id, why));
+    pub fn disconnect(&mut self, id: u64, why: &'static str) {
+        self.disconnected.push((id, why));
     }
 }
 
@@ -115,7 +115,7 @@ impl Reactor {
             dirty: &mut self.dirty,
             is_over_output_max: self.server.is_over_output_max(),
             bytes_left: TURN_BYTES,
-            dismissed: Vec::new(),
+            disconnected: Vec::new(),
         };
         self.pubsub.watchers.listen(now.monotonic, &self.node, &mut sender);
         self.send_dirty();
@@ -129,14 +129,14 @@ impl Reactor {
         }
         let is_over_output_max = self.server.is_over_output_max();
         let (connections, pool, dirty) = (&mut self.connections, &mut self.pool, &mut self.dirty);
-        self.server.observers.monitors.tell(now.wall_ms, |id, lines| {
+        self.server.observers.monitors.send(now.wall_ms, |id, lines| {
             let Some(connection) = connection_mut(connections, id) else { return false };
-            let can_be_told = connection.can_be_told(is_over_output_max);
-            if can_be_told {
-                connection.tell(pool, |out| lines.iter().for_each(|line| out.extend(*line)));
+            let accepts_pushes = connection.accepts_pushes(is_over_output_max);
+            if accepts_pushes {
+                connection.append(pool, |out| lines.iter().for_each(|line| out.extend(*line)));
                 mark_dirty(connection, id, dirty);
             }
-            can_be_told
+            accepts_pushes
         });
         self.send_dirty();
     }
@@ -144,7 +144,7 @@ impl Reactor {
     /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
     /// together with the replies, and precede them.
     pub(super) fn notify_before_replies(&mut self) {
-        if self.pubsub.has_no_first() {
+        if self.pubsub.is_idle() {
             return;
         }
         let mut sender = PushSender {
@@ -153,10 +153,10 @@ impl Reactor {
             dirty: &mut self.dirty,
             is_over_output_max: false,
             bytes_left: TURN_BYTES,
-            dismissed: Vec::new(),
+            disconnected: Vec::new(),
         };
         self.pubsub.notify_before_replies(&mut self.node, &mut sender);
-        for (id, why) in sender.dismissed {
+        for (id, why) in sender.disconnected {
             let Some(connection) = connection_mut(&mut self.connections, id) else { continue };
             log::warn!("{}: closed: {why}", connection.client().peer);
             self.drop_connection(id);

@@ -66,7 +66,7 @@ impl Reactor {
         for &id in self.queue.iter().take(count.min(CONNECTIONS_MAX)) {
             let start = end;
             if let Some(connection) = connection_mut(&mut self.connections, id)
-                && !connection.client().is_too_fast(now.monotonic)
+                && !connection.client().is_rate_limited(now.monotonic)
             {
                 end += connection.read_ahead(&mut buffer[start..][..READ_BUFFER_BYTES]);
             }

@@ -12,15 +12,15 @@ pub(super) const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
 
 impl Reactor {
     /// Warns at startup if the node is open to remote clients, or if no user can authenticate.
-    pub fn warn_of_strangers(&mut self) {
-        self.server.users.read(&self.node);
+    pub fn warn_about_access(&mut self) {
+        self.server.users.reload(&self.node);
         if self.server.is_open() {
             log::warn!(
                 "whoever reaches this node may do everything, from other machines, too: make a \
                  user with `kvorum user add`, or start with --password-file"
             );
         }
-        if !self.server.users.can_be_used() {
+        if !self.server.users.can_authenticate() {
             log::warn!(
                 "--require-login: no user has a password, so nobody can log in: start with \
                  --password-file, and make users with `kvorum user add`"
@@ -35,7 +35,7 @@ impl Reactor {
             self.read_users();
         }
         let logins = &mut self.server.users.logins;
-        self.hash_thread.take_results().for_each(|done| logins.take_in(done));
+        self.hash_thread.take_results().for_each(|done| logins.on_result(done));
         for (id, answer) in logins.take_answers(now.monotonic) {
             let Some(connection) = connection_mut(&mut self.connections, id) else { continue };
             connection.wake(answer);
@@ -45,14 +45,14 @@ impl Reactor {
 
     #[cold]
     fn read_users(&mut self) {
-        self.server.users.read(&self.node);
+        self.server.users.reload(&self.node);
         let all = self.connections.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut());
         for connection in all {
             let id = connection.id();
             let watches = self.pubsub.has_watcher(id);
             if !connection.renew_access(&self.server.users, watches) {
                 log::info!("{}: closed: its user has changed", connection.client().peer);
-                connection.end();
+                connection.close();
                 enqueue(connection, id, &mut self.queue);
             }
         }
@@ -64,7 +64,7 @@ impl Reactor {
         for job in self.server.users.logins.take_jobs() {
             if let Err(job) = self.hash_thread.submit(job) {
                 // Fail closed: a password that cannot be checked is rejected.
-                self.server.users.logins.take_in(job.fail());
+                self.server.users.logins.on_result(job.fail());
             }
         }
         if self.server.users.logins.begin_catch_up() {

@@ -14,7 +14,7 @@ impl Reactor {
     pub(super) fn on_log_progress(&mut self, now: &Now) -> Result<(), Fatal> {
         let Some(news) = self.log_thread.news().map_err(Fatal::Log)? else { return Ok(()) };
         if self.responder.is_some() {
-            self.server.latencies.go_on(clock::monotonic());
+            self.server.latencies.advance(clock::monotonic());
         }
         self.snapshots.note_log(news.appended_bytes, news.log_bytes);
         if let Some(tail) = self.log.take_news(&news, &mut self.node) {

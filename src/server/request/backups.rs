@@ -5,7 +5,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, Read, Request, Response, SnapshotRead};
 
-use super::requests::ClientState;
+use super::execute::ClientState;
 use super::turn::Turn;
 use crate::server::stats::latencies::Group;
 use crate::server::workers::snapshots::{Format, SnapshotRequest};

@@ -6,7 +6,7 @@
 
 use kvorum_protocol::{Quorum, Read, Request, Response};
 
-use super::requests::{ClientState, Outcome, RequestOptions};
+use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
 use crate::core::Instant;
 
@@ -57,14 +57,14 @@ impl CatchUp {
             CatchUp::Refused(deadline) | CatchUp::Reading(deadline) => deadline,
         };
         *self = CatchUp::Reading(deadline);
-        let terms = RequestOptions {
+        let options = RequestOptions {
             level: Some(Quorum::Majority),
-            is_judged: true,
+            is_authorized: true,
             ..RequestOptions::default()
         };
         let read = Request::Read(Read::Length(b""));
         let outcome = match turn.node.leader() {
-            Some(_) => client.execute(turn, tag, &read, &terms, |it, _| self.on_response(it)),
+            Some(_) => client.execute(turn, tag, &read, &options, |it, _| self.on_response(it)),
             None => Outcome::Later,
         };
         match (outcome, *self) {

@@ -9,13 +9,13 @@ use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
 
 use super::control::Control;
-use super::requests::ClientState;
+use super::execute::ClientState;
 use crate::config::Config;
 use crate::core::{Instant, Refusal};
 use crate::server::auth::Users;
 use crate::server::connection::Connection;
 use crate::server::connection::quotas::Quotas;
-use crate::server::connection::security::Security;
+use crate::server::connection::tls::ClientTls;
 use crate::server::frontends::prefetch::Ahead;
 use crate::server::logging::AuditLog;
 use crate::server::stats::latencies::Latencies;
@@ -76,13 +76,13 @@ pub struct ServerContext {
     /// Scratch buffer for the replies of RESP commands.
     pub reply: Vec<u8>,
     /// TLS for clients, where there is a certificate.
-    pub security: Option<Security>,
+    pub tls: Option<ClientTls>,
     /// The RESP-only port, if any.
     pub resp_port: Option<u16>,
     /// Per-address quotas.
-    pub address_shares: Quotas<IpAddr>,
+    pub address_quotas: Quotas<IpAddr>,
     /// Per-user quotas of authenticated clients.
-    pub user_shares: Quotas<Box<str>>,
+    pub user_quotas: Quotas<Box<str>>,
     /// Users and their permissions.
     pub users: Users,
     /// State that clients control at runtime.
@@ -90,7 +90,7 @@ pub struct ServerContext {
     /// Request observers.
     pub observers: Observers,
     /// Whether the `--memory-max` warning was logged.
-    has_told_limit: bool,
+    has_logged_memory_limit: bool,
 }
 
 impl ServerContext {
@@ -106,8 +106,8 @@ impl ServerContext {
         let run_id: [u8; 20] = rand::random();
         let tells_local = crate::config::is_wildcard(&address);
         ServerContext {
-            address_shares: Quotas::new(config.address_limits),
-            user_shares: Quotas::new(config.user_limits),
+            address_quotas: Quotas::new(config.address_limits),
+            user_quotas: Quotas::new(config.user_limits),
             address,
             cluster_id: identity.cluster,
             incarnations: BTreeMap::from([(identity.node, identity.incarnation)]),
@@ -132,12 +132,12 @@ impl ServerContext {
             ahead: Ahead::default(),
             lists: Vec::new(),
             reply: Vec::new(),
-            security: None,
+            tls: None,
             resp_port: None,
             users,
             control: Control::new(connections_max),
             observers: Observers::new(audit),
-            has_told_limit: false,
+            has_logged_memory_limit: false,
         }
     }
 
@@ -187,7 +187,7 @@ impl ServerContext {
 
     /// Whether this client must read all its replies before it is served.
     #[inline]
-    pub fn has_no_room_for(&self, client: &ClientState) -> bool {
+    pub fn has_no_capacity_for(&self, client: &ClientState) -> bool {
         self.is_over_output_max() || client.memory_left() == Some(0)
     }
 
@@ -216,10 +216,10 @@ impl ServerContext {
     /// Logs a warning the first time that `--memory-max` refuses a write.
     #[cold]
     pub fn note_refusal(&mut self, refusal: Refusal) {
-        if refusal != Refusal::MemoryLimit || self.has_told_limit {
+        if refusal != Refusal::MemoryLimit || self.has_logged_memory_limit {
             return;
         }
-        self.has_told_limit = true;
+        self.has_logged_memory_limit = true;
         let limit = self.config.memory_bytes_max.unwrap_or_default();
         log::warn!(
             "keys and values fill --memory-max {limit}: writes that need room are refused \
@@ -230,7 +230,7 @@ impl ServerContext {
 
     /// Whether remote clients get the permissions of `default` without authentication.
     pub fn is_open(&self) -> bool {
-        self.is_reachable && self.users.serve_anybody()
+        self.is_reachable && self.users.allows_anonymous()
     }
 
     /// Configured limits.

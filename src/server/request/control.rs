@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_commands::{LogLevel, ServerEffect, Setting, SlowLog};
 use log::LevelFilter;
 
-use super::requests::ClientState;
+use super::execute::ClientState;
 use super::turn::{Pause, Turn};
 use crate::core::Instant;
 use crate::server::connection::Connection;
@@ -13,7 +13,7 @@ use crate::server::logging;
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
-struct Break {
+struct ClientPause {
     until: Instant,
     writes_only: bool,
 }
@@ -43,18 +43,18 @@ pub struct Control {
     /// Connections to be closed in this turn.
     pub killed: Vec<u64>,
     /// The highest connection limit that can be set.
-    pub connections_room: usize,
-    pause: Option<Break>,
+    pub connections_ceiling: usize,
+    pause: Option<ClientPause>,
 }
 
 impl Control {
     /// Creates the initial state.
-    pub fn new(connections_room: usize) -> Control {
+    pub fn new(connections_ceiling: usize) -> Control {
         Control {
             slow_log: SlowLog::default(),
             baseline: Baseline::default(),
             killed: Vec::new(),
-            connections_room,
+            connections_ceiling,
             pause: None,
         }
     }
@@ -70,8 +70,12 @@ impl Control {
 ///
 /// # Errors
 /// [`Pause::Close`] if the command kills its own connection.
-pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: ServerEffect) -> Result<(), Pause> {
-    match order {
+pub fn apply_effect(
+    client: &ClientState,
+    turn: &mut Turn<'_>,
+    effect: ServerEffect,
+) -> Result<(), Pause> {
+    match effect {
         ServerEffect::Kill(numbers) => {
             let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
             let killed = others.filter(|other| numbers.contains(&other.client().number));
@@ -82,7 +86,7 @@ pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: ServerEffect) -> R
         }
         ServerEffect::Pause { for_ms, writes_only } => {
             let until = turn.now.monotonic.after(Duration::from_millis(for_ms));
-            turn.server.control.pause = Some(Break { until, writes_only });
+            turn.server.control.pause = Some(ClientPause { until, writes_only });
         }
         ServerEffect::Unpause => turn.server.control.pause = None,
         ServerEffect::Configure(settings) => {
@@ -102,7 +106,7 @@ pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: ServerEffect) -> R
         ServerEffect::ForgetDenials => turn.server.users.denials.clear(),
         ServerEffect::ForgetSlow => turn.server.control.slow_log.clear(),
         ServerEffect::Subscribe(kind, names) => {
-            turn.pubsub.open_first(turn.node);
+            turn.pubsub.hold_history(turn.node);
             let subscribers = &mut turn.pubsub.subscribers;
             names.into_iter().for_each(|name| subscribers.add(client.id, kind, name));
         }
@@ -111,22 +115,22 @@ pub fn obey(client: &ClientState, turn: &mut Turn<'_>, order: ServerEffect) -> R
             names.into_iter().for_each(|name| subscribers.remove(client.id, kind, name));
         }
         ServerEffect::Track(Some(tracking)) => {
-            turn.pubsub.open_first(turn.node);
+            turn.pubsub.hold_history(turn.node);
             let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
             let clients = others.map(Connection::client).chain([client]);
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
             turn.pubsub.trackers.add(client.id, tracking, redirect);
         }
-        ServerEffect::Track(None) => turn.pubsub.trackers.forget(client.id),
+        ServerEffect::Track(None) => turn.pubsub.trackers.disable(client.id),
         ServerEffect::Monitor => {
             turn.server.observers.monitors.add(client.id);
-            turn.server.observers.settle();
+            turn.server.observers.reschedule();
         }
         ServerEffect::TellNothing => {
-            turn.server.observers.forget(client.id);
-            turn.pubsub.subscribers.forget(client.id);
-            turn.pubsub.trackers.forget(client.id);
+            turn.server.observers.remove_monitor(client.id);
+            turn.pubsub.subscribers.remove_all(client.id);
+            turn.pubsub.trackers.disable(client.id);
         }
     }
     Ok(())

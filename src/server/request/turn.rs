@@ -24,13 +24,13 @@ pub enum Pause {
     /// Its client does not read its replies.
     Output,
     /// The turn's budget of script steps is spent.
-    Share,
+    ScriptBudget,
     /// The core has too much waiting to take this request now.
     Backlog,
     /// A password is being hashed; the connection is woken afterwards.
     Password,
     /// The next request needs all earlier replies first, or too many are pending.
-    Answers,
+    Replies,
     /// Send the pending replies, then close.
     Close,
     /// Close now, without a reply.

@@ -15,7 +15,7 @@ use crate::core::{Evict, Node, NodeConfig};
 use crate::disk::Disk;
 use crate::server::auth::Users;
 use crate::server::clock;
-use crate::server::connection::security::Security;
+use crate::server::connection::tls::ClientTls;
 use crate::server::logging::{AuditFile, AuditLog};
 use crate::server::peer::{PeersConfig, load_known};
 use crate::server::reactor::{Parts, Reactor};
@@ -83,7 +83,7 @@ impl Prepared {
         let mut server =
             ServerContext::new(config, identity, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
-        server.security = credentials.tls.clients.map(|tls| Security::new(tls, is_tls_required));
+        server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
             certificates.watch(shared.read_certificates, shared.to_node);
         }
@@ -103,7 +103,7 @@ impl Prepared {
             reactor.serve_resp(listener).map_err(ServeError::system("serve RESP"))?;
         }
         if let Some(http) = ports.http {
-            reactor.inform(http.responder);
+            reactor.serve_admin(http.responder);
         }
         Ok(reactor)
     }

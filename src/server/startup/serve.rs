@@ -114,7 +114,7 @@ impl Service {
             for relaxed in &self.relaxed {
                 log::warn!("relaxed: {}", relaxed.words());
             }
-            reactor.warn_of_strangers();
+            reactor.warn_about_access();
             crate::allocator::start();
             if is_ready {
                 self.moved_to.iter().try_for_each(|place| reactor.move_lone(place))?;

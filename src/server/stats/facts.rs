@@ -12,11 +12,11 @@ use log::LevelFilter;
 use crate::config::{self, Relaxed};
 use crate::server::logging;
 use crate::server::request::control::Baseline;
-use crate::server::request::requests::ClientState;
+use crate::server::request::execute::ClientState;
 use crate::server::request::turn::Turn;
 use crate::server::stats::process::ProcessUse;
 
-/// Calls `tell` with the current status. `login` is whether the command's password is correct.
+/// Calls `visit` with the current status. `login` is whether the command's password is correct.
 /// Process statistics cost two file reads, so they are included only if `wants_process`.
 pub fn with_facts<R>(
     client: &ClientState,
@@ -24,7 +24,7 @@ pub fn with_facts<R>(
     turn: &Turn<'_>,
     login: Option<bool>,
     wants_process: bool,
-    tell: impl FnOnce(&Facts<'_>) -> R,
+    visit: impl FnOnce(&Facts<'_>) -> R,
 ) -> R {
     let others = |visit: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {
         let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
@@ -39,7 +39,7 @@ pub fn with_facts<R>(
     let state = turn.node.state().view(0);
     let databases: Vec<KeyCount> = (0..DATABASES).map(|number| state.count(number)).collect();
     with_cluster(turn, |cluster| {
-        tell(&Facts {
+        visit(&Facts {
             client: client_facts(client, addresses, turn),
             other_clients: &others,
             cluster: *cluster,
@@ -49,7 +49,7 @@ pub fn with_facts<R>(
             users: UserFacts {
                 login,
                 needs_login: client.access.needs_login(),
-                default_is_open: turn.server.users.serve_anybody(),
+                default_is_open: turn.server.users.allows_anonymous(),
                 has: &|name| turn.server.users.has(name),
                 denials: &turn.server.users.denials,
                 draw: &|bytes| rand::fill(bytes),
@@ -57,12 +57,12 @@ pub fn with_facts<R>(
             slow_log: &turn.server.control.slow_log,
             commands: &turn.server.observers.commands,
             hot_keys: &turn.server.observers.hot_keys,
-            connections_room: turn.server.control.connections_room,
+            connections_room: turn.server.control.connections_ceiling,
             client_output_max: turn.server.output_bytes_max(),
             log_level: log_level(),
             notices: turn.node.notices(),
             script_steps_max: turn.node.script_steps_max(),
-            subscription_room_bytes: turn.pubsub.subscribers.room_bytes(),
+            subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })
 }
@@ -76,8 +76,8 @@ fn log_level() -> LogLevel {
     }
 }
 
-/// Calls `tell` with this node's current cluster status.
-pub fn with_cluster<R>(turn: &Turn<'_>, tell: impl FnOnce(&ClusterFacts<'_>) -> R) -> R {
+/// Calls `visit` with this node's current cluster status.
+pub fn with_cluster<R>(turn: &Turn<'_>, visit: impl FnOnce(&ClusterFacts<'_>) -> R) -> R {
     let status = turn.node.status();
     let node = turn.node.config();
     // A known leader was in contact well within the last second.
@@ -87,7 +87,7 @@ pub fn with_cluster<R>(turn: &Turn<'_>, tell: impl FnOnce(&ClusterFacts<'_>) -> 
     });
     let learners: Vec<NodeId> = turn.node.members().learners().map(|member| member.id).collect();
     let relaxed: Vec<&str> = relaxed(turn).iter().map(|relaxed| relaxed.word()).collect();
-    tell(&ClusterFacts {
+    visit(&ClusterFacts {
         cluster_id: turn.server.cluster_id,
         node_id: node.id,
         role: status.role.into(),

@@ -88,7 +88,7 @@ pub struct Latencies {
     /// The last reply's stamp, and the number of consecutive replies with it.
     run: (u32, u64),
     /// Requests answered immediately in this turn.
-    at_once: [u64; Group::ALL.len()],
+    immediate: [u64; Group::ALL.len()],
     /// Requests of this turn that wait for their reply.
     admitted: u64,
     /// The request counter at the start of the turn.
@@ -115,11 +115,11 @@ impl Latencies {
         self.end_turn(now, requests_total);
         self.began_at = Some(now);
         self.requests_before = requests_total;
-        self.go_on(now);
+        self.advance(now);
     }
 
     /// Advances the time within a turn, for the replies that follow.
-    pub fn go_on(&mut self, now: Instant) {
+    pub fn advance(&mut self, now: Instant) {
         self.end_run();
         #[allow(clippy::cast_possible_truncation, reason = "it comes around")]
         let micros = (now.0 / 1000) as u32;
@@ -131,12 +131,12 @@ impl Latencies {
         let Some(began_at) = self.began_at.take() else { return };
         let took_us = micros(now.since(began_at));
         self.turns.add(took_us, 1);
-        let mut at_once = std::mem::take(&mut self.at_once);
+        let mut immediate = std::mem::take(&mut self.immediate);
         // The remaining requests did not involve the core.
-        let known = at_once.iter().sum::<u64>() + std::mem::take(&mut self.admitted);
+        let known = immediate.iter().sum::<u64>() + std::mem::take(&mut self.admitted);
         let all = requests_total - self.requests_before;
-        at_once[Group::Other as usize] += all.saturating_sub(known);
-        for (histogram, count) in self.groups.iter_mut().zip(at_once) {
+        immediate[Group::Other as usize] += all.saturating_sub(known);
+        for (histogram, count) in self.groups.iter_mut().zip(immediate) {
             if count > 0 {
                 histogram.add(took_us, count);
             }
@@ -158,7 +158,7 @@ impl Latencies {
     /// Counts a request that was answered immediately.
     #[inline]
     pub fn answer(&mut self, group: Group) {
-        self.at_once[group as usize] += 1;
+        self.immediate[group as usize] += 1;
     }
 
     /// Records the reply to a request with this stamp.
@@ -212,7 +212,7 @@ mod tests {
         // Five requests: three wait, one was answered, and one was a PING.
         latencies.begin_turn(at(140), 5);
         latencies.complete(stamps[0]);
-        latencies.go_on(at(1_100));
+        latencies.advance(at(1_100));
         latencies.complete(stamps[1]);
         latencies.complete(stamps[2]);
         latencies.end_turn(at(1_200), 5);

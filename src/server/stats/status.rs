@@ -8,7 +8,7 @@ use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
 
 use super::facts::{client_address, with_cluster, with_facts};
 use crate::server::peer::Peers;
-use crate::server::request::requests::ClientState;
+use crate::server::request::execute::ClientState;
 use crate::server::request::turn::Turn;
 
 /// Answers WHO_IS_LEADER with the leader's client address, if known.
@@ -20,7 +20,7 @@ pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
 /// Answers STATUS, using the turn's scratch buffer.
 pub fn status<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
     let line = line(turn);
-    Response::Status(lend(turn, &line))
+    Response::Status(in_scratch(turn, &line))
 }
 
 /// Answers MEMBERS, using the turn's scratch buffer.
@@ -40,7 +40,7 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
         cluster: None,
     };
     let line = format!("{line} {}", mark(turn));
-    Response::Members(lend(turn, &line))
+    Response::Members(in_scratch(turn, &line))
 }
 
 /// Returns the mark that identifies this cluster. It omits members that this node has not met.
@@ -64,7 +64,7 @@ pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) 
 }
 
 /// Puts a line into the scratch of the turn, where it lives until the answer is encoded.
-pub fn lend<'t>(turn: &'t mut Turn<'_>, line: &str) -> &'t str {
+pub fn in_scratch<'t>(turn: &'t mut Turn<'_>, line: &str) -> &'t str {
     turn.scratch.clear();
     turn.scratch.extend_from_slice(line.as_bytes());
     str::from_utf8(turn.scratch).expect("just written")

@@ -8,19 +8,19 @@ use kvorum_commands::{
 use kvorum_protocol::resp::{Arguments, Shape, encode};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
-use super::RespSide;
+use super::RespFrontend;
 use crate::server::auth::Login;
 use crate::server::connection::detect_protocol::{TOO_MANY_OF_USER, refusal};
 use crate::server::request::catch_up::Step;
-use crate::server::request::control::obey;
-use crate::server::request::requests::{ClientState, Outcome, RequestOptions};
+use crate::server::request::control::apply_effect;
+use crate::server::request::execute::{ClientState, Outcome, RequestOptions};
 use crate::server::request::turn::{Pause, Turn};
 use crate::server::stats::facts::with_facts;
 
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with a leader; subscribe again, or at another node";
 
-impl RespSide {
+impl RespFrontend {
     pub(super) fn barrier(
         &mut self,
         client: &mut ClientState,
@@ -28,8 +28,8 @@ impl RespSide {
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        if !self.slots.is_empty() {
-            return Err(Pause::Answers);
+        if !self.replies.is_empty() {
+            return Err(Pause::Replies);
         }
         if is_subscription(args) && !self.await_catch_up(client, turn, out)? {
             return Ok(());
@@ -60,15 +60,15 @@ impl RespSide {
             turn.server.latencies.refuse_with(code);
         }
         // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
-        let is_told = matches!(
+        let is_push = matches!(
             after,
             After::Effect(ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..))
         );
-        if !self.state.wants_reply() && !is_told {
+        if !self.state.wants_reply() && !is_push {
             out.truncate(start);
         }
         if role_of(args.get(0)) == Role::Reset {
-            client.access = turn.server.users.welcome();
+            client.access = turn.server.users.anonymous_access();
             crate::crash::set_user(client.id, client.user());
         }
         match after {
@@ -77,7 +77,7 @@ impl RespSide {
                 out.truncate(start);
                 self.replicate_settings(client, turn, settings, out)
             }
-            After::Effect(order) => obey(client, turn, order),
+            After::Effect(effect) => apply_effect(client, turn, effect),
             After::Snapshot => {
                 turn.save_snapshot();
                 Ok(())
@@ -96,11 +96,11 @@ impl RespSide {
     ) -> Result<bool, Pause> {
         let accepts_stale =
             self.state.is_read_only() || client.reads_locally(turn.node.config().read_quorum);
-        match self.catch_up.advance(client, turn, self.slots.next_tag(), accepts_stale) {
+        match self.catch_up.advance(client, turn, self.replies.next_tag(), accepts_stale) {
             Step::Subscribe => Ok(true),
             Step::AwaitRead => {
-                self.slots.settle(Outcome::Waiting, (None, Shape::Number))?;
-                Err(Pause::Answers)
+                self.replies.settle(Outcome::Waiting, (None, Shape::Number))?;
+                Err(Pause::Replies)
             }
             Step::Retry => Err(Pause::Backlog),
             Step::Refuse => {
@@ -121,16 +121,17 @@ impl RespSide {
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
         let (replicated, own): (Vec<_>, _) = settings.into_iter().partition(Setting::is_replicated);
-        let (version, tag, mut scratch) = (self.listener(), self.slots.next_tag(), Vec::new());
+        let (version, tag, mut scratch) =
+            (self.reply_version(), self.replies.next_tag(), Vec::new());
         let write =
             Request::Write(Command::new(Op::Call(replicate_call(&replicated, &mut scratch))));
-        let terms = RequestOptions { is_judged: true, ..RequestOptions::default() };
-        let outcome = client.execute(turn, tag, &write, &terms, |refusal, _| {
+        let options = RequestOptions { is_authorized: true, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, &write, &options, |refusal, _| {
             version.inspect(|version| encode(out, *version, Shape::Written, refusal));
         });
-        self.slots.settle(outcome, (version, Shape::Written))?;
+        self.replies.settle(outcome, (version, Shape::Written))?;
         if outcome == Outcome::Waiting {
-            obey(client, turn, ServerEffect::Configure(own))
+            apply_effect(client, turn, ServerEffect::Configure(own))
         } else {
             Ok(())
         }

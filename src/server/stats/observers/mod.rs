@@ -2,8 +2,8 @@
 //! request is counted; checking whether an observer needs it costs one comparison.
 
 mod monitors;
-mod spelled;
 mod timing;
+mod translate;
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use kvorum_commands::{
 use kvorum_protocol::resp::Args;
 
 pub use monitors::Monitors;
-pub use spelled::{command_of, show_request};
+pub use translate::{command_of, observe_request};
 
 use timing::Timing;
 
 use crate::core::{Instant, Now};
 use crate::server::clock;
 use crate::server::logging::{AuditLog, Entry};
-use crate::server::request::requests::ClientState;
+use crate::server::request::execute::ClientState;
 
 /// The most keys sampled from one command.
 const SAMPLED_KEYS_MAX: usize = 16;
 
 /// An executed command.
-pub struct Carried<'a> {
+pub struct Executed<'a> {
     /// The command and its arguments.
     pub command: Observed<'a>,
     /// The number of its database.
@@ -48,7 +48,7 @@ pub const ACCEPTED: &str = "accepted";
 #[derive(Debug)]
 pub struct Observers {
     /// The number of the next request that an observer needs.
-    look_from: u64,
+    inspect_from: u64,
     /// The number of the next request whose keys are sampled.
     next_sample: u64,
     timing: Timing,
@@ -65,7 +65,7 @@ impl Observers {
     /// Creates the observers, with an optional audit log.
     pub fn new(audit: Option<AuditLog>) -> Observers {
         let mut observers = Observers {
-            look_from: 0,
+            inspect_from: 0,
             next_sample: REQUESTS_PER_SAMPLE,
             timing: Timing::default(),
             commands: CommandStats::default(),
@@ -73,7 +73,7 @@ impl Observers {
             monitors: Monitors::default(),
             audit,
         };
-        observers.settle();
+        observers.reschedule();
         observers
     }
 
@@ -81,18 +81,18 @@ impl Observers {
     #[inline]
     pub fn count(&mut self, requests: u64, command: CommandNumber) -> bool {
         self.commands.count(command);
-        requests >= self.look_from && self.look(requests, command)
+        requests >= self.inspect_from && self.inspect(requests, command)
     }
 
     #[cold]
-    fn look(&mut self, request: u64, command: CommandNumber) -> bool {
-        if request >= self.timing.look_from()
+    fn inspect(&mut self, request: u64, command: CommandNumber) -> bool {
+        if request >= self.timing.inspect_from()
             && let Some(took) = self.timing.end(request, clock::monotonic())
         {
             self.commands.time(command, Work::Serve, took);
         }
-        self.settle();
-        self.see_all() || request >= self.next_sample
+        self.reschedule();
+        self.sees_all() || request >= self.next_sample
     }
 
     /// Records the apply times of sampled writes.
@@ -114,41 +114,47 @@ impl Observers {
     #[cold]
     fn begin_timed(&mut self) {
         self.timing.begin(clock::monotonic());
-        self.settle();
+        self.reschedule();
     }
 
     /// Whether an observer needs every request.
-    pub fn see_all(&self) -> bool {
-        self.look_from == 0
+    pub fn sees_all(&self) -> bool {
+        self.inspect_from == 0
     }
 
     /// Recomputes which request is observed next. Call it after the observers change.
-    pub fn settle(&mut self) {
+    pub fn reschedule(&mut self) {
         let sees_all = self.audit.is_some() || !self.monitors.is_empty();
-        let next = self.next_sample.min(self.timing.look_from());
-        self.look_from = if sees_all { 0 } else { next };
+        let next = self.next_sample.min(self.timing.inspect_from());
+        self.inspect_from = if sees_all { 0 } else { next };
     }
 
     /// Reports the command counted as `request` to the observers.
     #[cold]
-    pub fn show(&mut self, now: &Now, request: u64, client: &ClientState, carried: &Carried<'_>) {
+    pub fn observe(
+        &mut self,
+        now: &Now,
+        request: u64,
+        client: &ClientState,
+        executed: &Executed<'_>,
+    ) {
         if request >= self.next_sample {
-            self.sample(now.monotonic, carried);
+            self.sample(now.monotonic, executed);
             // Randomize the interval, so that sampling does not alias with periodic clients.
             self.next_sample = request + rand::random_range(1..2 * REQUESTS_PER_SAMPLE);
-            self.settle();
+            self.reschedule();
         }
-        if !carried.is_refused || carried.command.deed() == AuditClass::Login {
-            self.monitors.show(now.wall_ms, client.peer, carried);
+        if !executed.is_refused || executed.command.deed() == AuditClass::Login {
+            self.monitors.observe(now.wall_ms, client.peer, executed);
         }
         if let Some(audit) = &mut self.audit {
             audit.note(&Entry {
                 at_ms: now.wall_ms,
                 user: client.user(),
                 address: client.peer,
-                protocol: carried.protocol,
-                command: carried.command,
-                outcome: carried.outcome,
+                protocol: executed.protocol,
+                command: executed.command,
+                outcome: executed.outcome,
             });
         }
     }
@@ -175,18 +181,18 @@ impl Observers {
         }
     }
 
-    fn sample(&mut self, now: Instant, carried: &Carried<'_>) {
+    fn sample(&mut self, now: Instant, executed: &Executed<'_>) {
         let now = since_start(now);
-        for key in carried.command.keys().into_iter().take(SAMPLED_KEYS_MAX) {
-            self.hot_keys.note(now, carried.database, key);
+        for key in executed.command.keys().into_iter().take(SAMPLED_KEYS_MAX) {
+            self.hot_keys.note(now, executed.database, key);
         }
     }
 
     /// Removes a connection from the monitors.
-    pub fn forget(&mut self, connection: u64) {
+    pub fn remove_monitor(&mut self, connection: u64) {
         if !self.monitors.is_empty() {
             self.monitors.remove(connection);
-            self.settle();
+            self.reschedule();
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use super::Carried;
+use super::Executed;
 
 /// The limit on monitor output per turn.
 const TURN_BYTES_MAX: usize = 1 << 20;
@@ -49,7 +49,7 @@ impl Monitors {
     }
 
     /// Buffers a command until the end of the turn.
-    pub(super) fn show(&mut self, at_ms: u64, address: SocketAddr, carried: &Carried<'_>) {
+    pub(super) fn observe(&mut self, at_ms: u64, address: SocketAddr, executed: &Executed<'_>) {
         if self.is_empty() {
             return;
         }
@@ -59,8 +59,8 @@ impl Monitors {
         }
         let start = self.lines.len();
         self.lines.push(b'+');
-        let (address, database) = (address.to_string(), carried.database);
-        carried.command.monitor_line(at_ms * 1000, database, &address, &mut self.lines);
+        let (address, database) = (address.to_string(), executed.database);
+        executed.command.monitor_line(at_ms * 1000, database, &address, &mut self.lines);
         if self.lines.len() == start + 1 {
             self.lines.truncate(start);
             return;
@@ -69,9 +69,9 @@ impl Monitors {
         self.shown += 1;
     }
 
-    /// Sends the turn's lines. `tell` writes them to a connection, or returns false if its buffer
+    /// Sends the turn's lines. `send` writes them to a connection, or returns false if its buffer
     /// is full.
-    pub fn tell(&mut self, at_ms: u64, mut tell: impl FnMut(u64, &[&[u8]]) -> bool) {
+    pub fn send(&mut self, at_ms: u64, mut send: impl FnMut(u64, &[&[u8]]) -> bool) {
         if self.lines.is_empty() {
             return;
         }
@@ -81,7 +81,7 @@ impl Monitors {
                 // Use the usual line format, because clients parse every line.
                 lost => format!("+{}.000000 [0 monitor] \"LOST\" \"{lost}\"\r\n", at_ms / 1000),
             };
-            if tell(monitor.connection, &[missed.as_bytes(), &self.lines]) {
+            if send(monitor.connection, &[missed.as_bytes(), &self.lines]) {
                 monitor.lost = self.lost;
             } else {
                 monitor.lost += self.shown + self.lost;

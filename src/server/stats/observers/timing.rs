@@ -20,7 +20,7 @@ pub struct Timing {
 
 impl Timing {
     /// Returns the number of the next request whose end needs a clock read. Requests count from 1.
-    pub fn look_from(&self) -> u64 {
+    pub fn inspect_from(&self) -> u64 {
         let next = self.sampling.next();
         if self.began.is_some() { next.max(1) } else { next.saturating_sub(1).max(1) }
     }
@@ -64,16 +64,16 @@ mod tests {
         let mut timing = Timing::default();
         assert!(timing.begins_from <= at(0));
         timing.begin(at(5));
-        assert_eq!(timing.look_from(), 1);
+        assert_eq!(timing.inspect_from(), 1);
         assert_eq!(timing.end(1, at(8)), Some(Duration::from_micros(3)));
         // The one before the next that is timed only says when that begins.
-        let before = timing.look_from();
+        let before = timing.inspect_from();
         assert!(before > 1, "not all of them");
         assert_eq!(timing.end(before, at(20)), None);
-        assert_eq!(timing.look_from(), before + 1);
+        assert_eq!(timing.inspect_from(), before + 1);
         assert_eq!(timing.end(before + 1, at(24)), Some(Duration::from_micros(4)));
         // The same, but another connection has its turn between the two.
-        let before = timing.look_from();
+        let before = timing.inspect_from();
         assert_eq!(timing.end(before, at(30)), None);
         assert!(timing.begins_from <= at(30));
         timing.begin(at(70));
@@ -81,7 +81,7 @@ mod tests {
         // Long after that any request is timed.
         assert!(timing.begins_from > at(1000) && timing.begins_from < at(1_000_000));
         timing.begin(at(1_000_000));
-        assert!(timing.look_from() <= before + 2);
+        assert!(timing.inspect_from() <= before + 2);
         assert_eq!(timing.end(before + 2, at(1_000_009)), Some(Duration::from_micros(9)));
     }
 }

@@ -11,14 +11,14 @@ use super::Access;
 use super::hashes::{Job, check_modifier};
 use super::logins::{Answer, Digest, Ticket, Verdict};
 use crate::core::Instant;
-use crate::server::connection::quotas::Share;
+use crate::server::connection::quotas::QuotaHandle;
 use crate::server::request::context::ServerContext;
-use crate::server::request::requests::ClientState;
+use crate::server::request::execute::ClientState;
 use crate::server::request::turn::Turn;
 
 /// A connection's request to the password hash thread.
 #[derive(Debug)]
-pub enum Lookup {
+pub enum PasswordCheck {
     /// The connection waits for the result for this digest.
     Asked(Digest),
     /// The result, which the command consumes when it is retried.
@@ -59,7 +59,7 @@ impl ClientState {
         args: Arguments<'_>,
         is_queued: bool,
     ) -> Option<Refusal> {
-        if !self.access.is_judged {
+        if !self.access.is_restricted {
             return None;
         }
         let user = self.access.account.as_ref().map(|account| &account.user);
@@ -72,7 +72,7 @@ impl ClientState {
     }
 
     /// Authorizes a request of any protocol. Returns the refusal, if any.
-    pub fn refuses(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
+    pub fn authorize_request(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
         let account = match &self.access.account {
             _ if matches!(request, Request::Auth { .. }) => return None,
             Some(account) => account,
@@ -101,24 +101,24 @@ impl ClientState {
             let words = [name, password].into_iter();
             let digest = users.digest(words.chain(hashes.iter().map(|hash| hash.as_bytes())));
             let ticket = Ticket { connection: self.id, digest };
-            let verdict = match self.lookup.take().map(|lookup| *lookup) {
-                Some(Lookup::Asked(asked)) if asked == digest => None,
-                Some(Lookup::Answered(Answer::Checked(to, verdict))) if to == digest => {
+            let verdict = match self.password_check.take().map(|password_check| *password_check) {
+                Some(PasswordCheck::Asked(asked)) if asked == digest => None,
+                Some(PasswordCheck::Answered(Answer::Checked(to, verdict))) if to == digest => {
                     Some(verdict)
                 }
                 _ => {
                     let (now, user) = (turn.now.monotonic, users.digest([name].into_iter()));
                     let password = &password[..password.len().min(PASSWORD_BYTES_MAX)];
                     let job = || Job::Check { ticket, password: password.into(), hashes };
-                    let is_right = users.logins.check(now, ticket, self.peer.ip(), user, job);
-                    is_right.then_some(Verdict::Right)
+                    let is_correct = users.logins.check(now, ticket, self.peer.ip(), user, job);
+                    is_correct.then_some(Verdict::Correct)
                 }
             };
             let Some(verdict) = verdict else {
-                self.lookup = Some(Box::new(Lookup::Asked(digest)));
+                self.password_check = Some(Box::new(PasswordCheck::Asked(digest)));
                 return None;
             };
-            if verdict != Verdict::Right {
+            if verdict != Verdict::Correct {
                 let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
                 // Repeats are not throttled, and would flood the log.
                 if verdict == Verdict::Wrong {
@@ -133,28 +133,28 @@ impl ClientState {
         }
         let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
         let access = access.expect("a password was right, so there is the user");
-        Some(self.become_user(turn.server, access, turn.now.monotonic))
+        Some(self.switch_user(turn.server, access, turn.now.monotonic))
     }
 
     /// Switches to an authenticated user, unless it has too many connections.
-    pub fn become_user(
+    pub fn switch_user(
         &mut self,
         server: &mut ServerContext,
         access: Access,
         now: Instant,
     ) -> Login {
         let is_already = self.access.has_logged_in && self.access.user() == access.user();
-        let share = if is_already {
-            self.access.share.take()
+        let quota = if is_already {
+            self.access.quota.take()
         } else {
-            let share = server.user_shares.join(access.user().into(), now);
-            if share.as_ref().is_some_and(Share::is_beyond_connections) {
+            let quota = server.user_quotas.join(access.user().into(), now);
+            if quota.as_ref().is_some_and(QuotaHandle::exceeds_connection_limit) {
                 server.connections_rejected += 1;
                 return Login::TooMany;
             }
-            share
+            quota
         };
-        self.access = Access { share, ..access };
+        self.access = Access { quota, ..access };
         crate::crash::set_user(self.id, self.user());
         Login::Done
     }
@@ -183,8 +183,8 @@ impl ClientState {
         }
         let users = &mut turn.server.users;
         let digest = users.digest(words.iter().copied());
-        match self.lookup.take().map(|lookup| *lookup) {
-            Some(Lookup::Answered(Answer::Prepared(to, modifiers))) if to == digest => {
+        match self.password_check.take().map(|password_check| *password_check) {
+            Some(PasswordCheck::Answered(Answer::Prepared(to, modifiers))) if to == digest => {
                 let prepared =
                     words[..3].iter().copied().chain(modifiers.iter().map(|word| &word[..]));
                 let prepared: Vec<&[u8]> = prepared.collect();
@@ -192,10 +192,10 @@ impl ClientState {
                 Call::encode(call.database(), prepared.into_iter(), scratch);
                 // Keep the result: the command is retried if the log is full.
                 let answer = Answer::Prepared(to, modifiers);
-                self.lookup = Some(Box::new(Lookup::Answered(answer)));
+                self.password_check = Some(Box::new(PasswordCheck::Answered(answer)));
                 return Ok(Some(Call::written(scratch)));
             }
-            Some(Lookup::Asked(asked)) if asked == digest => {}
+            Some(PasswordCheck::Asked(asked)) if asked == digest => {}
             _ => {
                 let ticket = Ticket { connection: self.id, digest };
                 let account = users.account(words[2]);
@@ -205,7 +205,7 @@ impl ClientState {
                 users.logins.prepare(Job::Prepare { ticket, modifiers, hashes });
             }
         }
-        self.lookup = Some(Box::new(Lookup::Asked(digest)));
+        self.password_check = Some(Box::new(PasswordCheck::Asked(digest)));
         Err(Unhashed::Pending)
     }
 

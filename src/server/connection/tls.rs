@@ -12,23 +12,23 @@ use crate::tls::{Failure, Handshakes, ServerConfig, Session};
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// Minimum interval between log lines about failed handshakes, since such clients keep retrying.
-const SILENCE: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// TLS for clients.
 #[derive(Debug)]
-pub struct Security {
+pub struct ClientTls {
     config: Arc<ServerConfig>,
     /// Whether plaintext clients are rejected.
     pub is_required: bool,
     /// The handshake budget of this turn.
     pub handshakes: Handshakes,
-    told_at: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
-impl Security {
+impl ClientTls {
     /// Creates the TLS state from `config`.
-    pub fn new(config: Arc<ServerConfig>, is_required: bool) -> Security {
-        Security { config, is_required, handshakes: Handshakes::default(), told_at: None }
+    pub fn new(config: Arc<ServerConfig>, is_required: bool) -> ClientTls {
+        ClientTls { config, is_required, handshakes: Handshakes::default(), logged_at: None }
     }
 
     /// Replaces the configuration for new connections. Existing ones are unaffected.
@@ -42,9 +42,9 @@ impl Security {
     }
 
     /// Logs a failed handshake, rate-limited.
-    pub fn note_failure(&mut self, peer: SocketAddr, error: &io::Error, now: Instant) {
-        if self.told_at.is_none_or(|at| now.since(at) > SILENCE) {
-            self.told_at = Some(now);
+    pub fn log_failure(&mut self, peer: SocketAddr, error: &io::Error, now: Instant) {
+        if self.logged_at.is_none_or(|at| now.since(at) > LOG_INTERVAL) {
+            self.logged_at = Some(now);
             log::info!("{peer}: no TLS with this client: {error}");
         }
     }

@@ -4,15 +4,15 @@ use kvorum_commands::{AuditClass, Observed, Spelled};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
-use super::{ACCEPTED, Carried, DONE};
-use crate::server::request::requests::ClientState;
+use super::{ACCEPTED, DONE, Executed};
+use crate::server::request::execute::ClientState;
 use crate::server::request::turn::Turn;
 
 pub use kvorum_commands::command_of;
 
 /// Reports an executed request to the observers.
 #[cold]
-pub fn show_request(
+pub fn observe_request(
     turn: &mut Turn<'_>,
     client: &mut ClientState,
     protocol: &'static str,
@@ -22,9 +22,9 @@ pub fn show_request(
     let refusal = client.refusal.take().map(ErrorCode::word);
     let outcome = refusal.unwrap_or(if waits { ACCEPTED } else { DONE });
     each_command(request, &mut |command, database| {
-        let carried = Carried { command, database, protocol, is_refused: false, outcome };
+        let executed = Executed { command, database, protocol, is_refused: false, outcome };
         let server = &mut *turn.server;
-        server.observers.show(turn.now, server.requests_total, client, &carried);
+        server.observers.observe(turn.now, server.requests_total, client, &executed);
     });
 }
 

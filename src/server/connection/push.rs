@@ -18,7 +18,7 @@ const COPIED_BYTES_MAX: usize = 32 << 10;
 
 impl Connection {
     /// Appends a push, after the complete replies in the outbox.
-    pub fn tell(&mut self, pool: &mut OutboxPool, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn append(&mut self, pool: &mut OutboxPool, write: impl FnOnce(&mut Vec<u8>)) {
         write(self.outbox.buffer(pool));
     }
 
@@ -51,17 +51,17 @@ impl Connection {
     }
 
     /// Sends another response to a streaming request, such as a watch.
-    pub fn answer(&mut self, pool: &mut OutboxPool, tag: u32, response: &Response<'_>) {
+    pub fn stream_response(&mut self, pool: &mut OutboxPool, tag: u32, response: &Response<'_>) {
         match &self.protocol {
-            Protocol::Binary(_) => self.tell(pool, |out| encode_response(out, tag, response)),
+            Protocol::Binary(_) => self.append(pool, |out| encode_response(out, tag, response)),
             Protocol::Text(_) => {
-                self.tell(pool, |out| text::encode(out, Shape::Done, response));
+                self.append(pool, |out| text::encode(out, Shape::Done, response));
                 if let Response::Behind { .. } = response {
                     // In the text protocol, only the close marks the end of the stream.
-                    self.end();
+                    self.close();
                 }
             }
-            Protocol::GivenUp => {}
+            Protocol::Abandoned => {}
             Protocol::Unknown { .. } | Protocol::Resp(_) => {
                 unreachable!("none of its requests has more than one answer")
             }
@@ -85,16 +85,16 @@ impl Connection {
         if listens && matches!(self.protocol, Protocol::Text(_)) {
             let message = "this node cannot reach a leader; watch at another node";
             let error = Response::Error { code: ErrorCode::NoLeader, message };
-            self.tell(pool, |out| text::encode(out, Shape::Done, &error));
+            self.append(pool, |out| text::encode(out, Shape::Done, &error));
         }
         if listens {
-            self.end();
+            self.close();
         }
         listens
     }
 
     /// Whether the client can take more pushes. If `is_over_output_max`, its buffer must be empty.
-    pub fn can_be_told(&self, is_over_output_max: bool) -> bool {
+    pub fn accepts_pushes(&self, is_over_output_max: bool) -> bool {
         let unsent_max = if is_over_output_max { 0 } else { UNSENT_BYTES_MAX };
         self.unsent_bytes() <= unsent_max && self.is_open()
     }

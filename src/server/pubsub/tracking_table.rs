@@ -19,7 +19,7 @@ const ORDER_SLACK: usize = 1024;
 
 /// Keys, and their readers since the last change.
 #[derive(Default)]
-pub struct Copies {
+pub struct TrackingTable {
     keys: HashMap<Arc<[u8]>, Readers>,
     /// Keys in insertion order, with their sequence numbers. The entry of a removed or re-added key
     /// is dropped lazily.
@@ -39,7 +39,7 @@ struct Readers {
 pub struct Reader {
     pub id: u64,
     /// Its cached value includes its own writes up to this index.
-    pub behind: LogIndex,
+    pub last_write: LogIndex,
 }
 
 impl Readers {
@@ -48,7 +48,7 @@ impl Readers {
     }
 }
 
-impl Copies {
+impl TrackingTable {
     /// How many keys there are.
     pub fn len(&self) -> usize {
         self.keys.len()
@@ -89,11 +89,11 @@ impl Copies {
     }
 
     /// Takes the oldest key out, if there are too many.
-    pub fn take_surplus(&mut self) -> Option<(Arc<[u8]>, Vec<Reader>)> {
-        self.take_beyond(KEYS_MAX, BYTES_MAX)
+    pub fn pop_excess(&mut self) -> Option<(Arc<[u8]>, Vec<Reader>)> {
+        self.pop_beyond(KEYS_MAX, BYTES_MAX)
     }
 
-    fn take_beyond(
+    fn pop_beyond(
         &mut self,
         keys_max: usize,
         bytes_max: usize,
@@ -115,22 +115,22 @@ mod tests {
 
     #[test]
     fn the_oldest_keys_make_room() {
-        let mut copies = Copies::default();
-        let [one, other] = [3, 7].map(|id| Reader { id, behind: LogIndex(id) });
+        let mut table = TrackingTable::default();
+        let [one, other] = [3, 7].map(|id| Reader { id, last_write: LogIndex(id) });
         for number in 0..5000_u32 {
-            copies.add(&number.to_le_bytes(), other);
-            copies.add(&number.to_le_bytes(), one);
-            copies.add(b"again", one);
-            assert_eq!(copies.remove(b"again"), [one]);
+            table.add(&number.to_le_bytes(), other);
+            table.add(&number.to_le_bytes(), one);
+            table.add(b"again", one);
+            assert_eq!(table.remove(b"again"), [one]);
         }
-        assert!(copies.order.len() <= 2 * copies.len() + ORDER_SLACK);
-        assert_eq!(copies.remove(&0_u32.to_le_bytes()), [one, other]);
+        assert!(table.order.len() <= 2 * table.len() + ORDER_SLACK);
+        assert_eq!(table.remove(&0_u32.to_le_bytes()), [one, other]);
         for number in 1..4000_u32 {
-            let (key, readers) = copies.take_beyond(1000, usize::MAX).expect("there are too many");
+            let (key, readers) = table.pop_beyond(1000, usize::MAX).expect("there are too many");
             assert_eq!((&*key, &readers[..]), (&number.to_le_bytes()[..], &[one, other][..]));
         }
-        assert_eq!((copies.take_beyond(1000, usize::MAX), copies.len()), (None, 1000));
-        while copies.take_beyond(1000, 0).is_some() {}
-        assert_eq!((copies.bytes, copies.len()), (0, 0));
+        assert_eq!((table.pop_beyond(1000, usize::MAX), table.len()), (None, 1000));
+        while table.pop_beyond(1000, 0).is_some() {}
+        assert_eq!((table.bytes, table.len()), (0, 0));
     }
 }

@@ -7,13 +7,13 @@ const CHUNK_BYTES_MAX: usize = 128 << 10;
 
 /// A byte queue whose memory is proportional to its length.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct InputQueue {
     /// No chunk is empty.
     chunks: VecDeque<Vec<u8>>,
     bytes: usize,
 }
 
-impl Held {
+impl InputQueue {
     /// Appends bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len();
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn what_came_first_is_taken_first() {
-        let mut held = Held::default();
+        let mut held = InputQueue::default();
         let mut expected = Vec::new();
         for n in 0..10_000_u32 {
             held.push(&n.to_le_bytes());

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read as _};
 
 use kvorum_protocol::ErrorCode;
 
-use super::{Connection, Ending, Next, Protocol};
+use super::{CloseState, Connection, Next, Protocol};
 use crate::core::Instant;
 use crate::server::auth::Login;
 use crate::server::connection::detect_protocol::{TOO_MANY_OF_USER, begins_tls, refusal};
@@ -19,7 +19,7 @@ const ONLY_TLS: &str = "nothing but TLS is spoken here (--tls)";
 
 /// The TLS state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Security {
+pub(super) enum TlsState {
     /// Not yet known whether it uses TLS.
     Unknown,
     /// The handshake is in progress.
@@ -31,7 +31,7 @@ pub(super) enum Security {
 impl Connection {
     /// Checks the first bytes for TLS. Returns `None` if they should go to a protocol.
     #[cold]
-    pub(super) fn look_for_tls(
+    pub(super) fn detect_tls(
         &mut self,
         turn: &mut Turn<'_>,
         first: &[u8],
@@ -41,13 +41,13 @@ impl Connection {
             let pause = Pause::NeedMore { at_least: first.len() + 1 };
             return Some(Served { consumed: 0, pause });
         };
-        self.security = Security::Settled;
+        self.tls_state = TlsState::Settled;
         let speaks_resp = matches!(self.protocol, Protocol::Resp(_));
-        let pause = match &turn.server.security {
-            Some(security) if begins_tls => match security.accept(first) {
+        let pause = match &turn.server.tls {
+            Some(tls) if begins_tls => match tls.accept(first) {
                 Ok(session) => {
                     self.stream.secure(session);
-                    self.security = Security::Handshake;
+                    self.tls_state = TlsState::Handshake;
                     // The session holds the bytes already read, so no event will announce them.
                     self.readable = true;
                     Pause::NeedMore { at_least: 1 }
@@ -57,7 +57,7 @@ impl Connection {
                     Pause::Abort
                 }
             },
-            Some(security) if security.is_required => {
+            Some(tls) if tls.is_required => {
                 let first = if speaks_resp { b"*" } else { first };
                 let words = refusal(first, ErrorCode::Denied, ONLY_TLS);
                 self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
@@ -75,26 +75,30 @@ impl Connection {
     }
 
     /// Advances the handshake, within the turn's budget. Returns `None` when it is complete; input
-    /// that followed it is in `held`.
+    /// that followed it is in `pending_input`.
     #[cold]
-    pub(super) fn shake_hands(&mut self, turn: &mut Turn<'_>, shared: &mut [u8]) -> Option<Next> {
+    pub(super) fn continue_handshake(
+        &mut self,
+        turn: &mut Turn<'_>,
+        read_buffer: &mut [u8],
+    ) -> Option<Next> {
         let now = turn.now.monotonic;
-        let security = turn.server.security.as_mut().expect("it does not go away");
+        let tls = turn.server.tls.as_mut().expect("it does not go away");
         if !self.readable {
             return Some(Next::Wait);
         }
-        if !security.handshakes.take() {
+        if !tls.handshakes.take() {
             return Some(Next::Again);
         }
-        let space = shared.len();
-        match self.read_into(space, |stream| stream.read(shared)) {
-            Ok(count) => self.held.push(&shared[..count]),
+        let space = read_buffer.len();
+        match self.read_into(space, |stream| stream.read(read_buffer)) {
+            Ok(count) => self.pending_input.push(&read_buffer[..count]),
             Err(error) => {
                 if error.kind() != ErrorKind::InvalidData {
                     return Some(Next::Drop);
                 }
-                security.note_failure(self.client.peer, &error, now);
-                return Some(self.give_up_tls(now));
+                tls.log_failure(self.client.peer, &error, now);
+                return Some(self.fail_handshake(now));
             }
         }
         if self.stream.session().is_some_and(|session| session.is_handshaking()) {
@@ -105,9 +109,9 @@ impl Connection {
                 false => Next::Wait,
             });
         }
-        self.security = Security::Settled;
+        self.tls_state = TlsState::Settled;
         self.unfinished_since = None;
-        if self.refused.is_none() {
+        if self.rejection.is_none() {
             self.log_in_by_certificate(turn);
         }
         None
@@ -117,20 +121,20 @@ impl Connection {
     fn log_in_by_certificate(&mut self, turn: &mut Turn<'_>) {
         let Some(name) = self.stream.session().and_then(Session::user) else { return };
         let Some(access) = turn.server.users.admit(&name) else { return };
-        let login = self.client.become_user(turn.server, access, turn.now.monotonic);
+        let login = self.client.switch_user(turn.server, access, turn.now.monotonic);
         let outcome = if login == Login::Done {
             DONE
         } else {
-            self.refused = Some(TOO_MANY_OF_USER);
+            self.rejection = Some(TOO_MANY_OF_USER);
             ErrorCode::Busy.word()
         };
         turn.server.observers.note_certificate(turn.now, &self.client, &name, outcome);
     }
 
     /// Closes after a failed handshake, leaving the client time to read the alert.
-    pub(super) fn give_up_tls(&mut self, now: Instant) -> Next {
-        self.protocol = Protocol::GivenUp;
-        self.ending = Ending::AfterReplies;
+    pub(super) fn fail_handshake(&mut self, now: Instant) -> Next {
+        self.protocol = Protocol::Abandoned;
+        self.close_state = CloseState::AfterReplies;
         self.unfinished_since = Some(now);
         Next::Again
     }

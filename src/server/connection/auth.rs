@@ -5,14 +5,14 @@ use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, Response};
 
 use super::{Connection, Protocol};
-use crate::server::auth::{Answer, Lookup, Users};
+use crate::server::auth::{Answer, PasswordCheck, Users};
 use crate::server::connection::outbox::OutboxPool;
-use crate::server::frontends::resp::RespSide;
+use crate::server::frontends::resp::RespFrontend;
 use crate::server::request::turn::Pause;
 
 impl Connection {
     /// Closes an unauthenticated connection whose request exceeds `BYTES_BEFORE_LOGIN_MAX`.
-    pub(super) fn bound_stranger(&mut self, pool: &mut OutboxPool) {
+    pub(super) fn limit_unauthenticated_input(&mut self, pool: &mut OutboxPool) {
         let Pause::NeedMore { at_least } = self.pause else { return };
         if at_least.max(self.inbox.len()) <= BYTES_BEFORE_LOGIN_MAX {
             return;
@@ -27,7 +27,7 @@ impl Connection {
             Protocol::Resp(_) => {
                 out.extend_from_slice(b"-ERR Protocol error: unauthenticated bulk length\r\n");
             }
-            Protocol::Unknown { .. } | Protocol::Binary(_) | Protocol::GivenUp => {}
+            Protocol::Unknown { .. } | Protocol::Binary(_) | Protocol::Abandoned => {}
         }
         self.inbox = Vec::new();
         self.pause = Pause::Close;
@@ -35,18 +35,18 @@ impl Connection {
 
     /// Stores the result of a password job. The connection must then be served again.
     pub fn wake(&mut self, answer: Answer) {
-        self.client.lookup = Some(Box::new(Lookup::Answered(answer)));
+        self.client.password_check = Some(Box::new(PasswordCheck::Answered(answer)));
     }
 
     /// Updates the permissions after the users have changed. Returns false if the connection must
     /// close. `watches` is whether it has key watches.
     pub fn renew_access(&mut self, users: &Users, watches: bool) -> bool {
-        let hears =
-            |resp: &RespSide| resp.state().is_subscribed() || resp.state().tracking().is_some();
-        let listens = watches || self.resp().is_some_and(hears);
+        let is_listening =
+            |resp: &RespFrontend| resp.state().is_subscribed() || resp.state().tracking().is_some();
+        let listens = watches || self.resp().is_some_and(is_listening);
         let renewed = users.renew(&self.client.access, listens);
-        let goes_on = renewed.is_some();
-        self.client.access = renewed.unwrap_or_else(|| users.welcome());
-        goes_on
+        let stays_open = renewed.is_some();
+        self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
+        stays_open
     }
 }

@@ -11,86 +11,98 @@ use kvorum_protocol::binary::{CONNECTION_ID, encode_response};
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, Response, resp};
 
-use super::securing::Security;
-use super::{Connection, Ending, Next, Protocol};
+use super::handshake::TlsState;
+use super::{CloseState, Connection, Next, Protocol};
 use crate::core::Instant;
 use crate::server::connection::detect_protocol::refusal;
-use crate::server::connection::held::Held;
+use crate::server::connection::input_queue::InputQueue;
 use crate::server::connection::outbox::OutboxPool;
 use crate::server::request::context::ServerContext;
 use crate::server::request::turn::{OUTBOX_BYTES_SOFT, Pause, Turn};
 
 /// A client counts as stalled after this many checks without progress.
-const LOOKS_MAX: u8 = 2;
+const STALL_CHECKS_MAX: u8 = 2;
 
 impl Connection {
     /// Bytes that are kept because its client does not read.
     pub fn unread_bytes(&self) -> usize {
-        self.unsent_bytes() + self.held.len()
+        self.unsent_bytes() + self.pending_input.len()
     }
 
     /// Runs a periodic stall check. Returns `None` if none is needed. Returns true if the
     /// connection must be served again: it has just stalled, or buffer space may be available.
-    pub fn look(&mut self) -> Option<bool> {
-        if std::mem::take(&mut self.awaits_room) {
+    pub fn check_stall(&mut self) -> Option<bool> {
+        if std::mem::take(&mut self.awaits_capacity) {
             return Some(true);
         }
-        if self.looks == LOOKS_MAX || !self.awaits_client() {
+        if self.stall_checks == STALL_CHECKS_MAX || !self.awaits_client() {
             return None;
         }
-        self.looks += 1;
-        Some(self.looks == LOOKS_MAX)
+        self.stall_checks += 1;
+        Some(self.stall_checks == STALL_CHECKS_MAX)
     }
 
     /// Whether the connection waits for the client to read, or to send its first bytes.
     fn awaits_client(&self) -> bool {
-        self.unsent_bytes() > 0 || self.refused.is_some() && self.ending == Ending::No
+        self.unsent_bytes() > 0 || self.rejection.is_some() && self.close_state == CloseState::Open
     }
 
     /// Whether the client has stalled with unread replies.
-    pub fn is_stuck(&self) -> bool {
-        self.looks == LOOKS_MAX && self.unsent_bytes() > 0
+    pub fn is_stalled(&self) -> bool {
+        self.stall_checks == STALL_CHECKS_MAX && self.unsent_bytes() > 0
     }
 
     /// Whether the connection is abandoned, and its unread replies are dropped.
-    pub fn is_given_up(&self) -> bool {
-        matches!(self.protocol, Protocol::GivenUp)
+    pub fn is_abandoned(&self) -> bool {
+        matches!(self.protocol, Protocol::Abandoned)
     }
 
     /// Returns the next step for an idle connection.
-    pub(super) fn rest(&self) -> Next {
-        if self.looks < LOOKS_MAX && self.awaits_client() { Next::AwaitClient } else { Next::Wait }
+    pub(super) fn idle_step(&self) -> Next {
+        if self.stall_checks < STALL_CHECKS_MAX && self.awaits_client() {
+            Next::AwaitClient
+        } else {
+            Next::Wait
+        }
     }
 
     /// Returns the unsent bytes above which the connection pauses. A stalled client's replies may
     /// take as much memory as its buffered requests; most replies are shorter than their request.
     pub(super) fn outbox_bytes_max(&self) -> usize {
-        if self.is_stuck() { self.held.len().max(OUTBOX_BYTES_SOFT) } else { OUTBOX_BYTES_SOFT }
+        if self.is_stalled() {
+            self.pending_input.len().max(OUTBOX_BYTES_SOFT)
+        } else {
+            OUTBOX_BYTES_SOFT
+        }
     }
 
     /// Whether the client must read before it is served again. While the total output is over its
     /// limit, every client must read all of its replies.
-    pub(super) fn has_to_read(&self, server: &ServerContext) -> bool {
+    pub(super) fn must_read_first(&self, server: &ServerContext) -> bool {
         self.unsent_bytes() > self.outbox_bytes_max()
-            || self.unsent_bytes() > 0 && server.has_no_room_for(&self.client)
+            || self.unsent_bytes() > 0 && server.has_no_capacity_for(&self.client)
     }
 
     /// Buffers the input of a stalled client, which may be blocked on sending a long pipeline. Its
     /// requests are served while the replies take less memory than the buffered input.
-    pub(super) fn hold(&mut self, turn: &Turn<'_>, shared: &mut [u8]) -> Next {
-        if turn.server.has_no_room_for(&self.client) {
-            self.awaits_room = true;
+    pub(super) fn buffer_input(&mut self, turn: &Turn<'_>, read_buffer: &mut [u8]) -> Next {
+        if turn.server.has_no_capacity_for(&self.client) {
+            self.awaits_capacity = true;
             return Next::AwaitClient;
         }
-        if !self.is_stuck() || !self.readable {
-            return self.rest();
+        if !self.is_stalled() || !self.readable {
+            return self.idle_step();
         }
-        let space = shared.len();
-        let Ok(count) = self.read_into(space, |stream| stream.read(shared)) else {
+        let space = read_buffer.len();
+        let Ok(count) = self.read_into(space, |stream| stream.read(read_buffer)) else {
             return Next::Drop;
         };
-        self.held.push(&shared[..count]);
-        if self.readable || !self.has_to_read(turn.server) { Next::Again } else { self.rest() }
+        self.pending_input.push(&read_buffer[..count]);
+        if self.readable || !self.must_read_first(turn.server) {
+            Next::Again
+        } else {
+            self.idle_step()
+        }
     }
 
     /// Sends the error to a rejected connection, and closes it.
@@ -98,74 +110,74 @@ impl Connection {
         &mut self,
         why: &str,
         turn: &mut Turn<'_>,
-        shared: &mut [u8],
+        read_buffer: &mut [u8],
         pool: &mut OutboxPool,
     ) -> Next {
         // Input that followed a TLS handshake is already buffered.
         let mut first = Vec::new();
-        self.held.take(&mut first, 1);
-        let space = shared.len();
-        let Ok(count) = self.read_into(space, |stream| stream.read(shared)) else {
+        self.pending_input.take(&mut first, 1);
+        let space = read_buffer.len();
+        let Ok(count) = self.read_into(space, |stream| stream.read(read_buffer)) else {
             return Next::Drop;
         };
-        first.extend_from_slice(&shared[..count]);
-        if self.security == Security::Unknown
+        first.extend_from_slice(&read_buffer[..count]);
+        if self.tls_state == TlsState::Unknown
             && !first.is_empty()
-            && let Some(served) = self.look_for_tls(turn, &first, pool)
+            && let Some(served) = self.detect_tls(turn, &first, pool)
         {
             match served.pause {
                 Pause::Abort => return Next::Drop,
-                Pause::Close => self.ending = Ending::AfterReplies,
+                Pause::Close => self.close_state = CloseState::AfterReplies,
                 // TLS detection needs two bytes: wait for the second, or time out.
-                _ if served.consumed == 0 => self.held.push(&first),
+                _ if served.consumed == 0 => self.pending_input.push(&first),
                 _ => {}
             }
-            return if self.readable { Next::Again } else { self.rest() };
+            return if self.readable { Next::Again } else { self.idle_step() };
         }
         let count = first.len();
         let speaks_resp = matches!(self.protocol, Protocol::Resp(_));
-        if count == 0 && !speaks_resp && !self.input_ended && self.looks < LOOKS_MAX {
-            return self.rest();
+        if count == 0 && !speaks_resp && !self.input_ended && self.stall_checks < STALL_CHECKS_MAX {
+            return self.idle_step();
         }
         let first = if speaks_resp { &b"*"[..] } else { &first };
         let words = refusal(first, ErrorCode::Busy, why);
         self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
-        self.ending = Ending::AfterReplies;
+        self.close_state = CloseState::AfterReplies;
         match self.send(pool) {
             Some(next) => next,
-            None => self.finish(turn.now.monotonic, shared),
+            None => self.finish(turn.now.monotonic, read_buffer),
         }
     }
 
     /// Drops the client's unread replies, and queues an error after the part that is kept.
-    pub fn give_up(&mut self, now: Instant, message: &str, pool: &mut OutboxPool) {
-        self.outbox.give_up();
+    pub fn abandon(&mut self, now: Instant, message: &str, pool: &mut OutboxPool) {
+        self.outbox.abandon();
         self.inbox = Vec::new();
-        self.held = Held::default();
+        self.pending_input = InputQueue::default();
         // Unanswered requests may have been executed.
         let response = Response::Error { code: ErrorCode::QuorumTimeout, message };
         let out = self.outbox.buffer(pool);
         match &self.protocol {
-            Protocol::Unknown { .. } | Protocol::GivenUp => {}
+            Protocol::Unknown { .. } | Protocol::Abandoned => {}
             Protocol::Binary(_) => encode_response(out, CONNECTION_ID, &response),
             Protocol::Text(_) => text::encode(out, Shape::Done, &response),
             Protocol::Resp(side) => {
                 resp::encode(out, side.state().version(), resp::Shape::Done, &response);
             }
         }
-        self.protocol = Protocol::GivenUp;
-        self.ending = Ending::AfterReplies;
+        self.protocol = Protocol::Abandoned;
+        self.close_state = CloseState::AfterReplies;
         self.unfinished_since = Some(now);
     }
 
     /// Waits for the client to read the last replies. Discards the input of an abandoned client,
     /// which may not read until it has sent everything.
-    pub(super) fn await_reader(&mut self, shared: &mut [u8]) -> Next {
-        if !self.is_given_up() || !self.readable {
-            return self.rest();
+    pub(super) fn await_reader(&mut self, read_buffer: &mut [u8]) -> Next {
+        if !self.is_abandoned() || !self.readable {
+            return self.idle_step();
         }
-        let space = shared.len();
-        match self.read_into(space, |stream| stream.read(shared)) {
+        let space = read_buffer.len();
+        match self.read_into(space, |stream| stream.read(read_buffer)) {
             Ok(_) => Next::Again,
             Err(_) => Next::Drop,
         }

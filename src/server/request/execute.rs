@@ -19,15 +19,15 @@ use crate::core::{
     Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
     WriteOutcome,
 };
-use crate::server::auth::{Access, Login, Lookup, Unhashed, refused};
+use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refused};
 use crate::server::connection::detect_protocol::TOO_MANY_OF_USER;
-use crate::server::connection::quotas::Share;
+use crate::server::connection::quotas::QuotaHandle;
 use crate::server::pubsub::{Target, TooMany};
 use crate::server::stats::latencies::{Group, reason_of};
 use crate::server::stats::status;
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
-const NO_LOGIN: &str = "there is no such user with this password, or it is switched off";
+const LOGIN_FAILED: &str = "there is no such user with this password, or it is switched off";
 
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,9 +54,9 @@ pub struct RequestOptions {
     /// The hash of the key of a read, if that is known already.
     pub hash: Option<KeyHash>,
     /// The request is already authorized.
-    pub is_judged: bool,
+    pub is_authorized: bool,
     /// The command concerns the node itself, and bypasses the core.
-    pub asks_node: bool,
+    pub is_node_command: bool,
 }
 
 /// Per-connection client state, shared by all protocols.
@@ -75,13 +75,13 @@ pub struct ClientState {
     /// The index of its last write, which its reads wait for.
     pub last_write: LogIndex,
     /// The largest value among its unapplied writes, as of the last check.
-    value_bytes_under_way: usize,
+    unapplied_value_bytes: usize,
     /// Estimated reply bytes of its waiting reads. Reset when nothing waits.
     pub waiting_bytes: usize,
     /// Error code of the last rejected request, read by the request observers.
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
-    later_until: Option<Instant>,
+    admission_deadline: Option<Instant>,
     /// W, where the connection has set it.
     pub write_quorum: Option<Quorum>,
     /// R, where the connection has set it.
@@ -89,9 +89,9 @@ pub struct ClientState {
     /// Its identity and permissions.
     pub access: Access,
     /// Its share of its address's quota. `None` without per-address limits.
-    pub address_share: Option<Share>,
+    pub address_quota: Option<QuotaHandle>,
     /// Its pending password check, if any.
-    pub lookup: Option<Box<Lookup>>,
+    pub password_check: Option<Box<PasswordCheck>>,
     /// The form in which it receives snapshots.
     pub(in crate::server) snapshot_form: SnapshotForm,
 }
@@ -113,15 +113,15 @@ impl ClientState {
             since: now,
             served_at: now,
             last_write: LogIndex(0),
-            value_bytes_under_way: 0,
+            unapplied_value_bytes: 0,
             waiting_bytes: 0,
             refusal: None,
-            later_until: None,
+            admission_deadline: None,
             write_quorum: None,
             read_quorum: None,
             access,
-            address_share: None,
-            lookup: None,
+            address_quota: None,
+            password_check: None,
             snapshot_form: SnapshotForm::Stored,
         }
     }
@@ -141,14 +141,14 @@ impl ClientState {
             return Some(Pause::Output);
         }
         if turn.node.state().script_steps() >= turn.script_steps_end {
-            return Some(Pause::Share);
+            return Some(Pause::ScriptBudget);
         }
-        let is_much =
-            owed >= WAITING_MAX || ready_bytes > OUTBOX_BYTES_SOFT || self.waits_for_much();
-        is_much.then_some(Pause::Answers)
+        let is_full =
+            owed >= WAITING_MAX || ready_bytes > OUTBOX_BYTES_SOFT || self.awaits_large_replies();
+        is_full.then_some(Pause::Replies)
     }
 
-    /// Executes a request. Either calls `print` with the response and a GET's item, or lets the
+    /// Executes a request. Either calls `emit` with the response and a GET's item, or lets the
     /// request wait under `tag`.
     #[inline]
     pub fn execute(
@@ -156,13 +156,13 @@ impl ClientState {
         turn: &mut Turn<'_>,
         tag: u32,
         request: &Request<'_>,
-        terms: &RequestOptions,
-        print: impl FnOnce(&Response<'_>, Option<&Item>),
+        options: &RequestOptions,
+        emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if self.access.is_judged || uses_leases(request) && self.user() != DEFAULT {
-            return self.authorize_and_execute(turn, tag, request, terms, print);
+        if self.access.is_restricted || uses_leases(request) && self.user() != DEFAULT {
+            return self.authorize_and_execute(turn, tag, request, options, emit);
         }
-        self.execute_authorized(turn, tag, request, terms, print)
+        self.execute_authorized(turn, tag, request, options, emit)
     }
 
     /// Executes a request that depends on its user: for its permissions, or as a lease's owner.
@@ -172,16 +172,16 @@ impl ClientState {
         turn: &mut Turn<'_>,
         tag: u32,
         request: &Request<'_>,
-        terms: &RequestOptions,
-        print: impl FnOnce(&Response<'_>, Option<&Item>),
+        options: &RequestOptions,
+        emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if !terms.is_judged
-            && let Some(refusal) = self.refuses(turn, request)
+        if !options.is_authorized
+            && let Some(refusal) = self.authorize_request(turn, request)
         {
-            let mut words = String::new();
-            let response = refused(&refusal, &mut words);
+            let mut message = String::new();
+            let response = refused(&refusal, &mut message);
             let reason = self.note_refusal(&response);
-            print(&response, None);
+            emit(&response, None);
             turn.server.latencies.refuse(reason);
             return Outcome::Answered;
         }
@@ -196,10 +196,10 @@ impl ClientState {
         let named = in_name_of(self.user(), request, with_leases, &mut scratch);
         let request = named.as_ref().unwrap_or(request);
         // Use `dyn` here, so that the copy for unrestricted users keeps one caller and is inlined.
-        let mut print = Some(print);
-        let print: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
-            &mut |response, item| print.take().expect("one answer")(response, item);
-        self.execute_authorized(turn, tag, request, terms, print)
+        let mut emit = Some(emit);
+        let emit: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
+            &mut |response, item| emit.take().expect("one answer")(response, item);
+        self.execute_authorized(turn, tag, request, options, emit)
     }
 
     #[inline]
@@ -208,29 +208,31 @@ impl ClientState {
         turn: &mut Turn<'_>,
         tag: u32,
         request: &Request<'_>,
-        terms: &RequestOptions,
-        print: impl FnOnce(&Response<'_>, Option<&Item>),
+        options: &RequestOptions,
+        emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
         let response = match request {
-            Request::Read(Read::Call(call)) if terms.asks_node => status::answer(self, turn, *call),
+            Request::Read(Read::Call(call)) if options.is_node_command => {
+                status::answer(self, turn, *call)
+            }
             // A snapshot must include the connection's earlier writes.
             _ if needs_snapshot(request) && turn.node.applied() < self.last_write => {
-                match self.later(turn, terms.timeout) {
+                match self.await_admission(turn, options.timeout) {
                     Ok(()) => return Outcome::Later,
                     Err(refusal) => refusal.response(turn.node.members()),
                 }
             }
             Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
-                self.later_until = None;
+                self.admission_deadline = None;
                 match self.export(turn, tag, *call) {
                     Ok(()) => return waits(turn),
                     Err(response) => response,
                 }
             }
-            Request::Read(read) => match self.read(turn, tag, read, terms) {
+            Request::Read(read) => match self.read(turn, tag, read, options) {
                 Ok(ReadOutcome::Ready(response, item)) => {
                     // Most requests end here: the answer goes straight to the protocol.
-                    print(&response, item);
+                    emit(&response, item);
                     turn.server.latencies.answer(Group::of_read(read));
                     return Outcome::Answered;
                 }
@@ -240,9 +242,9 @@ impl ClientState {
             },
             Request::Write(command) => {
                 let outcome = if ClientState::may_have_passwords(command) {
-                    self.change_users(turn, tag, command, terms)
+                    self.change_users(turn, tag, command, options)
                 } else {
-                    self.write(turn, tag, command, terms)
+                    self.write(turn, tag, command, options)
                 };
                 match outcome {
                     Ok(outcome) => return outcome,
@@ -251,13 +253,13 @@ impl ClientState {
             }
             Request::ChangeMembers { change, base } => {
                 let change = Change::parse(change).expect("the protocol has read it so");
-                match self.change_members(turn, tag, &change, *base, terms.timeout) {
+                match self.change_members(turn, tag, &change, *base, options.timeout) {
                     Ok(()) => return waits(turn),
-                    Err(refusal) => no_change(turn, &refusal),
+                    Err(refusal) => change_refused(turn, &refusal),
                 }
             }
             Request::Snapshot => {
-                self.later_until = None;
+                self.admission_deadline = None;
                 self.take_snapshot(turn, tag);
                 return waits(turn);
             }
@@ -273,7 +275,7 @@ impl ClientState {
             Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
                 Some(Login::Done) => Response::Ok,
                 Some(Login::Denied) => {
-                    Response::Error { code: ErrorCode::Denied, message: NO_LOGIN }
+                    Response::Error { code: ErrorCode::Denied, message: LOGIN_FAILED }
                 }
                 Some(Login::TooMany) => {
                     Response::Error { code: ErrorCode::Busy, message: TOO_MANY_OF_USER }
@@ -288,7 +290,7 @@ impl ClientState {
             Request::Ping => Response::Ok,
         };
         let reason = self.note_refusal(&response);
-        print(&response, None);
+        emit(&response, None);
         turn.server.latencies.refuse(reason);
         Outcome::Answered
     }
@@ -309,7 +311,7 @@ impl ClientState {
         turn: &'t mut Turn<'_>,
         tag: u32,
         command: &Command<'_>,
-        terms: &RequestOptions,
+        options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let mut scratch = Vec::new();
         let mut command = *command;
@@ -323,9 +325,9 @@ impl ClientState {
                 }
             }
         }
-        let outcome = self.write(turn, tag, &command, terms);
+        let outcome = self.write(turn, tag, &command, options);
         if !matches!(outcome, Ok(Outcome::Later)) {
-            self.lookup = None;
+            self.password_check = None;
         }
         outcome
     }
@@ -337,7 +339,7 @@ impl ClientState {
         turn: &mut Turn<'_>,
         tag: u32,
         wait: &kvorum_commands::Wait,
-        print: impl FnOnce(&Response<'_>),
+        emit: impl FnOnce(&Response<'_>),
     ) -> Outcome {
         let wait = Wait {
             // Without a write, wait for the first entry, which every replica has.
@@ -348,8 +350,8 @@ impl ClientState {
         };
         match turn.node.wait(turn.now, self.reply_to(turn, tag, Group::Other), wait) {
             Ok(None) => return waits(turn),
-            Ok(Some(copies)) => print(&Response::Copies(copies)),
-            Err(refusal) => print(&refusal.response(turn.node.members())),
+            Ok(Some(copies)) => emit(&Response::Copies(copies)),
+            Err(refusal) => emit(&refusal.response(turn.node.members())),
         }
         Outcome::Answered
     }
@@ -370,20 +372,21 @@ impl ClientState {
         turn: &'t mut Turn<'_>,
         tag: u32,
         command: &Command<'_>,
-        terms: &RequestOptions,
+        options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
-        let options = Options { quorum: terms.level.or(self.write_quorum), timeout: terms.timeout };
+        let options =
+            Options { quorum: options.level.or(self.write_quorum), timeout: options.timeout };
         let to = self.reply_to(turn, tag, Group::of(command));
         let refusal = match turn.node.write(turn.now, to, command, &options) {
             WriteOutcome::Waiting(index) => {
-                self.later_until = None;
+                self.admission_deadline = None;
                 self.last_write = index;
-                self.value_bytes_under_way =
-                    self.value_bytes_under_way.max(command.op.value_bytes());
+                self.unapplied_value_bytes =
+                    self.unapplied_value_bytes.max(command.op.value_bytes());
                 return Ok(waits(turn));
             }
             WriteOutcome::Forwarded => return Ok(waits(turn)),
-            WriteOutcome::Later => match self.later(turn, terms.timeout) {
+            WriteOutcome::Later => match self.await_admission(turn, options.timeout) {
                 Ok(()) => return Ok(Outcome::Later),
                 Err(refusal) => refusal,
             },
@@ -394,7 +397,7 @@ impl ClientState {
         };
         Err(match refusal {
             Refusal::OldMembers => {
-                old_members(turn, kvorum_commands::cluster_version_of(&command.op))
+                cluster_version_error(turn, kvorum_commands::cluster_version_of(&command.op))
             }
             refusal => refusal.response(turn.node.members()),
         })
@@ -404,13 +407,17 @@ impl ClientState {
     ///
     /// # Errors
     /// [`Refusal::Busy`] after the timeout.
-    fn later(&mut self, turn: &Turn<'_>, timeout: Option<Duration>) -> Result<(), Refusal> {
+    fn await_admission(
+        &mut self,
+        turn: &Turn<'_>,
+        timeout: Option<Duration>,
+    ) -> Result<(), Refusal> {
         let now = turn.now.monotonic;
         let timeout = timeout.unwrap_or(turn.node.config().quorum_timeout);
-        if now < *self.later_until.get_or_insert(now.after(timeout)) {
+        if now < *self.admission_deadline.get_or_insert(now.after(timeout)) {
             return Ok(());
         }
-        self.later_until = None;
+        self.admission_deadline = None;
         Err(Refusal::Busy)
     }
 
@@ -424,28 +431,31 @@ impl ClientState {
         turn: &'t mut Turn<'_>,
         tag: u32,
         read: &Read<'_>,
-        terms: &RequestOptions,
+        options: &RequestOptions,
     ) -> Result<ReadOutcome<'t>, Refusal> {
-        if matches!(read, Read::Length(OLD_BACKUP_KEY)) && terms.level == Some(Quorum::Majority) {
+        if matches!(read, Read::Length(OLD_BACKUP_KEY)) && options.level == Some(Quorum::Majority) {
             self.snapshot_form = SnapshotForm::Old;
         }
         let asker = Asker {
             to: self.reply_to(turn, tag, Group::of_read(read)),
-            after: self.last_write.max(terms.min_version),
-            hash: terms.hash,
-            options: Options { quorum: terms.level.or(self.read_quorum), timeout: terms.timeout },
+            after: self.last_write.max(options.min_version),
+            hash: options.hash,
+            options: Options {
+                quorum: options.level.or(self.read_quorum),
+                timeout: options.timeout,
+            },
         };
         if turn.node.applied() >= self.last_write {
-            self.value_bytes_under_way = 0;
+            self.unapplied_value_bytes = 0;
         }
         if turn.node.is_full_of_reads(asker.after) {
-            return self.later(turn, terms.timeout).map(|()| ReadOutcome::Later);
+            return self.await_admission(turn, options.timeout).map(|()| ReadOutcome::Later);
         }
-        self.later_until = None;
+        self.admission_deadline = None;
         let outcome = turn.node.read(turn.now, &asker, read, turn.scratch)?;
         if let ReadOutcome::Waiting { value_bytes } = outcome {
             let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
-            self.waiting_bytes += value_bytes + values * self.value_bytes_under_way;
+            self.waiting_bytes += value_bytes + values * self.unapplied_value_bytes;
         }
         Ok(outcome)
     }
@@ -471,7 +481,7 @@ impl ClientState {
 
     /// Begins a watch, whose further answers come under `tag`.
     fn watch(&self, turn: &mut Turn<'_>, tag: u32, watch: &Watch<'_>) -> Response<'static> {
-        let live = turn.pubsub.open(turn.node);
+        let live = turn.pubsub.watchers.open(turn.node);
         let from = watch.from.unwrap_or(turn.node.applied());
         let Watch { database, prefix, is_whole_key, .. } = *watch;
         let target = Target { database, is_whole_key, prefix: prefix.into() };
@@ -497,7 +507,7 @@ impl ClientState {
 
     /// Whether the waiting reads' estimated replies exceed the output limit.
     #[inline]
-    pub fn waits_for_much(&self) -> bool {
+    pub fn awaits_large_replies(&self) -> bool {
         self.waiting_bytes > OUTBOX_BYTES_SOFT
     }
 
@@ -528,7 +538,7 @@ fn waits(turn: &mut Turn<'_>) -> Outcome {
 fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
     let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
     // The same request may succeed soon.
-    let put_off = |message| Response::Error { code: ErrorCode::Busy, message };
+    let busy = |message| Response::Error { code: ErrorCode::Busy, message };
     match turn.node.transfer(turn.now, to) {
         Ok(()) => Response::Ok,
         Err(TransferError::NotLeader(leader)) => {
@@ -537,34 +547,34 @@ fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
         }
         Err(TransferError::Alone) => refuse("there is no other voter"),
         Err(TransferError::NotVoter(_)) => refuse("no voter has this id"),
-        Err(TransferError::Silent(_)) => put_off("this voter does not answer"),
-        Err(TransferError::AllSilent) => put_off("no other voter answers"),
+        Err(TransferError::Silent(_)) => busy("this voter does not answer"),
+        Err(TransferError::AllSilent) => busy("no other voter answers"),
     }
 }
 
 /// Returns the error for a command that needs a newer cluster version, naming the members that lack
 /// it.
 #[cold]
-fn old_members<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
+fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
     let old = turn.node.oldest_members(version).map(|(id, known)| match known {
         Some(_) => format!("node {id} runs an older release"),
         None => format!("node {id} was not seen"),
     });
-    let words = format!(
+    let message = format!(
         "this command needs a release on all members that has it, not applied: {}; upgrade them, \
          or remove those that are gone",
         old.collect::<Vec<_>>().join(", ")
     );
-    Response::Error { code: ErrorCode::BadRequest, message: status::lend(turn, &words) }
+    Response::Error { code: ErrorCode::BadRequest, message: status::in_scratch(turn, &message) }
 }
 
 /// Returns the response to a refused membership change, built in the turn's scratch buffer.
-fn no_change<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
+fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
     match refusal {
         ChangeRefusal::Refused(refusal) => refusal.response(turn.node.members()),
         other => {
-            let (code, words) = (other.code(), other.to_string());
-            Response::Error { code, message: status::lend(turn, &words) }
+            let (code, message) = (other.code(), other.to_string());
+            Response::Error { code, message: status::in_scratch(turn, &message) }
         }
     }
 }
