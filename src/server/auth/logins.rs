@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::hashes::{Done, Job};
 use crate::core::Instant;
-use crate::server::connection::quotas::network;
+use crate::server::connection::network;
 
 /// The delay after the first wrong password and of every repeat, and the longest delay.
 const DELAY_MIN: Duration = Duration::from_millis(100);

@@ -17,7 +17,7 @@ use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use sha2::Sha256;
 
 use crate::core::Node;
-use crate::server::connection::quotas::QuotaHandle;
+use crate::server::connection::QuotaHandle;
 
 pub use hashes::{HashThread, sha256};
 pub use logins::Answer;

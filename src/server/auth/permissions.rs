@@ -11,10 +11,8 @@ use super::Access;
 use super::hashes::{Job, check_modifier};
 use super::logins::{Answer, Digest, Ticket, Verdict};
 use crate::core::Instant;
-use crate::server::connection::quotas::QuotaHandle;
-use crate::server::request::context::ServerContext;
-use crate::server::request::execute::ClientState;
-use crate::server::request::turn::Turn;
+use crate::server::connection::QuotaHandle;
+use crate::server::request::{ClientState, ServerContext, Turn};
 
 /// A connection's request to the password hash thread.
 #[derive(Debug)]
@@ -147,9 +145,9 @@ impl ClientState {
         let quota = if is_already {
             self.access.quota.take()
         } else {
-            let quota = server.user_quotas.join(access.user().into(), now);
+            let quota = server.admission.join_user(access.user(), now);
             if quota.as_ref().is_some_and(QuotaHandle::exceeds_connection_limit) {
-                server.connections_rejected += 1;
+                server.counters.rejected_connections += 1;
                 return Login::TooMany;
             }
             quota
@@ -164,7 +162,7 @@ impl ClientState {
     ///
     /// # Errors
     /// The passwords are being hashed, or one of them is unusable.
-    pub(in crate::server) fn hash_passwords<'s>(
+    pub fn hash_passwords<'s>(
         &mut self,
         turn: &mut Turn<'_>,
         call: Call<'_>,
@@ -211,7 +209,7 @@ impl ClientState {
 
     /// Whether a write may contain passwords.
     #[inline]
-    pub(in crate::server) fn may_have_passwords(command: &Command<'_>) -> bool {
+    pub fn may_have_passwords(command: &Command<'_>) -> bool {
         let Op::Call(call) = command.op else { return false };
         call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl"))
     }

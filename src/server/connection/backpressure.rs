@@ -7,18 +7,14 @@
 
 use std::io::Read as _;
 
-use kvorum_protocol::binary::{CONNECTION_ID, encode_response};
-use kvorum_protocol::text::{self, Shape};
-use kvorum_protocol::{ErrorCode, Response, resp};
+use kvorum_protocol::{ErrorCode, Response};
 
 use super::handshake::TlsState;
-use super::{CloseState, Connection, Next, Protocol};
+use super::input_queue::InputQueue;
+use super::{CloseState, Connection, Next, OutboxPool};
 use crate::core::Instant;
-use crate::server::connection::detect_protocol::refusal;
-use crate::server::connection::input_queue::InputQueue;
-use crate::server::connection::outbox::OutboxPool;
-use crate::server::request::context::ServerContext;
-use crate::server::request::turn::{OUTBOX_BYTES_SOFT, Pause, Turn};
+use crate::server::frontends::{Frontend, Protocol as _};
+use crate::server::request::{OUTBOX_BYTES_SOFT, Pause, ServerContext, Turn};
 
 /// A client counts as stalled after this many checks without progress.
 const STALL_CHECKS_MAX: u8 = 2;
@@ -54,7 +50,7 @@ impl Connection {
 
     /// Whether the connection is abandoned, and its unread replies are dropped.
     pub fn is_abandoned(&self) -> bool {
-        matches!(self.protocol, Protocol::Abandoned)
+        matches!(self.frontend, Frontend::Abandoned)
     }
 
     /// Returns the next step for an idle connection.
@@ -80,13 +76,13 @@ impl Connection {
     /// limit, every client must read all of its replies.
     pub(super) fn must_read_first(&self, server: &ServerContext) -> bool {
         self.unsent_bytes() > self.outbox_bytes_max()
-            || self.unsent_bytes() > 0 && server.has_no_capacity_for(&self.client)
+            || self.unsent_bytes() > 0 && server.buffers.has_no_capacity_for(&self.client)
     }
 
     /// Buffers the input of a stalled client, which may be blocked on sending a long pipeline. Its
     /// requests are served while the replies take less memory than the buffered input.
     pub(super) fn buffer_input(&mut self, turn: &Turn<'_>, read_buffer: &mut [u8]) -> Next {
-        if turn.server.has_no_capacity_for(&self.client) {
+        if turn.server.buffers.has_no_capacity_for(&self.client) {
             self.awaits_capacity = true;
             return Next::AwaitClient;
         }
@@ -106,9 +102,9 @@ impl Connection {
     }
 
     /// Sends the error to a rejected connection, and closes it.
-    pub(super) fn refuse(
+    pub(super) fn reject(
         &mut self,
-        why: &str,
+        reason: &str,
         turn: &mut Turn<'_>,
         read_buffer: &mut [u8],
         pool: &mut OutboxPool,
@@ -134,14 +130,12 @@ impl Connection {
             }
             return if self.readable { Next::Again } else { self.idle_step() };
         }
-        let count = first.len();
-        let speaks_resp = matches!(self.protocol, Protocol::Resp(_));
-        if count == 0 && !speaks_resp && !self.input_ended && self.stall_checks < STALL_CHECKS_MAX {
+        let awaits_format = first.is_empty() && self.frontend.is_undetected();
+        if awaits_format && !self.input_ended && self.stall_checks < STALL_CHECKS_MAX {
             return self.idle_step();
         }
-        let first = if speaks_resp { &b"*"[..] } else { &first };
-        let words = refusal(first, ErrorCode::Busy, why);
-        self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
+        let error = self.frontend.rejection(&first, ErrorCode::Busy, reason);
+        self.outbox.buffer(pool).extend_from_slice(error.as_bytes());
         self.close_state = CloseState::AfterReplies;
         match self.send(pool) {
             Some(next) => next,
@@ -156,16 +150,8 @@ impl Connection {
         self.pending_input = InputQueue::default();
         // Unanswered requests may have been executed.
         let response = Response::Error { code: ErrorCode::QuorumTimeout, message };
-        let out = self.outbox.buffer(pool);
-        match &self.protocol {
-            Protocol::Unknown { .. } | Protocol::Abandoned => {}
-            Protocol::Binary(_) => encode_response(out, CONNECTION_ID, &response),
-            Protocol::Text(_) => text::encode(out, Shape::Done, &response),
-            Protocol::Resp(side) => {
-                resp::encode(out, side.state().version(), resp::Shape::Done, &response);
-            }
-        }
-        self.protocol = Protocol::Abandoned;
+        self.frontend.encode_fatal(&response, self.outbox.buffer(pool));
+        self.frontend = Frontend::Abandoned;
         self.close_state = CloseState::AfterReplies;
         self.unfinished_since = Some(now);
     }

@@ -5,14 +5,16 @@ use std::io::{ErrorKind, Read as _};
 
 use kvorum_protocol::ErrorCode;
 
-use super::{CloseState, Connection, Next, Protocol};
+use super::{CloseState, Connection, Next, OutboxPool, TOO_MANY_OF_USER};
 use crate::core::Instant;
 use crate::server::auth::Login;
-use crate::server::connection::detect_protocol::{TOO_MANY_OF_USER, begins_tls, refusal};
-use crate::server::connection::outbox::OutboxPool;
-use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::frontends::{Frontend, Port};
+use crate::server::request::{Pause, Served, Turn};
 use crate::server::stats::observers::DONE;
 use crate::tls::Session;
+
+/// How TLS begins: with a handshake record of major version 3 (RFC 8446, section 5.1).
+const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
 
 const NO_TLS: &str = "TLS is not spoken here; closing";
 const ONLY_TLS: &str = "nothing but TLS is spoken here (--tls)";
@@ -42,7 +44,6 @@ impl Connection {
             return Some(Served { consumed: 0, pause });
         };
         self.tls_state = TlsState::Settled;
-        let speaks_resp = matches!(self.protocol, Protocol::Resp(_));
         let pause = match &turn.server.tls {
             Some(tls) if begins_tls => match tls.accept(first) {
                 Ok(session) => {
@@ -58,15 +59,14 @@ impl Connection {
                 }
             },
             Some(tls) if tls.is_required => {
-                let first = if speaks_resp { b"*" } else { first };
-                let words = refusal(first, ErrorCode::Denied, ONLY_TLS);
-                self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
+                let error = self.frontend.rejection(first, ErrorCode::Denied, ONLY_TLS);
+                self.outbox.buffer(pool).extend_from_slice(error.as_bytes());
                 Pause::Close
             }
             None if begins_tls => {
                 // Without a reply the TLS client would wait forever.
-                let words = refusal(b"", ErrorCode::BadRequest, NO_TLS);
-                self.outbox.buffer(pool).extend_from_slice(words.as_bytes());
+                let error = Port::Main.rejection(b"", ErrorCode::BadRequest, NO_TLS);
+                self.outbox.buffer(pool).extend_from_slice(error.as_bytes());
                 Pause::Close
             }
             _ => return None,
@@ -133,9 +133,35 @@ impl Connection {
 
     /// Closes after a failed handshake, leaving the client time to read the alert.
     pub(super) fn fail_handshake(&mut self, now: Instant) -> Next {
-        self.protocol = Protocol::Abandoned;
+        self.frontend = Frontend::Abandoned;
         self.close_state = CloseState::AfterReplies;
         self.unfinished_since = Some(now);
         Next::Again
+    }
+}
+
+/// Whether the first bytes begin TLS; `None` while too few of them have arrived.
+fn begins_tls(first: &[u8]) -> Option<bool> {
+    let seen = first.len().min(TLS_HANDSHAKE.len());
+    match first[..seen] == TLS_HANDSHAKE[..seen] {
+        true if seen < TLS_HANDSHAKE.len() => None,
+        begins => Some(begins),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_bytes_identify_tls() {
+        for (first, expected) in [
+            (&b"\x16"[..], None),
+            (b"\x16\x03\x01\x02", Some(true)),
+            (b"\x16x", Some(false)),
+            (b"PING", Some(false)),
+        ] {
+            assert_eq!(begins_tls(first), expected, "{}", first.escape_ascii());
+        }
     }
 }

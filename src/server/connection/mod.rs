@@ -1,42 +1,51 @@
-//! One client connection: its socket, buffers and protocol. The submodules handle TLS (`handshake`),
-//! input (`receiving`), output and closing (`sending`), pushes (`push`), stalled clients
-//! (`backpressure`) and authentication (`users`).
+//! Client connections: sockets, buffers, TLS and limits. Everything that depends on the protocol is
+//! in [`frontends`](crate::server::frontends).
+//!
+//! [`Connections`] is the table of all connections. [`Connection::serve`] reads from one, passes
+//! the input to its frontend, and sends the replies. The other methods of a connection are grouped
+//! by topic: `receiving`, `sending`, `handshake`, `push`, `backpressure`, `limits` and `auth`.
 
 mod auth;
 mod backpressure;
-pub mod detect_protocol;
 mod handshake;
-pub mod input_queue;
-pub mod outbox;
-pub mod pipe;
+mod input_queue;
+mod limits;
+mod outbox;
+mod pipe;
 mod push;
-pub mod quotas;
+mod quotas;
 mod receiving;
-pub mod replies;
-pub mod reply_queue;
+mod replies;
+mod reply_queue;
 mod sending;
-pub mod tls;
+mod table;
+mod tls;
 
 use std::time::Duration;
 
-use kvorum_protocol::binary::{self, PREFACE};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use mio::net::TcpStream;
 
 use crate::core::Instant;
 use crate::core::state::store::Item;
-use crate::server::connection::detect_protocol::{Opening, opening};
-use crate::server::connection::input_queue::InputQueue;
-use crate::server::connection::outbox::{Outbox, OutboxPool};
-use crate::server::connection::tls::HANDSHAKE_MAX;
-use crate::server::frontends::binary::BinaryFrontend;
-use crate::server::frontends::resp::RespFrontend;
-use crate::server::frontends::text::TextFrontend;
-use crate::server::request::execute::ClientState;
-use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::frontends::{Frontend, Port, Protocol as _};
+use crate::server::request::{ClientState, Pause, Served, Turn};
 use crate::tls::{SESSION_BYTES, Stream};
+
+pub use limits::{Admission, BufferTotals, TOO_MANY_OF_USER};
+pub use outbox::OutboxPool;
+pub use quotas::{QuotaHandle, network};
+pub use replies::Replies;
+pub use reply_queue::ReplyQueue;
+pub use table::Connections;
+pub use tls::ClientTls;
+
 use handshake::TlsState;
+use input_queue::InputQueue;
+use limits::Usage;
+use outbox::Outbox;
 use receiving::Filled;
+use tls::HANDSHAKE_MAX;
 
 /// Capacity that an inbox may keep beyond twice its length.
 const INBOX_SLACK_BYTES: usize = 16 << 10;
@@ -51,20 +60,6 @@ const UNFINISHED_BYTES_PER_SECOND: usize = 16 << 10;
 
 /// How long a closed connection waits for its client to close, too.
 const LINGER_MAX: Duration = Duration::from_secs(2);
-
-/// The detected protocol.
-#[derive(Debug)]
-enum Protocol {
-    /// Not yet known. `pinged` means that only a `PING\r\n` has arrived.
-    Unknown {
-        pinged: bool,
-    },
-    Binary(BinaryFrontend),
-    Text(TextFrontend),
-    Resp(Box<RespFrontend>),
-    /// The connection is abandoned, and its final error is queued.
-    Abandoned,
-}
 
 /// The closing state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,15 +95,14 @@ pub enum Next {
 pub struct Connection {
     stream: Stream<TcpStream>,
     tls_state: TlsState,
-    protocol: Protocol,
+    frontend: Frontend,
     client: ClientState,
     /// Unconsumed input: an incomplete request, or requests that wait for a pause to end.
     inbox: Vec<u8>,
     /// Input after `inbox`, buffered while the client does not read.
     pending_input: InputQueue,
     outbox: Outbox,
-    /// Bytes received and sent that the server has not counted yet.
-    traffic_bytes: (usize, usize),
+    usage: Usage,
     /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
     /// The kernel has announced the end of input: no shortcut may skip the read that sees it.
@@ -122,40 +116,43 @@ pub struct Connection {
     awaits_backlog: bool,
     close_state: CloseState,
     /// When an unfinished request, or the wait for the client's end, began.
-    pub unfinished_since: Option<Instant>,
+    unfinished_since: Option<Instant>,
     /// The number of stall checks since the client last made progress.
     stall_checks: u8,
     /// It is paused because a total output limit or a memory quota is exceeded.
     awaits_capacity: bool,
-    /// Whether it is in the reactor's queue.
-    pub queued: bool,
-    /// Whether it is in the reactor's list of those with fresh replies.
-    pub dirty: bool,
+    /// Whether it is in the ready queue of [`Connections`].
+    is_ready: bool,
+    /// Whether [`Connections`] has marked it as having output to flush.
+    is_dirty: bool,
     /// Whether its watches are paused until the client reads.
-    pub has_paused_watches: bool,
-    /// Bytes of buffers that the reactor has counted for it.
-    pub counted_bytes: usize,
-    /// Unread bytes that the reactor has counted for it.
-    pub counted_unread_bytes: usize,
+    has_paused_watches: bool,
     /// The reason for rejecting it, if any. The error is sent once the first bytes, or their
     /// absence, determine its format.
-    pub rejection: Option<&'static str>,
+    rejection: Option<&'static str>,
     /// Whether it was rejected on arrival, and so does not count toward the connection limit.
-    pub is_surplus: bool,
+    is_surplus: bool,
 }
 
 impl Connection {
-    /// A connection that has sent nothing yet.
-    pub fn new(stream: TcpStream, client: ClientState) -> Connection {
+    /// Creates a connection that was just accepted on `port`. With a `rejection`, it only gets that
+    /// error.
+    pub fn new(
+        stream: TcpStream,
+        port: Port,
+        client: ClientState,
+        rejection: Option<&'static str>,
+    ) -> Connection {
+        let frontend = Frontend::new(port, client.peer, &stream);
         Connection {
             stream: Stream::new(stream, None),
             tls_state: TlsState::Unknown,
-            protocol: Protocol::Unknown { pinged: false },
+            frontend,
             client,
             inbox: Vec::new(),
             pending_input: InputQueue::default(),
             outbox: Outbox::default(),
-            traffic_bytes: (0, 0),
+            usage: Usage::default(),
             readable: false,
             end_announced: false,
             writable: true,
@@ -166,21 +163,12 @@ impl Connection {
             unfinished_since: None,
             stall_checks: 0,
             awaits_capacity: false,
-            queued: false,
-            dirty: false,
+            is_ready: false,
+            is_dirty: false,
             has_paused_watches: false,
-            counted_bytes: 0,
-            counted_unread_bytes: 0,
-            rejection: None,
-            is_surplus: false,
+            rejection,
+            is_surplus: rejection.is_some(),
         }
-    }
-
-    /// Creates a connection on the RESP-only port.
-    pub fn of_resp(stream: TcpStream, client: ClientState) -> Connection {
-        let resp = RespFrontend::new(client.peer, stream.local_addr().ok());
-        let protocol = Protocol::Resp(Box::new(resp));
-        Connection { protocol, ..Connection::new(stream, client) }
     }
 
     /// Returns the connection id.
@@ -192,6 +180,21 @@ impl Connection {
     /// Returns the protocol-independent state.
     pub fn client(&self) -> &ClientState {
         &self.client
+    }
+
+    /// Returns the protocol's state.
+    pub fn frontend(&self) -> &Frontend {
+        &self.frontend
+    }
+
+    /// Whether it has output for the next flush.
+    pub fn is_dirty(&self) -> bool {
+        self.is_dirty
+    }
+
+    /// Whether a request, a handshake or the close is incomplete, and so has a timeout.
+    pub fn can_time_out(&self) -> bool {
+        self.unfinished_since.is_some()
     }
 
     /// Whether an incomplete request, a handshake or the close has timed out. A large request gets
@@ -210,21 +213,11 @@ impl Connection {
         now.since(since) > timeout
     }
 
-    /// The socket, for registering it.
-    pub fn source(&mut self) -> &mut TcpStream {
-        self.stream.socket_mut()
-    }
-
     /// Records a readiness event.
     pub fn on_event(&mut self, readable: bool, ended: bool, writable: bool) {
         self.readable |= readable;
         self.end_announced |= ended;
         self.writable |= writable;
-    }
-
-    /// Bytes received and sent since the last call.
-    pub fn take_traffic(&mut self) -> (usize, usize) {
-        std::mem::take(&mut self.traffic_bytes)
     }
 
     /// Bytes of memory that its buffers take.
@@ -263,8 +256,8 @@ impl Connection {
         {
             return next;
         }
-        if let Some(why) = self.rejection {
-            return self.refuse(why, turn, read_buffer, pool);
+        if let Some(reason) = self.rejection {
+            return self.reject(reason, turn, read_buffer, pool);
         }
         if self.awaits_backlog {
             return Next::Wait;
@@ -272,7 +265,8 @@ impl Connection {
         if self.must_read_first(turn.server) {
             return self.buffer_input(turn, read_buffer);
         }
-        let inbox_bytes_max = turn.server.inbox_bytes_max(&self.client, self.inbox.capacity());
+        let inbox_bytes_max =
+            turn.server.buffers.inbox_bytes_max(&self.client, self.inbox.capacity());
         let filled = match ahead {
             [] => self.fill(read_buffer, inbox_bytes_max),
             input => Ok(Filled::Shared(input)),
@@ -319,10 +313,11 @@ impl Connection {
             return served;
         }
         let mut skipped = 0;
-        while let Protocol::Unknown { pinged } = self.protocol {
-            match self.choose_protocol(turn, &input[skipped..], pinged, pool) {
-                Ok(length) => skipped += length,
-                Err(pause) => return Served { consumed: skipped, pause },
+        if self.frontend.is_undetected() {
+            let (socket, out) = (self.stream.socket(), self.outbox.buffer(pool));
+            match self.frontend.detect(self.client.peer, socket, turn.server, input, out) {
+                Ok(consumed) => skipped = consumed,
+                Err(served) => return served,
             }
         }
         let input = &input[skipped..];
@@ -332,63 +327,10 @@ impl Connection {
         turn.server.observers.begin(turn.now.monotonic);
         let out =
             &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
-        let client = &mut self.client;
-        let mut served = match &mut self.protocol {
-            Protocol::Unknown { .. } => unreachable!("chosen above"),
-            Protocol::Abandoned => unreachable!("it takes no more requests"),
-            Protocol::Binary(binary) => binary.serve(client, turn, input, out),
-            Protocol::Text(text) => text.serve(client, turn, input, out),
-            Protocol::Resp(resp) => resp.serve(client, turn, input, out),
-        };
+        let mut served = self.frontend.serve(&mut self.client, turn, input, out);
         served.consumed += skipped;
-        self.traffic_bytes.1 += out.sent_bytes();
+        self.usage.sent += out.sent_bytes();
         served
-    }
-
-    /// Detects the protocol. Returns the bytes consumed.
-    fn choose_protocol(
-        &mut self,
-        turn: &mut Turn<'_>,
-        input: &[u8],
-        pinged: bool,
-        pool: &mut OutboxPool,
-    ) -> Result<usize, Pause> {
-        if input.is_empty() {
-            return Err(Pause::NeedMore { at_least: 1 });
-        }
-        match opening(input, pinged, &turn.server.limits()) {
-            Opening::Unclear => return Err(Pause::NeedMore { at_least: input.len() + 1 }),
-            Opening::Ping => {
-                turn.server.requests_total += 1;
-                self.outbox.buffer(pool).extend_from_slice(b"+PONG\r\n");
-                self.protocol = Protocol::Unknown { pinged: true };
-                return Ok(b"PING\r\n".len());
-            }
-            Opening::Binary => return self.greet(input, pool),
-            Opening::Text => self.protocol = Protocol::Text(TextFrontend::new()),
-            Opening::Resp => {
-                let resp =
-                    RespFrontend::new(self.client.peer, self.stream.socket().local_addr().ok());
-                self.protocol = Protocol::Resp(Box::new(resp));
-            }
-        }
-        Ok(0)
-    }
-
-    /// Answers the preface of the binary protocol, which `input` begins with.
-    fn greet(&mut self, input: &[u8], pool: &mut OutboxPool) -> Result<usize, Pause> {
-        let preface = binary::decode_preface(input);
-        if !matches!(preface, Ok(None)) {
-            self.outbox.buffer(pool).extend_from_slice(&PREFACE);
-        }
-        match preface {
-            Ok(Some(length)) => {
-                self.protocol = Protocol::Binary(BinaryFrontend::default());
-                Ok(length)
-            }
-            Ok(None) => Err(Pause::NeedMore { at_least: PREFACE.len() }),
-            Err(_) => Err(Pause::Close),
-        }
     }
 
     /// Decides what happens next, after input was served or answers have come.
@@ -408,7 +350,7 @@ impl Connection {
             waits_for_input && self.close_state == CloseState::Open && !self.inbox.is_empty();
         self.unfinished_since = unfinished.then(|| self.unfinished_since.unwrap_or(now));
         let is_drained = waits_for_input && !self.readable && self.close_state == CloseState::Open;
-        if is_drained && self.resp().is_some_and(|resp| resp.holds_back(self.outbox.len())) {
+        if is_drained && self.frontend.delays_output(self.outbox.len()) {
             return Next::Wait;
         }
         if is_drained && (1..DEFERRED_BYTES_MAX).contains(&self.outbox.len()) {
@@ -442,24 +384,7 @@ impl Connection {
     }
 
     fn may_resume(&self) -> bool {
-        if self.client.awaits_large_replies() {
-            return false;
-        }
-        match &self.protocol {
-            Protocol::Unknown { .. } | Protocol::Abandoned => true,
-            Protocol::Binary(binary) => binary.may_resume(),
-            Protocol::Text(text) => text.is_settled(),
-            Protocol::Resp(resp) => resp.is_settled(),
-        }
-    }
-
-    fn is_settled(&self) -> bool {
-        match &self.protocol {
-            Protocol::Unknown { .. } | Protocol::Abandoned => true,
-            Protocol::Binary(binary) => binary.is_settled(),
-            Protocol::Text(text) => text.is_settled(),
-            Protocol::Resp(resp) => resp.is_settled(),
-        }
+        !self.client.awaits_large_replies() && self.frontend.may_resume()
     }
 
     /// Completes a waiting request. The response comes from the state at `applied` or earlier, and
@@ -475,19 +400,13 @@ impl Connection {
     ) {
         let out =
             &mut self.outbox.replies(pool, self.stream.plain_socket().filter(|_| self.writable));
-        match &mut self.protocol {
-            Protocol::Unknown { .. } => unreachable!("it has sent a request"),
-            Protocol::Abandoned => return,
-            Protocol::Binary(binary) => binary.complete(tag, response, item, applied, out),
-            Protocol::Text(text) => text.complete(tag, response, out),
-            Protocol::Resp(resp) => resp.complete(tag, response, item, out),
-        }
-        self.traffic_bytes.1 += out.sent_bytes();
+        self.frontend.complete(tag, response, item, applied, out);
+        self.usage.sent += out.sent_bytes();
         if let Response::Error { code: ErrorCode::LeaderChanged, .. } = response {
             // Its last write may be lost, so reads must not wait for that index.
             self.client.last_write = LogIndex(0);
         }
-        if self.is_settled() {
+        if self.frontend.is_settled() {
             self.client.waiting_bytes = 0;
         }
     }
@@ -507,13 +426,5 @@ impl Connection {
             _ => self.close_state != CloseState::Open,
         };
         if resumes { Next::Again } else { self.idle_step() }
-    }
-
-    /// For CLIENT LIST: the RESP side, if it speaks RESP.
-    pub fn resp(&self) -> Option<&RespFrontend> {
-        match &self.protocol {
-            Protocol::Resp(resp) => Some(resp),
-            _ => None,
-        }
     }
 }

@@ -7,7 +7,7 @@ use mio::net::TcpStream;
 
 use super::pipe::Pipe;
 use super::replies::Replies;
-use crate::server::pubsub::frames::Frames;
+use crate::server::pubsub::Frames;
 
 /// An outbox larger than this is given back to the allocator when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
@@ -320,7 +320,7 @@ mod tests {
     fn shared_messages_and_replies_are_sent_in_order() {
         use kvorum_protocol::resp::Version;
 
-        use crate::server::pubsub::frames::{Fanout, OpenBuffers};
+        use crate::server::pubsub::{Fanout, OpenBuffers};
 
         let (mut pool, mut outbox) = (OutboxPool::default(), Outbox::default());
         let channels = [OpenBuffers::default(), OpenBuffers::default()];

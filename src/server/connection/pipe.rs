@@ -1,4 +1,4 @@
-//! Sends [zero-copy](crate::zero_copy) pages to a socket. `splice(2)` requires a pipe in between.
+//! Sends [zero-copy](crate::core::zero_copy) pages to a socket. `splice(2)` requires a pipe in between.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _};
 use std::os::fd::AsFd as _;

@@ -1,13 +1,11 @@
 //! Pushes: output that is not the direct reply to a request.
 
 use kvorum_commands::Push;
-use kvorum_protocol::binary::encode_response;
-use kvorum_protocol::text::{self, Shape};
-use kvorum_protocol::{ErrorCode, Quorum, Response};
+use kvorum_protocol::{Quorum, Response};
 
-use super::{Connection, Protocol};
-use crate::server::connection::outbox::OutboxPool;
-use crate::server::pubsub::frames::Fanout;
+use super::{Connection, OutboxPool};
+use crate::server::frontends::Protocol as _;
+use crate::server::pubsub::Fanout;
 
 /// The unsent bytes above which watch events and monitor lines pause: enough to keep a socket busy,
 /// and affordable for ten thousand stalled clients.
@@ -17,17 +15,16 @@ const UNSENT_BYTES_MAX: usize = 256 << 10;
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 impl Connection {
-    /// Appends a push, after the complete replies in the outbox.
-    pub fn append(&mut self, pool: &mut OutboxPool, write: impl FnOnce(&mut Vec<u8>)) {
-        write(self.outbox.buffer(pool));
+    /// Appends encoded output, after the complete replies in the outbox.
+    pub fn append(&mut self, pool: &mut OutboxPool, parts: &[&[u8]]) {
+        let out = self.outbox.buffer(pool);
+        parts.iter().for_each(|part| out.extend_from_slice(part));
     }
 
-    /// Appends a push in the client's RESP version.
+    /// Appends a pub/sub message or an invalidation.
     pub fn push(&mut self, pool: &mut OutboxPool, push: &Push<'_>) {
-        if self.is_open()
-            && let Protocol::Resp(resp) = &mut self.protocol
-        {
-            resp.push(push, self.outbox.buffer(pool));
+        if self.is_open() {
+            self.frontend.push(push, self.outbox.buffer(pool));
         }
     }
 
@@ -43,54 +40,51 @@ impl Connection {
         if self.outbox.len() + message.len() < COPIED_BYTES_MAX {
             self.push(pool, push);
         } else if self.is_open()
-            && let Protocol::Resp(resp) = &self.protocol
+            && let Some(frames) = self.frontend.shared_push(push, fanout)
         {
-            let state = resp.state();
-            self.outbox.share(fanout.frames(state.version(), |out| state.push(push, out)));
+            self.outbox.share(frames);
         }
     }
 
-    /// Sends another response to a streaming request, such as a watch.
-    pub fn stream_response(&mut self, pool: &mut OutboxPool, tag: u32, response: &Response<'_>) {
-        match &self.protocol {
-            Protocol::Binary(_) => self.append(pool, |out| encode_response(out, tag, response)),
-            Protocol::Text(_) => {
-                self.append(pool, |out| text::encode(out, Shape::Done, response));
-                if let Response::Behind { .. } = response {
-                    // In the text protocol, only the close marks the end of the stream.
-                    self.close();
-                }
-            }
-            Protocol::Abandoned => {}
-            Protocol::Unknown { .. } | Protocol::Resp(_) => {
-                unreachable!("none of its requests has more than one answer")
-            }
+    /// Appends a further response to the watch under `tag`.
+    pub fn send_watch_event(&mut self, pool: &mut OutboxPool, tag: u32, event: &Response<'_>) {
+        if self.frontend.encode_watch_event(tag, event, self.outbox.buffer(pool)) {
+            self.close();
         }
+    }
+
+    /// Records that its watches are paused until the client reads.
+    pub fn pause_watches(&mut self) {
+        self.has_paused_watches = true;
+    }
+
+    /// Ends the pause of its watches if the client has read enough. Returns whether it did.
+    #[inline]
+    pub fn unpause_watches(&mut self) -> bool {
+        let resumes = self.has_paused_watches && self.accepts_pushes(false);
+        if resumes {
+            self.has_paused_watches = false;
+        }
+        resumes
     }
 
     /// Whether the client reads with R = 1. `default` is the node's read quorum.
     pub fn accepts_stale_reads(&self, default: Quorum) -> bool {
-        self.client.reads_locally(default)
-            || self.resp().is_some_and(|it| it.state().is_read_only())
+        self.client.reads_locally(default) || self.frontend.modes().is_read_only
     }
 
     /// Invalidates the client's cache, and closes the connection if it subscribes or `watches`.
     /// Returns whether it is closed.
     pub fn notify_of_isolation(&mut self, watches: bool, pool: &mut OutboxPool) -> bool {
-        let state = self.resp().map(|resp| resp.state());
-        let listens = watches || state.is_some_and(|state| state.is_subscribed());
-        if state.is_some_and(|state| state.tracking().is_some()) {
-            self.push(pool, &Push::Invalid { key: None, is_redirected: false });
+        let modes = self.frontend.modes();
+        let closes = watches || modes.is_subscribed;
+        if closes || modes.is_tracking {
+            self.frontend.notify_of_isolation(closes, self.outbox.buffer(pool));
         }
-        if listens && matches!(self.protocol, Protocol::Text(_)) {
-            let message = "this node cannot reach a leader; watch at another node";
-            let error = Response::Error { code: ErrorCode::NoLeader, message };
-            self.append(pool, |out| text::encode(out, Shape::Done, &error));
-        }
-        if listens {
+        if closes {
             self.close();
         }
-        listens
+        closes
     }
 
     /// Whether the client can take more pushes. If `is_over_output_max`, its buffer must be empty.

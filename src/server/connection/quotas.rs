@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::config::ShareLimits;
 use crate::core::Instant;
-use crate::server::request::execute::ClientState;
+use crate::server::request::ClientState;
 
 /// The burst allowance: the unused rate of the last second may be spent at once.
 const BURST: Duration = Duration::from_secs(1);

@@ -2,14 +2,11 @@
 
 use std::io::{self, ErrorKind, Read};
 
-use kvorum_protocol::binary::decode_request;
-use kvorum_protocol::resp::{Decoded, Decoder};
-use kvorum_protocol::{Read::Get, Request};
 use mio::net::TcpStream;
 
-use super::{Connection, Protocol, TlsState};
-use crate::server::request::context::ServerContext;
-use crate::server::request::turn::Pause;
+use super::{Connection, TlsState};
+use crate::server::frontends::Protocol as _;
+use crate::server::request::{Pause, ServerContext};
 use crate::tls::Stream;
 
 /// Bytes of one large request that are read per turn, so that other connections are served.
@@ -21,8 +18,6 @@ const OVERREAD_BYTES: usize = 1 << 10;
 
 /// A longer request is not decoded twice.
 const PEEK_BYTES: usize = 256;
-
-const RESP_GET: &[u8] = b"*2\r\n$3\r\nGET";
 
 /// Where the input of this turn is.
 pub(super) enum Filled<'a> {
@@ -68,19 +63,7 @@ impl Connection {
         input: &'a [u8],
         server: &'a mut ServerContext,
     ) -> Option<&'a [u8]> {
-        let limits = server.limits();
-        let input = &input[..input.len().min(PEEK_BYTES)];
-        match self.protocol {
-            Protocol::Binary(_) => match decode_request(input, &limits).ok()??.0.request {
-                Ok(Request::Read(Get(key))) => Some(key),
-                _ => None,
-            },
-            Protocol::Resp(_) if input.get(..RESP_GET.len())?.eq_ignore_ascii_case(RESP_GET) => {
-                let decoded = Decoder::default().decode(input, &limits, &mut server.args);
-                matches!(decoded, Ok(Decoded::Command { .. })).then(|| server.args.of(input).get(1))
-            }
-            _ => None,
-        }
+        self.frontend.key_of_get(&input[..input.len().min(PEEK_BYTES)], server)
     }
 
     /// Fetches input from the socket, or the leftovers of a pause. The inbox does not grow beyond
@@ -169,7 +152,7 @@ impl Connection {
                 Ok(0)
             }
             Ok(count) => {
-                self.traffic_bytes.0 += count;
+                self.usage.received += count;
                 // A short read has drained the socket, which saves another read. But keep reading
                 // after a hang-up event, which the kernel does not repeat.
                 if count < space && !self.end_announced && !self.stream.has_more() {

@@ -1,6 +1,6 @@
 //! Writes replies to a connection. Most are encoded into its outbox and sent together. A large
 //! value goes from the store straight to the socket, because copying it costs nearly as much as
-//! sending it. A [zero-copy](crate::zero_copy) value is not copied by the kernel either.
+//! sending it. A [zero-copy](crate::core::zero_copy) value is not copied by the kernel either.
 
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};

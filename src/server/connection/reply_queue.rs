@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::server::request::execute::Outcome;
-use crate::server::request::turn::Pause;
+use crate::server::request::{Outcome, Pause};
 
 /// The capacity that an empty queue retains.
 const KEPT_SLOTS: usize = 256;

@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use super::{CloseState, Connection, Next};
 use crate::core::Instant;
 use crate::server::connection::outbox::{OutboxPool, Sent};
+use crate::server::frontends::Protocol as _;
 
 /// Bytes that one connection may send per turn.
 const SEND_BUDGET_BYTES: usize = 1 << 20;
@@ -17,7 +18,7 @@ impl Connection {
             let unsent = self.unsent_bytes();
             let encoded = self.outbox.len();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
-            self.traffic_bytes.1 += encoded - self.outbox.len();
+            self.usage.sent += encoded - self.outbox.len();
             // TLS may still buffer encrypted output.
             let sent = match self.stream.flush() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Sent::Blocked),
@@ -40,7 +41,7 @@ impl Connection {
     /// Advances the close of a connection that takes no more requests.
     pub(super) fn finish(&mut self, now: Instant, read_buffer: &mut [u8]) -> Next {
         if self.close_state == CloseState::AfterReplies {
-            if !self.is_settled() || self.unsent_bytes() > 0 {
+            if !self.frontend.is_settled() || self.unsent_bytes() > 0 {
                 return self.await_reader(read_buffer);
             }
             self.stream.close();

@@ -9,10 +9,12 @@ use kvorum_protocol::binary::{
 };
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
+use super::Protocol;
 use crate::core::state::store::{Item, KeyHash};
-use crate::server::connection::replies::Replies;
-use crate::server::request::execute::{ClientState, Outcome, RequestOptions};
-use crate::server::request::turn::{Pause, Served, Turn, WAITING_MAX};
+use crate::server::connection::Replies;
+use crate::server::request::{
+    ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn, WAITING_MAX,
+};
 use crate::server::stats::observers::{command_of, observe_request};
 use crate::server::stats::status::ABOUT_NODE;
 
@@ -37,14 +39,12 @@ struct Ahead<'a> {
     end: usize,
 }
 
-impl BinaryFrontend {
-    /// Whether every request is answered.
-    pub fn is_settled(&self) -> bool {
+impl Protocol for BinaryFrontend {
+    fn is_settled(&self) -> bool {
         self.waiting == 0
     }
 
-    /// Serves the frames in `input`, appending replies to `out`.
-    pub fn serve(
+    fn serve(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
@@ -54,8 +54,7 @@ impl BinaryFrontend {
         let mut consumed = 0;
         loop {
             let mut ahead: [Option<Ahead<'_>>; LOOKAHEAD] = [None; LOOKAHEAD];
-            let end_of_input = look_ahead(turn, input, consumed, &mut ahead);
-            turn.node.store().prefetch(ahead.iter().flatten().filter_map(|next| next.hash));
+            let end_of_input = prefetch_frames(turn, input, consumed, &mut ahead);
             for next in ahead.iter().flatten() {
                 if let Some(pause) = client.must_pause(turn, out, self.waiting, 0) {
                     return Served { consumed, pause };
@@ -79,6 +78,46 @@ impl BinaryFrontend {
         }
     }
 
+    #[inline]
+    fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        applied: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        self.waiting -= 1;
+        out.is_last = self.waiting == 0;
+        reply(out, tag, response, item, applied);
+        if self.fatal_error.is_some() {
+            self.send_fatal_error(out);
+        }
+    }
+
+    fn may_resume(&self) -> bool {
+        self.waiting <= WAITING_MAX / 2
+    }
+
+    fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
+        encode_response(out, CONNECTION_ID, error);
+    }
+
+    #[inline]
+    fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut ServerContext) -> Option<&'a [u8]> {
+        match decode_request(input, &server.limits()).ok()??.0.request {
+            Ok(Request::Read(Read::Get(key))) => Some(key),
+            _ => None,
+        }
+    }
+
+    fn encode_watch_event(&self, tag: u32, event: &Response<'_>, out: &mut Vec<u8>) -> bool {
+        encode_response(out, tag, event);
+        false
+    }
+}
+
+impl BinaryFrontend {
     /// Executes one request.
     ///
     /// # Errors
@@ -140,36 +179,11 @@ impl BinaryFrontend {
         Ok(())
     }
 
-    /// Completes a waiting request. The response comes from the state at `applied` or earlier, and
-    /// `item` may hold a GET's value.
-    #[inline]
-    pub fn complete(
-        &mut self,
-        tag: u32,
-        response: &Response<'_>,
-        item: Option<&Item>,
-        applied: LogIndex,
-        out: &mut Replies<'_>,
-    ) {
-        self.waiting -= 1;
-        out.is_last = self.waiting == 0;
-        reply(out, tag, response, item, applied);
-        if self.fatal_error.is_some() {
-            self.send_fatal_error(out);
-        }
-    }
-
     #[cold]
     fn send_fatal_error(&mut self, out: &mut Vec<u8>) {
         let Some(error) = self.fatal_error.take_if(|_| self.waiting == 0) else { return };
         let message = error.to_string();
-        let response = Response::Error { code: error.code(), message: &message };
-        encode_response(out, CONNECTION_ID, &response);
-    }
-
-    /// Whether a pause for answers may end.
-    pub fn may_resume(&self) -> bool {
-        self.waiting <= WAITING_MAX / 2
+        self.encode_fatal(&Response::Error { code: error.code(), message: &message }, out);
     }
 }
 
@@ -191,9 +205,22 @@ fn reply(
     }
 }
 
-/// Decodes the next frames and announces their keys to the store. `None`: there may be more.
+/// Decodes the frames from `offset` on into `ahead`, and prefetches the keys of GETs. Returns why
+/// the input ends, or `None` if there may be more frames.
 #[inline]
-fn look_ahead<'a>(
+fn prefetch_frames<'a>(
+    turn: &Turn<'_>,
+    input: &'a [u8],
+    offset: usize,
+    ahead: &mut [Option<Ahead<'a>>; LOOKAHEAD],
+) -> Option<Result<Pause, FrameError>> {
+    let end_of_input = decode_frames(turn, input, offset, ahead);
+    turn.node.store().prefetch(ahead.iter().flatten().filter_map(|next| next.hash));
+    end_of_input
+}
+
+#[inline]
+fn decode_frames<'a>(
     turn: &Turn<'_>,
     input: &'a [u8],
     mut offset: usize,

@@ -1,7 +1,271 @@
 //! The client protocols. A frontend only decodes requests and encodes replies: `request` executes
 //! them. [`binary`] replies in completion order, [`text`] and [`resp`] in request order.
+//!
+//! To add a protocol, implement [`Protocol`] in a new module here, add its variant to [`Frontend`]
+//! and `dispatch!`, and select it in [`detect`] or by a [`Port`].
 
-pub mod binary;
-pub mod prefetch;
-pub mod resp;
-pub mod text;
+mod binary;
+mod detect;
+mod resp;
+mod text;
+
+use std::net::SocketAddr;
+
+use kvorum_commands::Push;
+use kvorum_protocol::resp::Args;
+use kvorum_protocol::{ErrorCode, LogIndex, Response};
+use mio::net::TcpStream;
+
+use crate::core::state::store::Item;
+use crate::server::connection::Replies;
+use crate::server::pubsub::{Fanout, Frames};
+use crate::server::request::{ClientState, Served, ServerContext, Turn};
+
+use binary::BinaryFrontend;
+use resp::{Lookahead, RespFrontend};
+use text::TextFrontend;
+
+/// Capacity that [`Scratch::lists`] retains.
+const KEPT_LIST_BYTES: usize = 1 << 20;
+
+/// The protocol of a connection, with its state.
+#[derive(Debug)]
+pub enum Frontend {
+    /// The protocol is not detected yet. `pinged` means that only a `PING\r\n` has arrived.
+    Undetected {
+        pinged: bool,
+    },
+    Binary(BinaryFrontend),
+    Text(TextFrontend),
+    Resp(Box<RespFrontend>),
+    /// The connection is abandoned, and gets no more replies.
+    Abandoned,
+}
+
+/// Evaluates `$call` with the protocol's state as `$it`, or `$otherwise` if there is no protocol.
+/// Unlike a trait object, this lets the compiler inline the request path.
+macro_rules! dispatch {
+    ($frontend:expr, $it:ident => $call:expr, $otherwise:expr) => {
+        match $frontend {
+            Frontend::Binary($it) => $call,
+            Frontend::Text($it) => $call,
+            Frontend::Resp($it) => $call,
+            Frontend::Undetected { .. } | Frontend::Abandoned => $otherwise,
+        }
+    };
+}
+
+/// The interface between a connection and its protocol. The defaults suit a protocol without
+/// watches, pub/sub and client-side caching.
+pub trait Protocol {
+    /// Serves the requests in `input`, appending replies to `out`.
+    fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Replies<'_>,
+    ) -> Served;
+
+    /// Completes the request that waits under `tag`. The response comes from the state at `applied`
+    /// or earlier, and `item` may hold a GET's value.
+    fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        applied: LogIndex,
+        out: &mut Replies<'_>,
+    );
+
+    /// Whether every request is answered.
+    fn is_settled(&self) -> bool;
+
+    /// Encodes an error that concerns the whole connection, which then closes.
+    fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>);
+
+    /// Encodes the error, if any, for a request that is too large for an unauthenticated client.
+    fn encode_unauthenticated(&self, _out: &mut Vec<u8>) {}
+
+    /// Whether enough replies have arrived to end a pause for them.
+    fn may_resume(&self) -> bool {
+        self.is_settled()
+    }
+
+    /// Whether to delay `unsent_bytes` of replies until the next one.
+    fn delays_output(&self, _unsent_bytes: usize) -> bool {
+        false
+    }
+
+    /// Returns the key to prefetch if `input` begins with a GET.
+    fn key_of_get<'a>(&self, _input: &'a [u8], _: &'a mut ServerContext) -> Option<&'a [u8]> {
+        None
+    }
+
+    /// Encodes a further response to the watch under `tag`. Returns whether the connection must
+    /// close after it.
+    fn encode_watch_event(&self, _tag: u32, _event: &Response<'_>, _out: &mut Vec<u8>) -> bool {
+        unreachable!("the protocol has no watches")
+    }
+
+    /// Encodes a pub/sub message or an invalidation.
+    fn push(&mut self, _push: &Push<'_>, _out: &mut Vec<u8>) {}
+
+    /// Returns a pub/sub message in an encoding that several subscribers share.
+    fn shared_push<'f>(&self, _push: &Push<'_>, _: &'f mut Fanout<'_>) -> Option<&'f Frames> {
+        None
+    }
+
+    /// Encodes the notice that this node has lost contact with its cluster. `closes` is whether
+    /// the connection closes for that reason.
+    fn notify_of_isolation(&mut self, _closes: bool, _out: &mut Vec<u8>) {}
+
+    /// Returns the modes that the client has switched on.
+    fn modes(&self) -> Modes {
+        Modes::default()
+    }
+}
+
+/// The modes of a connection that matter outside its protocol.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Modes {
+    /// The client has pub/sub subscriptions.
+    pub is_subscribed: bool,
+    /// The client caches values, and expects invalidations.
+    pub is_tracking: bool,
+    /// The client accepts stale reads from this node.
+    pub is_read_only: bool,
+}
+
+impl Protocol for Frontend {
+    #[inline]
+    fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Replies<'_>,
+    ) -> Served {
+        dispatch!(self, it => it.serve(client, turn, input, out), unreachable!("no protocol"))
+    }
+
+    #[inline]
+    fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        applied: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        dispatch!(self, it => it.complete(tag, response, item, applied, out), ());
+    }
+
+    #[inline]
+    fn is_settled(&self) -> bool {
+        dispatch!(self, it => it.is_settled(), true)
+    }
+
+    fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
+        dispatch!(self, it => it.encode_fatal(error, out), ());
+    }
+
+    fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
+        dispatch!(self, it => it.encode_unauthenticated(out), ());
+    }
+
+    #[inline]
+    fn may_resume(&self) -> bool {
+        dispatch!(self, it => it.may_resume(), true)
+    }
+
+    #[inline]
+    fn delays_output(&self, unsent_bytes: usize) -> bool {
+        dispatch!(self, it => it.delays_output(unsent_bytes), false)
+    }
+
+    #[inline]
+    fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut ServerContext) -> Option<&'a [u8]> {
+        dispatch!(self, it => it.key_of_get(input, server), None)
+    }
+
+    fn encode_watch_event(&self, tag: u32, event: &Response<'_>, out: &mut Vec<u8>) -> bool {
+        dispatch!(self, it => it.encode_watch_event(tag, event, out), false)
+    }
+
+    fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
+        dispatch!(self, it => it.push(push, out), ());
+    }
+
+    fn shared_push<'f>(&self, push: &Push<'_>, fanout: &'f mut Fanout<'_>) -> Option<&'f Frames> {
+        dispatch!(self, it => it.shared_push(push, fanout), None)
+    }
+
+    fn notify_of_isolation(&mut self, closes: bool, out: &mut Vec<u8>) {
+        dispatch!(self, it => it.notify_of_isolation(closes, out), ());
+    }
+
+    fn modes(&self) -> Modes {
+        dispatch!(self, it => it.modes(), Modes::default())
+    }
+}
+
+impl Frontend {
+    /// Returns the frontend of a new connection on `port`.
+    pub fn new(port: Port, peer: SocketAddr, socket: &TcpStream) -> Frontend {
+        match port {
+            Port::Main => Frontend::Undetected { pinged: false },
+            Port::Resp => Frontend::Resp(Box::new(RespFrontend::new(peer, socket))),
+        }
+    }
+
+    /// Whether the protocol depends on input that has not arrived yet.
+    #[inline]
+    pub fn is_undetected(&self) -> bool {
+        matches!(self, Frontend::Undetected { .. })
+    }
+
+    /// Formats the error for a connection that is rejected before its first request, whose `first`
+    /// bytes may have arrived.
+    pub fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> String {
+        detect::rejection(self.resp().is_some() || detect::looks_like_resp(first), code, reason)
+    }
+
+    /// Returns the RESP state, for `CLIENT LIST`.
+    pub fn resp(&self) -> Option<&RespFrontend> {
+        match self {
+            Frontend::Resp(resp) => Some(resp),
+            _ => None,
+        }
+    }
+}
+
+/// The kind of a client port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// `--listen`, where the first bytes select the protocol.
+    Main,
+    /// `--resp-listen`.
+    Resp,
+}
+
+impl Port {
+    /// Like [`Frontend::rejection`], for a socket that does not become a connection.
+    pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> String {
+        let is_resp = self == Port::Resp && first.is_empty() || detect::looks_like_resp(first);
+        detect::rejection(is_resp, code, reason)
+    }
+}
+
+/// Buffers that all connections share. Their contents do not last between calls.
+#[derive(Debug, Default)]
+pub struct Scratch {
+    /// The arguments of a RESP command.
+    args: Args,
+    /// RESP commands that are decoded ahead.
+    lookahead: Lookahead,
+    /// The key lists and encoded calls of commands.
+    lists: Vec<u8>,
+    /// The reply of a RESP command.
+    reply: Vec<u8>,
+}

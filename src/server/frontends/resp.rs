@@ -2,6 +2,7 @@
 //! ones.
 
 mod barrier;
+mod lookahead;
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -14,20 +15,25 @@ use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
     encode_bulk_head,
 };
-use kvorum_protocol::{ErrorCode, Limits, Quorum, Read, Request, Response};
+use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Read, Request, Response};
+use mio::net::TcpStream;
 
-use super::prefetch::Next;
+use super::{KEPT_LIST_BYTES, Modes, Protocol};
 use crate::config::Fsync;
 use crate::core::state::store::{Item, KeyHash};
-use crate::server::connection::replies::Replies;
-use crate::server::connection::reply_queue::ReplyQueue;
-use crate::server::request::catch_up::CatchUp;
-use crate::server::request::execute::{ClientState, Outcome, RequestOptions};
-use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::connection::{Replies, ReplyQueue};
+use crate::server::pubsub::{Fanout, Frames};
+use crate::server::request::{
+    CatchUp, ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
+};
 use crate::server::stats::observers::{ACCEPTED, DONE, Executed, observe_request};
 
-/// Capacity that the scratch buffer for key lists retains.
-pub(in crate::server) const KEPT_LIST_BYTES: usize = 1 << 20;
+pub use lookahead::Lookahead;
+
+use lookahead::DecodedCommand;
+
+/// How a GET begins.
+const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
 
 /// `WAITAOF` cannot confirm durability unless every write is synced.
 const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is always";
@@ -47,50 +53,12 @@ pub struct RespFrontend {
     catch_up: CatchUp,
 }
 
-impl RespFrontend {
-    /// A connection that has sent no command yet.
-    pub fn new(peer: SocketAddr, local: Option<SocketAddr>) -> RespFrontend {
-        let local = local.map_or_else(String::new, |local| local.to_string());
-        RespFrontend {
-            replies: ReplyQueue::new(),
-            decoder: Decoder::default(),
-            state: ConnectionState::default(),
-            addresses: [peer.to_string(), local],
-            queued_bytes: 0,
-            catch_up: CatchUp::Idle,
-        }
-    }
-
-    /// Whether every command is answered.
-    pub fn is_settled(&self) -> bool {
+impl Protocol for RespFrontend {
+    fn is_settled(&self) -> bool {
         self.replies.is_empty()
     }
 
-    /// Whether to delay `unsent_bytes` of replies until the next one. A client that pipelines a
-    /// transaction waits for `EXEC`'s reply, so sending `QUEUED` first costs both sides a system
-    /// call.
-    #[inline]
-    pub fn holds_back(&self, unsent_bytes: usize) -> bool {
-        unsent_bytes == self.queued_bytes && matches!(self.replies.oldest(), Some((_, Shape::Exec)))
-    }
-
-    /// Returns the connection's RESP state.
-    pub fn state(&self) -> &ConnectionState {
-        &self.state
-    }
-
-    /// Returns the client's address.
-    pub fn peer_address(&self) -> &str {
-        &self.addresses[0]
-    }
-
-    /// The node's end of the connection.
-    pub fn local_address(&self) -> &str {
-        &self.addresses[1]
-    }
-
-    /// Serves the commands in `input`, appending replies to `out`.
-    pub fn serve(
+    fn serve(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
@@ -99,13 +67,13 @@ impl RespFrontend {
     ) -> Served {
         let mut consumed = 0;
         self.queued_bytes = 0;
-        let mut args = std::mem::take(&mut turn.server.args);
-        let mut ahead = std::mem::take(&mut turn.server.ahead);
+        let mut args = std::mem::take(&mut turn.server.scratch.args);
+        let mut ahead = std::mem::take(&mut turn.server.scratch.lookahead);
         let pause = loop {
             let rest = &input[consumed..];
             // Not for the first command: most often it is the only one.
             if consumed > 0 && self.decoder.is_at_start() {
-                ahead.look(turn, rest);
+                ahead.prefetch(turn, rest);
             }
             let (owed, ready_bytes) = (self.replies.len(), self.replies.ready_bytes());
             if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
@@ -113,7 +81,7 @@ impl RespFrontend {
             }
             let limits = turn.server.limits();
             let (decoded, args, hash) = match ahead.take() {
-                Some(Next { args, length, hash }) => {
+                Some(DecodedCommand { args, length, hash }) => {
                     (Ok(Decoded::Command { consumed: *length }), args, *hash)
                 }
                 None => (self.decode(rest, &limits, &mut args), &args, None),
@@ -149,10 +117,116 @@ impl RespFrontend {
         };
         args.trim();
         ahead.clear();
-        (turn.server.args, turn.server.ahead) = (args, ahead);
-        turn.server.lists.clear();
-        turn.server.lists.shrink_to(KEPT_LIST_BYTES);
+        (turn.server.scratch.args, turn.server.scratch.lookahead) = (args, ahead);
+        turn.server.scratch.lists.clear();
+        turn.server.scratch.lists.shrink_to(KEPT_LIST_BYTES);
         Served { consumed, pause }
+    }
+
+    fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
+        let RespFrontend { replies, state, .. } = self;
+        match push {
+            // Order it after the replies to reads that preceded the change.
+            Push::Invalid { .. } => replies.reply(out, |out| state.push(push, out)),
+            _ => state.push(push, out),
+        }
+    }
+
+    #[inline]
+    fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        item: Option<&Item>,
+        _: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        let RespFrontend { replies, state, catch_up, .. } = self;
+        catch_up.on_response(response);
+        out.is_last = replies.len() == 1;
+        if let Some(item) = item.filter(|item| out.sends(item.value().len()))
+            && replies.is_oldest(tag)
+            && matches!(replies.oldest(), Some((Some(_), Shape::Value)))
+        {
+            send_bulk(out, item);
+            return replies.complete(tag, out, |_, _| {});
+        }
+        replies.complete(tag, out, |(version, shape), out| {
+            encode_reply(state, version, shape, response, out);
+        });
+    }
+
+    fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
+        encode(out, self.state.version(), Shape::Done, error);
+    }
+
+    fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"-ERR Protocol error: unauthenticated bulk length\r\n");
+    }
+
+    /// A client that pipelines a transaction waits for `EXEC`'s reply, so sending `QUEUED` first
+    /// costs both sides a system call.
+    #[inline]
+    fn delays_output(&self, unsent_bytes: usize) -> bool {
+        unsent_bytes == self.queued_bytes && matches!(self.replies.oldest(), Some((_, Shape::Exec)))
+    }
+
+    #[inline]
+    fn key_of_get<'a>(&self, input: &'a [u8], server: &'a mut ServerContext) -> Option<&'a [u8]> {
+        if !input.get(..GET_PREFIX.len())?.eq_ignore_ascii_case(GET_PREFIX) {
+            return None;
+        }
+        let (limits, args) = (server.limits(), &mut server.scratch.args);
+        let decoded = Decoder::default().decode(input, &limits, args);
+        matches!(decoded, Ok(Decoded::Command { .. })).then(|| server.scratch.args.of(input).get(1))
+    }
+
+    fn shared_push<'f>(&self, push: &Push<'_>, fanout: &'f mut Fanout<'_>) -> Option<&'f Frames> {
+        Some(fanout.frames(self.state.version(), |out| self.state.push(push, out)))
+    }
+
+    fn notify_of_isolation(&mut self, _: bool, out: &mut Vec<u8>) {
+        if self.modes().is_tracking {
+            self.push(&Push::Invalid { key: None, is_redirected: false }, out);
+        }
+    }
+
+    fn modes(&self) -> Modes {
+        Modes {
+            is_subscribed: self.state.is_subscribed(),
+            is_tracking: self.state.tracking().is_some(),
+            is_read_only: self.state.is_read_only(),
+        }
+    }
+}
+
+impl RespFrontend {
+    /// A connection that has sent no command yet.
+    pub fn new(peer: SocketAddr, socket: &TcpStream) -> RespFrontend {
+        let local = socket.local_addr().map_or_else(|_| String::new(), |local| local.to_string());
+        RespFrontend {
+            replies: ReplyQueue::new(),
+            decoder: Decoder::default(),
+            state: ConnectionState::default(),
+            addresses: [peer.to_string(), local],
+            queued_bytes: 0,
+            catch_up: CatchUp::Idle,
+        }
+    }
+
+    /// Returns the connection's RESP state.
+    pub fn state(&self) -> &ConnectionState {
+        &self.state
+    }
+
+    /// Returns the client's address.
+    pub fn peer_address(&self) -> &str {
+        &self.addresses[0]
+    }
+
+    /// The node's end of the connection.
+    pub fn local_address(&self) -> &str {
+        &self.addresses[1]
     }
 
     /// Decodes the command at the front of the input.
@@ -184,8 +258,8 @@ impl RespFrontend {
         {
             return Err(Pause::Backlog);
         }
-        let mut lists = std::mem::take(&mut turn.server.lists);
-        let mut reply = std::mem::take(&mut turn.server.reply);
+        let mut lists = std::mem::take(&mut turn.server.scratch.lists);
+        let mut reply = std::mem::take(&mut turn.server.scratch.reply);
         reply.clear();
         let limits = turn.server.limits();
         let refusal = client.authorize(turn, args, self.state.is_in_transaction());
@@ -235,8 +309,8 @@ impl RespFrontend {
             }
             Action::Barrier => self.barrier(client, turn, args, out),
         };
-        turn.server.lists = lists;
-        turn.server.reply = reply;
+        turn.server.scratch.lists = lists;
+        turn.server.scratch.reply = reply;
         if done.is_ok() {
             if turn.server.count_request(self.state.command()) {
                 self.observe(client, turn, args, &out[start..]);
@@ -265,7 +339,7 @@ impl RespFrontend {
         encoded: &[u8],
     ) {
         // Queued commands are reported at `EXEC`.
-        if turn.server.reply == b"+QUEUED\r\n" {
+        if turn.server.scratch.reply == b"+QUEUED\r\n" {
             return;
         }
         let answer = match self.replies.newest() {
@@ -280,12 +354,12 @@ impl RespFrontend {
             (Some(_), _) => DONE,
             (None, _) => ACCEPTED,
         };
-        let is_refused = turn.server.reply.starts_with(b"-");
+        let is_refused = turn.server.scratch.reply.starts_with(b"-");
         let command = Observed::new(args);
         let database = self.state.database();
         let executed = Executed { command, database, protocol: "resp", is_refused, outcome };
         let server = &mut *turn.server;
-        server.observers.observe(turn.now, server.requests_total, client, &executed);
+        server.observers.observe(turn.now, server.counters.requests, client, &executed);
     }
 
     /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
@@ -396,40 +470,6 @@ impl RespFrontend {
             client.wait(turn, tag, wait, emit)
         };
         self.replies.settle(outcome, (version, shape))
-    }
-
-    /// Appends a push.
-    pub fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
-        let RespFrontend { replies, state, .. } = self;
-        match push {
-            // Order it after the replies to reads that preceded the change.
-            Push::Invalid { .. } => replies.reply(out, |out| state.push(push, out)),
-            _ => state.push(push, out),
-        }
-    }
-
-    /// Completes a waiting command. `item` may hold a GET's value.
-    #[inline]
-    pub fn complete(
-        &mut self,
-        tag: u32,
-        response: &Response<'_>,
-        item: Option<&Item>,
-        out: &mut Replies<'_>,
-    ) {
-        let RespFrontend { replies, state, catch_up, .. } = self;
-        catch_up.on_response(response);
-        out.is_last = replies.len() == 1;
-        if let Some(item) = item.filter(|item| out.sends(item.value().len()))
-            && replies.is_oldest(tag)
-            && matches!(replies.oldest(), Some((Some(_), Shape::Value)))
-        {
-            send_bulk(out, item);
-            return replies.complete(tag, out, |_, _| {});
-        }
-        replies.complete(tag, out, |(version, shape), out| {
-            encode_reply(state, version, shape, response, out);
-        });
     }
 }
 

@@ -2,13 +2,13 @@
 
 use kvorum_commands::acl::Refusal;
 use kvorum_protocol::text::{self, Line, Shape, StreamError};
-use kvorum_protocol::{ErrorCode, Request, Response};
+use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 
-use super::resp::KEPT_LIST_BYTES;
+use super::{KEPT_LIST_BYTES, Protocol};
+use crate::core::state::store::Item;
 use crate::server::auth::refused;
-use crate::server::connection::reply_queue::ReplyQueue;
-use crate::server::request::execute::{ClientState, RequestOptions};
-use crate::server::request::turn::{Pause, Served, Turn};
+use crate::server::connection::{Replies, ReplyQueue};
+use crate::server::request::{ClientState, Pause, RequestOptions, Served, Turn};
 use crate::server::stats::observers::{command_of, observe_request};
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
@@ -27,31 +27,64 @@ pub struct TextFrontend {
     watches: bool,
 }
 
-impl TextFrontend {
-    /// A connection that has sent no line yet.
-    pub fn new() -> TextFrontend {
-        TextFrontend { replies: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
-    }
-
-    /// Whether every request is answered.
-    pub fn is_settled(&self) -> bool {
+impl Protocol for TextFrontend {
+    fn is_settled(&self) -> bool {
         self.replies.is_empty()
     }
 
-    /// Serves the lines in `input`, appending replies to `out`.
-    pub fn serve(
+    fn serve(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         input: &[u8],
-        out: &mut Vec<u8>,
+        out: &mut Replies<'_>,
     ) -> Served {
-        let mut scratch = std::mem::take(&mut turn.server.lists);
+        let mut scratch = std::mem::take(&mut turn.server.scratch.lists);
         let served = self.serve_lines(client, turn, input, &mut scratch, out);
         scratch.clear();
         scratch.shrink_to(KEPT_LIST_BYTES);
-        turn.server.lists = scratch;
+        turn.server.scratch.lists = scratch;
         served
+    }
+
+    fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        _: Option<&Item>,
+        _: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        self.replies.complete(tag, out, |shape, out| text::encode(out, shape, response));
+    }
+
+    fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
+        text::encode(out, Shape::Done, error);
+    }
+
+    fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
+        let message = "so long a request needs a login first: AUTH user password; closing";
+        self.encode_fatal(&Response::Error { code: ErrorCode::LoginRequired, message }, out);
+    }
+
+    fn encode_watch_event(&self, _: u32, event: &Response<'_>, out: &mut Vec<u8>) -> bool {
+        text::encode(out, Shape::Done, event);
+        // In this protocol, only the close marks the end of a watch.
+        matches!(event, Response::Behind { .. })
+    }
+
+    fn notify_of_isolation(&mut self, closes: bool, out: &mut Vec<u8>) {
+        if closes {
+            let message = "this node cannot reach a leader; watch at another node";
+            self.encode_fatal(&Response::Error { code: ErrorCode::NoLeader, message }, out);
+        }
+    }
+}
+
+impl TextFrontend {
+    /// A connection that has sent no line yet.
+    pub fn new() -> TextFrontend {
+        TextFrontend { replies: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
     }
 
     /// Commands are put together in `scratch`.
@@ -127,7 +160,7 @@ impl TextFrontend {
                     self.replies.reply(out, |out| text::encode_line_error(out, &error));
                 }
             }
-            turn.server.requests_total += 1;
+            turn.server.counters.requests += 1;
             consumed += length;
         }
     }
@@ -180,11 +213,6 @@ impl TextFrontend {
         };
         let outcome = client.execute(turn, tag, request, &RequestOptions::default(), emit);
         self.replies.settle(outcome, shape)
-    }
-
-    /// Completes a waiting request.
-    pub fn complete(&mut self, tag: u32, response: &Response<'_>, out: &mut Vec<u8>) {
-        self.replies.complete(tag, out, |shape, out| text::encode(out, shape, response));
     }
 }
 

@@ -6,17 +6,21 @@
 //! notified earlier, before the replies to the applied entries. So by the time a write is answered,
 //! its invalidations are queued for all clients of the same node.
 
-pub mod frames;
+mod frames;
+mod sender;
 mod subscribers;
 mod trackers;
 mod tracking_table;
 
+#[cfg(test)]
+pub use self::frames::OpenBuffers;
+pub use self::frames::{Fanout, Frames};
+pub use self::sender::PushSender;
 use self::subscribers::Subscribers;
 use self::trackers::Trackers;
 use crate::core::state::history::{Position, Step, Told};
 use crate::core::{Instant, Node};
 use crate::server::connection::Connection;
-use crate::server::reactor::PushSender;
 use crate::watch::Watchers;
 pub use crate::watch::{Target, TooMany};
 
@@ -87,8 +91,7 @@ impl PubSub {
     /// Resumes a connection's paused watches if its client has read enough.
     #[inline]
     pub fn resume_watches(&mut self, connection: &mut Connection) {
-        if connection.has_paused_watches && connection.accepts_pushes(false) {
-            connection.has_paused_watches = false;
+        if connection.unpause_watches() {
             self.watchers.resume(connection.id());
         }
     }

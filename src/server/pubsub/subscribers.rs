@@ -7,9 +7,9 @@ use kvorum_commands::{Push, SubscriptionKind, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
 use kvorum_protocol::{Class, Event, Notices, What};
 
+use super::PushSender;
+use super::frames::{Fanout, OpenBuffers};
 use crate::core::state::history::Told;
-use crate::server::pubsub::frames::{Fanout, OpenBuffers};
-use crate::server::reactor::PushSender;
 
 /// The subscribers by channel name or pattern.
 type Listeners = HashMap<Arc<[u8]>, Recipients>;

@@ -9,9 +9,9 @@ use std::collections::{HashMap, VecDeque};
 use kvorum_commands::{Push, Tracking, TrackingMode};
 use kvorum_protocol::{Event, LogIndex, Term, What};
 
+use super::PushSender;
 use super::tracking_table::{Reader, TrackingTable};
 use crate::core::Node;
-use crate::server::reactor::PushSender;
 use crate::watch::{Index, Target};
 
 /// A tracking client.

@@ -1,102 +1,79 @@
-//! Answers status queries from the [`http`](crate::server::admin) thread.
+//! Answers status queries from the [HTTP thread](crate::server::admin).
 
-use std::sync::Arc;
-
-use kvorum_protocol::{LogIndex, Quorum, Read};
-
-use super::Reactor;
-use crate::core::{Answer, Asker, Now, Options, ReadOutcome, Refusal, Reply, ReplyTo};
+use super::clients::Clients;
+use super::group::RaftGroup;
+use crate::core::{Answer, Now, Reply, ReplyTo};
 use crate::server::admin::{News, READ_MAX, Sight, StatusResponder};
-use crate::server::request::turn::Turn;
 use crate::server::stats::report::Report;
 
 /// The reply address of the health check's read. No connection has this id.
-const ADMIN: u64 = u64::MAX - 1;
+const HEALTH_CHECK: ReplyTo = ReplyTo::new(u64::MAX - 1, 0);
 
 /// The reason why a node no longer serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It was asked to stop.
+    /// The node has received a stop signal.
     Stopping,
-    /// It was removed from the cluster.
+    /// The node was removed from the cluster.
     Removed,
 }
 
-impl Reactor {
-    /// Starts answering status queries.
-    pub fn serve_admin(&mut self, responder: StatusResponder) {
-        let (waker, activity) = (Arc::clone(&self.waker), Arc::clone(&self.activity));
-        responder.begin(waker, self.log_thread.times(), activity);
-        self.responder = Some(responder);
+/// The reactor's side of the monitoring endpoints.
+pub struct Admin {
+    /// `None` without `--http-listen`.
+    responder: Option<StatusResponder>,
+}
+
+impl Admin {
+    /// Wraps the channel to the HTTP thread, if there is one.
+    pub fn new(responder: Option<StatusResponder>) -> Admin {
+        Admin { responder }
+    }
+
+    /// Whether the node has an HTTP port.
+    pub fn is_enabled(&self) -> bool {
+        self.responder.is_some()
     }
 
     /// Answers pending status queries.
-    pub(super) fn answer_admin(&mut self, now: &Now) {
+    pub fn answer_queries(
+        &mut self,
+        now: &Now,
+        clients: &mut Clients,
+        group: &mut RaftGroup,
+        is_stopping: bool,
+    ) {
         let Some(responder) = &mut self.responder else { return };
-        responder.note_leader(self.node.leader());
-        if responder.is_asked() {
-            let [wants_report, wants_read] = responder.take();
-            if wants_read {
-                self.read_for_admin(now);
-            }
-            if wants_report {
-                self.report(now);
-            }
+        responder.note_leader(group.node.leader());
+        if !responder.is_asked() {
+            return;
         }
-    }
-
-    fn report(&mut self, now: &Now) {
-        let turn = Turn {
-            now,
-            node: &mut self.node,
-            server: &mut self.server,
-            peers: self.peers.as_ref(),
-            clients: &self.connections,
-            outbox_end: 0,
-            script_steps_end: 0,
-            pubsub: &mut self.pubsub,
-            snapshot_requests: &mut self.snapshot_requests,
-            scratch: &mut self.scratch,
-        };
-        let report = Report::new(&turn);
-        let ending = match (self.retired_at, self.stopping) {
-            (Some(_), _) => Some(Ending::Removed),
-            (None, true) => Some(Ending::Stopping),
-            (None, false) => None,
-        };
-        let Some(responder) = &self.responder else { return };
-        let (snapshots, leader_changes) = (self.snapshots.counts(), responder.leader_changes);
-        responder.tell(News::Report(Box::new(Sight { report, snapshots, leader_changes, ending })));
-    }
-
-    /// Runs the health check: a linearizable read of a key that does not exist.
-    fn read_for_admin(&mut self, now: &Now) {
-        let options = Options { quorum: Some(Quorum::Majority), timeout: Some(READ_MAX) };
-        let to = ReplyTo::new(ADMIN, 0);
-        let asker = Asker { to, after: LogIndex(0), hash: None, options };
-        let outcome = match self.node.read(now, &asker, &Read::Length(b""), &mut self.scratch) {
-            Ok(ReadOutcome::Ready(..)) => Ok(()),
-            Ok(ReadOutcome::Waiting { .. }) => return,
-            Ok(ReadOutcome::Later) => Err(Refusal::Busy),
-            Err(refusal) => Err(refusal),
-        };
-        self.tell_of_read(outcome);
-    }
-
-    fn tell_of_read(&self, outcome: Result<(), Refusal>) {
-        if let Some(responder) = &self.responder {
-            responder.tell(News::Read(outcome));
+        let [wants_report, wants_read] = responder.take();
+        if wants_read && let Some(result) = group.read_barrier(now, HEALTH_CHECK, Some(READ_MAX)) {
+            responder.tell(News::Read(result));
+        }
+        if wants_report {
+            let report = Report::new(&clients.turn(now, group));
+            let ending = match group.removal.is_removed() {
+                true => Some(Ending::Removed),
+                false => is_stopping.then_some(Ending::Stopping),
+            };
+            let (snapshots, leader_changes) = (group.snapshot_counts(), responder.leader_changes);
+            let status = Sight { report, snapshots, leader_changes, ending };
+            responder.tell(News::Report(Box::new(status)));
         }
     }
 
     /// Handles a reply without a connection, which may be for the health check.
     #[cold]
-    pub(super) fn on_admin_reply(&self, reply: &Reply) {
-        if reply.to.connection == ADMIN {
-            self.tell_of_read(match reply.answer {
+    pub fn on_reply(&self, reply: &Reply) {
+        if let Some(responder) = &self.responder
+            && reply.to.connection == HEALTH_CHECK.connection
+        {
+            responder.tell(News::Read(match reply.answer {
                 Answer::Refused(refusal) => Err(refusal),
                 _ => Ok(()),
-            });
+            }));
         }
     }
 }

@@ -3,7 +3,7 @@
 use kvorum_commands::ExportCommand;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use kvorum_protocol::{ErrorCode, Read, Request, Response, SnapshotRead};
+use kvorum_protocol::{ErrorCode, Response, SnapshotRead};
 
 use super::execute::ClientState;
 use super::turn::Turn;
@@ -26,23 +26,14 @@ pub enum SnapshotForm {
     Downgraded,
 }
 
-/// Whether a request is served from a snapshot.
-#[inline]
-pub(in crate::server) fn needs_snapshot(request: &Request<'_>) -> bool {
-    match request {
-        Request::Read(Read::Call(call)) => ExportCommand::is_named_by(*call),
-        other => matches!(other, Request::Snapshot),
-    }
-}
-
 impl ClientState {
     /// `SNAPSHOT` and `BACKUP`.
-    pub(in crate::server) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
+    pub(super) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
         let to = self.reply_to(turn, tag, Group::Other);
         if self.snapshot_form == SnapshotForm::Stored
             || turn.node.state().metadata.version <= Downgrade::CLUSTER_VERSION
         {
-            return turn.snapshot_requests.push(SnapshotRequest::Take(to));
+            return turn.group.request_snapshot(SnapshotRequest::Take(to));
         }
         log::warn!(
             "{}: an older kvorum makes a backup or export, which will lack leases, leased keys and \
@@ -50,20 +41,15 @@ impl ClientState {
             self.peer
         );
         self.snapshot_form = SnapshotForm::Downgraded;
-        turn.snapshot_requests.push(SnapshotRequest::BeginStream(to, Format::Downgrade));
+        turn.group.request_snapshot(SnapshotRequest::BeginStream(to, Format::Downgrade));
     }
 
     /// `SNAPSHOT_READ`.
-    pub(in crate::server) fn read_snapshot(
-        &mut self,
-        turn: &mut Turn<'_>,
-        tag: u32,
-        read: SnapshotRead,
-    ) {
+    pub(super) fn read_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32, read: SnapshotRead) {
         let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
         self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
         let to = self.reply_to(turn, tag, Group::Other);
-        turn.snapshot_requests.push(match self.snapshot_form {
+        turn.group.request_snapshot(match self.snapshot_form {
             SnapshotForm::Downgraded => SnapshotRequest::ReadStream(to, Some(read)),
             SnapshotForm::Stored | SnapshotForm::Old => SnapshotRequest::Read(to, read),
         });
@@ -74,7 +60,7 @@ impl ClientState {
     /// # Errors
     /// The response to a syntax error.
     #[cold]
-    pub(in crate::server) fn export(
+    pub(super) fn export(
         &mut self,
         turn: &mut Turn<'_>,
         tag: u32,
@@ -84,7 +70,7 @@ impl ClientState {
         let refusal = Response::Error { code: ErrorCode::BadRequest, message };
         let command = ExportCommand::parse(call).ok_or(refusal)?;
         let to = self.reply_to(turn, tag, Group::Other);
-        turn.snapshot_requests.push(match command {
+        turn.group.request_snapshot(match command {
             ExportCommand::Begin(options) => {
                 SnapshotRequest::BeginStream(to, Format::Export(options))
             }

@@ -56,31 +56,38 @@ impl CatchUp {
             CatchUp::Refused(deadline) if now >= deadline => return Step::Refuse,
             CatchUp::Refused(deadline) | CatchUp::Reading(deadline) => deadline,
         };
-        *self = CatchUp::Reading(deadline);
         let options = RequestOptions {
             level: Some(Quorum::Majority),
             is_authorized: true,
             ..RequestOptions::default()
         };
         let read = Request::Read(Read::Length(b""));
-        let outcome = match turn.node.leader() {
-            Some(_) => client.execute(turn, tag, &read, &options, |it, _| self.on_response(it)),
-            None => Outcome::Later,
+        let mut has_succeeded = false;
+        let on_response = |response: &Response<'_>, _: Option<&_>| {
+            has_succeeded = is_success(response);
         };
-        match (outcome, *self) {
-            (Outcome::Waiting, _) => return Step::AwaitRead,
-            (_, CatchUp::Done) => *self = CatchUp::Idle,
-            _ => *self = CatchUp::Refused(deadline),
+        if turn.node.leader().is_some()
+            && client.execute(turn, tag, &read, &options, on_response) == Outcome::Waiting
+        {
+            *self = CatchUp::Reading(deadline);
+            return Step::AwaitRead;
         }
-        if *self == CatchUp::Idle { Step::Subscribe } else { Step::Retry }
+        if has_succeeded {
+            return Step::Subscribe;
+        }
+        *self = CatchUp::Refused(deadline);
+        Step::Retry
     }
 
     /// Takes the response to the read, if one is in flight.
     #[inline]
     pub fn on_response(&mut self, response: &Response<'_>) {
         if let CatchUp::Reading(deadline) = *self {
-            let is_served = matches!(response, Response::Number(_));
-            *self = if is_served { CatchUp::Done } else { CatchUp::Refused(deadline) };
+            *self = if is_success(response) { CatchUp::Done } else { CatchUp::Refused(deadline) };
         }
     }
+}
+
+fn is_success(response: &Response<'_>) -> bool {
+    matches!(response, Response::Number(_))
 }

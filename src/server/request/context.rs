@@ -1,231 +1,105 @@
-//! Server state outside the core: settings, counters and shared buffers.
+//! The state outside the core that requests use: [`ServerContext`] for the whole process, and
+//! [`GroupContext`] for one Raft group.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use kvorum_commands::CommandNumber;
 use kvorum_protocol::facts::SnapshotFacts;
-use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
 
 use super::control::Control;
-use super::execute::ClientState;
 use crate::config::Config;
-use crate::core::{Instant, Refusal};
+use crate::core::Instant;
 use crate::server::auth::Users;
-use crate::server::connection::Connection;
-use crate::server::connection::quotas::Quotas;
-use crate::server::connection::tls::ClientTls;
-use crate::server::frontends::prefetch::Ahead;
+use crate::server::connection::{Admission, BufferTotals, ClientTls};
+use crate::server::frontends::Scratch;
 use crate::server::logging::AuditLog;
+use crate::server::stats::Counters;
 use crate::server::stats::latencies::Latencies;
 use crate::server::stats::observers::Observers;
-use crate::server::stats::rate::Rate;
+use crate::server::workers::snapshots::SnapshotRequest;
 use crate::wal::Identity;
 
-/// Settings and counters.
+/// The process-wide state that all connections share.
 #[derive(Debug)]
 pub struct ServerContext {
-    /// This node's client address, the real port filled in.
-    pub address: String,
-    /// The cluster, as the data directory knows it.
-    pub cluster_id: ClusterId,
-    /// The incarnation of this node's data directory; once the cluster has removed it, also those
-    /// of the others.
-    pub incarnations: BTreeMap<NodeId, u64>,
     /// The settings that INFO and CONFIG GET show.
     pub config: Config,
     /// 40 hexadecimal digits, drawn at start.
     pub run_id: String,
-    /// The connection limit.
-    pub connections_max: usize,
-    /// The snapshot status.
-    pub snapshots: SnapshotFacts,
-    /// Other machines can reach a client port.
-    pub is_reachable: bool,
-    /// See [`ServerContext::serve_at`].
+    /// This node's client address, with the actual port.
+    pub address: String,
+    /// Whether `address` follows the connection being served; see [`ServerContext::serve_at`].
     pub tells_local: bool,
-    /// Connections accepted since the start.
-    pub connections_total: u64,
-    /// Connections refused because there were too many.
-    pub connections_rejected: u64,
-    /// How often a connection was paused by a rate limit.
-    pub slowed_total: u64,
-    /// Requests served since the start.
-    pub requests_total: u64,
-    /// The recent request rate.
-    pub request_rate: Rate,
-    /// Bytes received from clients since the start, without TLS overhead.
-    pub input_bytes_total: u64,
-    /// Bytes sent to clients since the start, without TLS overhead.
-    pub output_bytes_total: u64,
-    /// Peak memory of the state and buffers, sampled at the start of each turn.
-    pub memory_bytes_peak: usize,
-    /// Request and turn latencies.
-    pub latencies: Latencies,
-    /// Bytes of all connections' buffers.
-    pub buffer_bytes: usize,
-    /// How many of them are kept because clients do not read.
-    pub unread_bytes: usize,
-    /// Scratch buffer for the arguments of a RESP command.
-    pub args: Args,
-    /// Scratch buffer for RESP commands that are decoded ahead.
-    pub ahead: Ahead,
-    /// Scratch buffer for the key lists of RESP commands.
-    pub lists: Vec<u8>,
-    /// Scratch buffer for the replies of RESP commands.
-    pub reply: Vec<u8>,
-    /// TLS for clients, where there is a certificate.
-    pub tls: Option<ClientTls>,
+    /// Whether other machines can reach a client port.
+    pub is_reachable: bool,
     /// The RESP-only port, if any.
     pub resp_port: Option<u16>,
-    /// Per-address quotas.
-    pub address_quotas: Quotas<IpAddr>,
-    /// Per-user quotas of authenticated clients.
-    pub user_quotas: Quotas<Box<str>>,
+    /// TLS for clients; `None` without a certificate.
+    pub tls: Option<ClientTls>,
+    /// The connection limit and the quotas.
+    pub admission: Admission,
+    /// The memory of all connections' buffers, and its limits.
+    pub buffers: BufferTotals,
     /// Users and their permissions.
     pub users: Users,
     /// State that clients control at runtime.
     pub control: Control,
+    /// Counts of connections, requests and bytes.
+    pub counters: Counters,
+    /// Request and turn latencies.
+    pub latencies: Latencies,
     /// Request observers.
     pub observers: Observers,
-    /// Whether the `--memory-max` warning was logged.
-    has_logged_memory_limit: bool,
+    /// Buffers that the frontends reuse.
+    pub scratch: Scratch,
 }
 
 impl ServerContext {
-    /// Creates the state of a new server.
+    /// Creates the state of a new server, without TLS.
     pub fn new(
         config: Config,
-        identity: Identity,
         address: String,
         connections_max: usize,
         audit: Option<AuditLog>,
         users: Users,
     ) -> ServerContext {
         let run_id: [u8; 20] = rand::random();
-        let tells_local = crate::config::is_wildcard(&address);
         ServerContext {
-            address_quotas: Quotas::new(config.address_limits),
-            user_quotas: Quotas::new(config.user_limits),
-            address,
-            cluster_id: identity.cluster,
-            incarnations: BTreeMap::from([(identity.node, identity.incarnation)]),
-            config,
             run_id: run_id.iter().map(|byte| format!("{byte:02x}")).collect(),
-            connections_max,
-            snapshots: SnapshotFacts::default(),
+            tells_local: crate::config::is_wildcard(&address),
+            address,
             is_reachable: false,
-            tells_local,
-            connections_total: 0,
-            connections_rejected: 0,
-            slowed_total: 0,
-            requests_total: 0,
-            request_rate: Rate::default(),
-            input_bytes_total: 0,
-            output_bytes_total: 0,
-            memory_bytes_peak: 0,
-            latencies: Latencies::default(),
-            buffer_bytes: 0,
-            unread_bytes: 0,
-            args: Args::new(),
-            ahead: Ahead::default(),
-            lists: Vec::new(),
-            reply: Vec::new(),
-            tls: None,
             resp_port: None,
+            tls: None,
+            admission: Admission::new(&config, connections_max),
+            buffers: BufferTotals::new(&config),
             users,
-            control: Control::new(connections_max),
+            control: Control::default(),
+            counters: Counters::default(),
+            latencies: Latencies::default(),
             observers: Observers::new(audit),
-            has_logged_memory_limit: false,
+            scratch: Scratch::default(),
+            config,
         }
     }
 
     /// Counts an executed request. Returns whether an observer needs to see it.
     #[inline]
     pub fn count_request(&mut self, command: CommandNumber) -> bool {
-        self.requests_total += 1;
-        self.observers.count(self.requests_total, command)
+        self.counters.requests += 1;
+        self.observers.count(self.counters.requests, command)
     }
 
     /// Starts a turn's statistics. `state_bytes` is the state's current size.
     pub fn begin_turn(&mut self, now: Instant, state_bytes: usize) {
-        self.request_rate.note(now, self.requests_total);
-        self.memory_bytes_peak = self.memory_bytes_peak.max(state_bytes + self.buffer_bytes);
-        self.latencies.begin_turn(now, self.requests_total);
+        self.counters.sample(now, state_bytes + self.buffers.bytes());
+        self.latencies.begin_turn(now, self.counters.requests);
     }
 
     /// Ends a turn's statistics.
     pub fn end_turn(&mut self, now: Instant) {
-        self.latencies.end_turn(now, self.requests_total);
-    }
-
-    /// Whether total unread output exceeds its limit. All clients must then read before being
-    /// served, and stalled ones are evicted.
-    #[inline]
-    pub fn is_over_output_max(&self) -> bool {
-        self.unread_bytes > self.output_bytes_max()
-    }
-
-    /// Whether it exceeds twice the limit, so that clients that read are evicted too.
-    #[inline]
-    pub fn buffers_are_full(&self) -> bool {
-        self.unread_bytes / 2 > self.output_bytes_max()
-    }
-
-    /// Returns the limit on total unread output.
-    pub fn output_bytes_max(&self) -> usize {
-        self.config.client_output_bytes_max
-    }
-
-    /// Returns how large this client's inbox, now `inbox_bytes`, may grow.
-    pub fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
-        let others = self.buffer_bytes.saturating_sub(self.unread_bytes);
-        let left = self.config.client_input_bytes_max.saturating_sub(others);
-        inbox_bytes + client.memory_left().map_or(left, |own| own.min(left))
-    }
-
-    /// Whether this client must read all its replies before it is served.
-    #[inline]
-    pub fn has_no_capacity_for(&self, client: &ClientState) -> bool {
-        self.is_over_output_max() || client.memory_left() == Some(0)
-    }
-
-    /// Counts the memory that a connection's buffers take now, and what it has received and sent.
-    #[inline]
-    pub fn count_buffers(&mut self, connection: &mut Connection) {
-        let (input_bytes, output_bytes) = connection.take_traffic();
-        self.input_bytes_total += input_bytes as u64;
-        self.output_bytes_total += output_bytes as u64;
-        let bytes = connection.buffer_bytes();
-        let before = std::mem::replace(&mut connection.counted_bytes, bytes);
-        self.buffer_bytes += bytes;
-        self.buffer_bytes -= before;
-        connection.client().count_buffers(bytes);
-        let unread = connection.unread_bytes();
-        self.unread_bytes += unread;
-        self.unread_bytes -= std::mem::replace(&mut connection.counted_unread_bytes, unread);
-    }
-
-    /// Removes a closed connection's buffers from the totals.
-    pub fn forget_buffers(&mut self, connection: &Connection) {
-        self.buffer_bytes -= connection.counted_bytes;
-        self.unread_bytes -= connection.counted_unread_bytes;
-    }
-
-    /// Logs a warning the first time that `--memory-max` refuses a write.
-    #[cold]
-    pub fn note_refusal(&mut self, refusal: Refusal) {
-        if refusal != Refusal::MemoryLimit || self.has_logged_memory_limit {
-            return;
-        }
-        self.has_logged_memory_limit = true;
-        let limit = self.config.memory_bytes_max.unwrap_or_default();
-        log::warn!(
-            "keys and values fill --memory-max {limit}: writes that need room are refused \
-             (MEMORY_LIMIT), reads and DELETE go on; delete keys, or start this node again with a \
-             larger --memory-max"
-        );
+        self.latencies.end_turn(now, self.counters.requests);
     }
 
     /// Whether remote clients get the permissions of `default` without authentication.
@@ -233,9 +107,82 @@ impl ServerContext {
         self.is_reachable && self.users.allows_anonymous()
     }
 
-    /// Configured limits.
+    /// Warns if the node is open to remote clients, or if no user can authenticate.
+    pub fn warn_about_access(&self) {
+        if self.is_open() {
+            log::warn!(
+                "this node accepts clients from other machines without authentication; create a \
+                 user with `kvorum user add`, or start with --password-file"
+            );
+        }
+        if !self.users.can_authenticate() {
+            log::warn!(
+                "--require-login is set, but no user has a password, so no client can \
+                 authenticate; start with --password-file, then create users with `kvorum user add`"
+            );
+        }
+    }
+
+    /// Returns the size limits for requests.
     #[inline]
     pub fn limits(&self) -> Limits {
         self.config.limits
+    }
+}
+
+/// The state of one Raft group that is outside its core.
+#[derive(Debug)]
+pub struct GroupContext {
+    /// The cluster id in the data directory.
+    pub cluster_id: ClusterId,
+    /// The incarnation of this node's data directory. After its removal from the cluster, also
+    /// those of the other members.
+    pub incarnations: BTreeMap<NodeId, u64>,
+    /// The snapshot status.
+    pub snapshots: SnapshotFacts,
+    /// Clients' snapshot requests since the last turn.
+    snapshot_requests: Vec<SnapshotRequest>,
+    has_logged_memory_limit: bool,
+}
+
+impl GroupContext {
+    /// Creates the state for the data directory with this identity.
+    pub fn new(identity: &Identity) -> GroupContext {
+        GroupContext {
+            cluster_id: identity.cluster,
+            incarnations: BTreeMap::from([(identity.node, identity.incarnation)]),
+            snapshots: SnapshotFacts::default(),
+            snapshot_requests: Vec::new(),
+            has_logged_memory_limit: false,
+        }
+    }
+
+    /// Requests a background snapshot.
+    pub fn save_snapshot(&mut self) {
+        self.request_snapshot(SnapshotRequest::Save);
+        // Make it visible to queries later in this turn.
+        self.snapshots.in_progress = true;
+    }
+
+    /// Queues a request for the end of the turn.
+    pub(super) fn request_snapshot(&mut self, request: SnapshotRequest) {
+        self.snapshot_requests.push(request);
+    }
+
+    /// Takes the queued requests.
+    pub fn take_snapshot_requests(&mut self) -> impl Iterator<Item = SnapshotRequest> {
+        self.snapshot_requests.drain(..)
+    }
+
+    /// Logs a warning the first time that `--memory-max`, which is `limit`, refuses a write.
+    #[cold]
+    pub(super) fn warn_about_memory_limit(&mut self, limit: u64) {
+        if !std::mem::replace(&mut self.has_logged_memory_limit, true) {
+            log::warn!(
+                "the data has reached --memory-max {limit}: writes that need more memory are \
+                 refused (MEMORY_LIMIT), reads and deletes still work; delete keys, or restart \
+                 this node with a larger --memory-max"
+            );
+        }
     }
 }

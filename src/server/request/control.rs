@@ -34,7 +34,7 @@ pub struct Baseline {
 }
 
 /// The part of the server that connections control.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Control {
     /// Commands that took long.
     pub slow_log: SlowLog,
@@ -42,23 +42,10 @@ pub struct Control {
     pub baseline: Baseline,
     /// Connections to be closed in this turn.
     pub killed: Vec<u64>,
-    /// The highest connection limit that can be set.
-    pub connections_ceiling: usize,
     pause: Option<ClientPause>,
 }
 
 impl Control {
-    /// Creates the initial state.
-    pub fn new(connections_ceiling: usize) -> Control {
-        Control {
-            slow_log: SlowLog::default(),
-            baseline: Baseline::default(),
-            killed: Vec::new(),
-            connections_ceiling,
-            pause: None,
-        }
-    }
-
     /// Whether a command has to wait for the end of a pause.
     #[inline]
     pub fn delays(&self, now: Instant, writes: bool) -> bool {
@@ -77,7 +64,7 @@ pub fn apply_effect(
 ) -> Result<(), Pause> {
     match effect {
         ServerEffect::Kill(numbers) => {
-            let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
+            let others = turn.clients.iter();
             let killed = others.filter(|other| numbers.contains(&other.client().number));
             turn.server.control.killed.extend(killed.map(|other| other.id()));
             if numbers.contains(&client.number) {
@@ -95,11 +82,11 @@ pub fn apply_effect(
         ServerEffect::ResetStatistics => {
             let (server, status) = (&mut *turn.server, turn.node.status());
             server.control.baseline = Baseline {
-                connections: server.connections_total,
-                rejected: server.connections_rejected,
-                requests: server.requests_total,
+                connections: server.counters.connections,
+                rejected: server.counters.rejected_connections,
+                requests: server.counters.requests,
                 reads: [status.reads_found, status.reads_missed],
-                traffic_bytes: [server.input_bytes_total, server.output_bytes_total],
+                traffic_bytes: [server.counters.input_bytes, server.counters.output_bytes],
             };
             server.observers.reset(turn.now.monotonic);
         }
@@ -116,7 +103,7 @@ pub fn apply_effect(
         }
         ServerEffect::Track(Some(tracking)) => {
             turn.pubsub.hold_history(turn.node);
-            let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
+            let others = turn.clients.iter();
             let clients = others.map(Connection::client).chain([client]);
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
@@ -139,14 +126,14 @@ pub fn apply_effect(
 fn configure(turn: &mut Turn<'_>, setting: Setting) {
     let server = &mut *turn.server;
     match setting {
-        Setting::ClientOutputMax(bytes) => server.config.client_output_bytes_max = bytes,
+        Setting::ClientOutputMax(bytes) => server.buffers.output_max = bytes,
         Setting::MemoryMax(bytes) => {
             server.config.memory_bytes_max = bytes;
             turn.node.set_memory_max(bytes);
         }
         Setting::Notices(notices) => turn.node.set_notices(notices),
         Setting::ScriptStepsMax(_) => unreachable!("it is only set through the log"),
-        Setting::ConnectionsMax(count) => server.connections_max = count,
+        Setting::ConnectionsMax(count) => server.admission.connections_max = count,
         Setting::SlowerThan(threshold_us) => server.control.slow_log.threshold_us = threshold_us,
         Setting::LogLevel(level) => logging::set_level(match level {
             LogLevel::Debug => LevelFilter::Trace,

@@ -12,7 +12,7 @@ use kvorum_protocol::{
     Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch,
 };
 
-use super::backups::{OLD_BACKUP_KEY, SnapshotForm, needs_snapshot};
+use super::backups::{OLD_BACKUP_KEY, SnapshotForm};
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use crate::core::state::store::{Item, KeyHash};
 use crate::core::{
@@ -20,8 +20,7 @@ use crate::core::{
     WriteOutcome,
 };
 use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refused};
-use crate::server::connection::detect_protocol::TOO_MANY_OF_USER;
-use crate::server::connection::quotas::QuotaHandle;
+use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
 use crate::server::pubsub::{Target, TooMany};
 use crate::server::stats::latencies::{Group, reason_of};
 use crate::server::stats::status;
@@ -93,7 +92,7 @@ pub struct ClientState {
     /// Its pending password check, if any.
     pub password_check: Option<Box<PasswordCheck>>,
     /// The form in which it receives snapshots.
-    pub(in crate::server) snapshot_form: SnapshotForm,
+    pub(super) snapshot_form: SnapshotForm,
 }
 
 impl ClientState {
@@ -215,18 +214,14 @@ impl ClientState {
             Request::Read(Read::Call(call)) if options.is_node_command => {
                 status::answer(self, turn, *call)
             }
-            // A snapshot must include the connection's earlier writes.
-            _ if needs_snapshot(request) && turn.node.applied() < self.last_write => {
-                match self.await_admission(turn, options.timeout) {
-                    Ok(()) => return Outcome::Later,
-                    Err(refusal) => refusal.response(turn.node.members()),
-                }
-            }
             Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
-                self.admission_deadline = None;
-                match self.export(turn, tag, *call) {
-                    Ok(()) => return waits(turn),
-                    Err(response) => response,
+                match self.await_own_writes(turn, options.timeout) {
+                    Ok(false) => return Outcome::Later,
+                    Ok(true) => match self.export(turn, tag, *call) {
+                        Ok(()) => return waits(turn),
+                        Err(response) => response,
+                    },
+                    Err(refusal) => refusal.response(turn.node.members()),
                 }
             }
             Request::Read(read) => match self.read(turn, tag, read, options) {
@@ -258,11 +253,14 @@ impl ClientState {
                     Err(refusal) => change_refused(turn, &refusal),
                 }
             }
-            Request::Snapshot => {
-                self.admission_deadline = None;
-                self.take_snapshot(turn, tag);
-                return waits(turn);
-            }
+            Request::Snapshot => match self.await_own_writes(turn, options.timeout) {
+                Ok(false) => return Outcome::Later,
+                Ok(true) => {
+                    self.take_snapshot(turn, tag);
+                    return waits(turn);
+                }
+                Err(refusal) => refusal.response(turn.node.members()),
+            },
             Request::SnapshotRead(read) => {
                 self.read_snapshot(turn, tag, *read);
                 return waits(turn);
@@ -358,7 +356,7 @@ impl ClientState {
 
     /// Returns the reply address for a new request.
     #[inline]
-    pub(in crate::server) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
+    pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
         ReplyTo { connection: self.id, tag, stamp: turn.server.latencies.stamp(group) }
     }
 
@@ -391,7 +389,10 @@ impl ClientState {
                 Err(refusal) => refusal,
             },
             WriteOutcome::Refused(refusal) => {
-                turn.server.note_refusal(refusal);
+                if refusal == Refusal::MemoryLimit {
+                    let limit = turn.server.config.memory_bytes_max.unwrap_or_default();
+                    turn.group.warn_about_memory_limit(limit);
+                }
                 refusal
             }
         };
@@ -419,6 +420,22 @@ impl ClientState {
         }
         self.admission_deadline = None;
         Err(Refusal::Busy)
+    }
+
+    /// Whether the connection's earlier writes are applied, so that a snapshot includes them.
+    ///
+    /// # Errors
+    /// [`Refusal::Busy`] after the timeout.
+    fn await_own_writes(
+        &mut self,
+        turn: &Turn<'_>,
+        timeout: Option<Duration>,
+    ) -> Result<bool, Refusal> {
+        if turn.node.applied() < self.last_write {
+            return self.await_admission(turn, timeout).map(|()| false);
+        }
+        self.admission_deadline = None;
+        Ok(true)
     }
 
     /// Answers a read, or lets it wait under `tag`.

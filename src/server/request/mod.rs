@@ -1,11 +1,17 @@
 //! The only path from a frontend to the core.
 //!
-//! [`execute`] executes the requests of every protocol: each is answered at once, waits under its
-//! tag, or must be retried.
+//! [`ClientState::execute`] executes the requests of every protocol: each is answered at once,
+//! waits under its tag, or must be retried. It reaches the node and the server through a [`Turn`].
 
-pub mod backups;
-pub mod catch_up;
+mod backups;
+mod catch_up;
 pub mod context;
-pub mod control;
-pub mod execute;
-pub mod turn;
+mod control;
+mod execute;
+mod turn;
+
+pub use catch_up::{CatchUp, Step};
+pub use context::{GroupContext, ServerContext};
+pub use control::{Baseline, apply_effect};
+pub use execute::{ClientState, Outcome, RequestOptions};
+pub use turn::{OUTBOX_BYTES_SOFT, Pause, Served, Turn, WAITING_MAX};

@@ -1,11 +1,10 @@
 //! The context in which a protocol serves a connection, and the reasons for which it stops.
 
-use super::context::ServerContext;
+use super::context::{GroupContext, ServerContext};
 use crate::core::{Node, Now};
+use crate::server::connection::Connections;
 use crate::server::peer::Peers;
 use crate::server::pubsub::PubSub;
-use crate::server::reactor::Connections;
-use crate::server::workers::snapshots::SnapshotRequest;
 
 /// A connection whose unsent replies hold more than this is not served until it reads.
 pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;
@@ -52,9 +51,11 @@ pub struct Turn<'a> {
     pub now: &'a Now,
     /// The core.
     pub node: &'a mut Node,
-    /// Settings and counters.
+    /// The Raft group's state outside the core.
+    pub group: &'a mut GroupContext,
+    /// Process-wide settings and counters.
     pub server: &'a mut ServerContext,
-    /// The other members; `None` for a lone node.
+    /// The other members; `None` for a single node.
     pub peers: Option<&'a Peers>,
     /// The other connections.
     pub clients: &'a Connections,
@@ -64,17 +65,6 @@ pub struct Turn<'a> {
     pub script_steps_end: u64,
     /// Watchers, subscribers and tracking clients.
     pub pubsub: &'a mut PubSub,
-    /// Clients' snapshot requests.
-    pub snapshot_requests: &'a mut Vec<SnapshotRequest>,
     /// Scratch buffer for building replies; its contents do not last between calls.
     pub scratch: &'a mut Vec<u8>,
-}
-
-impl Turn<'_> {
-    /// Requests a background snapshot.
-    pub fn save_snapshot(&mut self) {
-        self.snapshot_requests.push(SnapshotRequest::Save);
-        // Make it visible to queries later in this turn.
-        self.server.snapshots.in_progress = true;
-    }
 }

@@ -15,11 +15,12 @@ use crate::core::{Evict, Node, NodeConfig};
 use crate::disk::Disk;
 use crate::server::auth::Users;
 use crate::server::clock;
-use crate::server::connection::tls::ClientTls;
+use crate::server::connection::ClientTls;
+use crate::server::frontends::Port;
 use crate::server::logging::{AuditFile, AuditLog};
 use crate::server::peer::{PeersConfig, load_known};
-use crate::server::reactor::{Parts, Reactor};
-use crate::server::request::context::ServerContext;
+use crate::server::reactor::{GroupParts, Parts, Reactor};
+use crate::server::request::ServerContext;
 use crate::server::startup::signals::{Orders, ToNode};
 use crate::snapshot::SnapshotInfo;
 use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
@@ -62,14 +63,13 @@ impl Prepared {
         // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
             None if !self.place.can_be_reached() => {
-                self.ports.lone_address().map_err(ServeError::system("learn the port"))?
+                self.ports.lone_address().map_err(ServeError::system("read the client port"))?
             }
             _ => self.place.told.client.clone(),
         };
         let peers = self.peers_config(&config, &address)?;
         let Prepared { credentials, opened, ports, connections_max, .. } = self;
         let Opened { disk, data, start } = opened;
-        let identity = *data.writer.identity();
         let is_reachable = ports.are_open();
         let awaited = data.recovery.open_change_of_users();
         let mut node = Node::new(node_config(&config, start), data.recovery, data.writer.room());
@@ -80,32 +80,22 @@ impl Prepared {
         let is_tls_required = config.client_tls == TlsMode::Required;
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
         let users = Users::new(config.require_login, credentials.password, awaited);
-        let mut server =
-            ServerContext::new(config, identity, address, connections_max, audit, users);
+        let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
             certificates.watch(shared.read_certificates, shared.to_node);
         }
-        let mut reactor = Reactor::new(Parts {
-            listener: ports.clients,
-            node,
-            writer: data.writer,
-            fsync,
-            server,
-            peers,
-            snapshots,
-            disk,
-            orders: shared.orders,
-        })
-        .map_err(ServeError::system("set up the loop"))?;
+        let mut listeners = vec![(Port::Main, ports.clients)];
         if let Some(listener) = ports.resp {
-            reactor.serve_resp(listener).map_err(ServeError::system("serve RESP"))?;
+            let local = listener.local_addr().map_err(ServeError::system("read the RESP port"))?;
+            server.resp_port = Some(local.port());
+            listeners.push((Port::Resp, listener));
         }
-        if let Some(http) = ports.http {
-            reactor.serve_admin(http.responder);
-        }
-        Ok(reactor)
+        let group = GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk };
+        let responder = ports.http.map(|http| http.responder);
+        Reactor::new(Parts { listeners, server, group, signals: shared.orders, responder })
+            .map_err(ServeError::system("set up the event loop"))
     }
 
     /// Builds the peer configuration, or `None` without a peer port. `address` is this node's

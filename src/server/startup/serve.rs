@@ -117,7 +117,7 @@ impl Service {
             reactor.warn_about_access();
             crate::allocator::start();
             if is_ready {
-                self.moved_to.iter().try_for_each(|place| reactor.move_lone(place))?;
+                self.moved_to.iter().try_for_each(|place| reactor.update_own_addresses(place))?;
                 announce(self.id, self.listen);
             }
             reactor.run()

@@ -11,9 +11,7 @@ use log::LevelFilter;
 
 use crate::config::{self, Relaxed};
 use crate::server::logging;
-use crate::server::request::control::Baseline;
-use crate::server::request::execute::ClientState;
-use crate::server::request::turn::Turn;
+use crate::server::request::{Baseline, ClientState, Turn};
 use crate::server::stats::process::ProcessUse;
 
 /// Calls `visit` with the current status. `login` is whether the command's password is correct.
@@ -27,9 +25,9 @@ pub fn with_facts<R>(
     visit: impl FnOnce(&Facts<'_>) -> R,
 ) -> R {
     let others = |visit: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {
-        let others = turn.clients.iter().filter_map(|(_, slot)| slot.as_deref());
+        let others = turn.clients.iter();
         for connection in others.filter(|other| other.is_open()) {
-            let Some(resp) = connection.resp() else { continue };
+            let Some(resp) = connection.frontend().resp() else { continue };
             let addresses = [resp.peer_address(), resp.local_address()];
             visit(client_facts(connection.client(), addresses, turn), resp.state());
         }
@@ -57,8 +55,8 @@ pub fn with_facts<R>(
             slow_log: &turn.server.control.slow_log,
             commands: &turn.server.observers.commands,
             hot_keys: &turn.server.observers.hot_keys,
-            connections_room: turn.server.control.connections_ceiling,
-            client_output_max: turn.server.output_bytes_max(),
+            connections_room: turn.server.admission.connections_ceiling(),
+            client_output_max: turn.server.buffers.output_max,
             log_level: log_level(),
             notices: turn.node.notices(),
             script_steps_max: turn.node.script_steps_max(),
@@ -88,7 +86,7 @@ pub fn with_cluster<R>(turn: &Turn<'_>, visit: impl FnOnce(&ClusterFacts<'_>) ->
     let learners: Vec<NodeId> = turn.node.members().learners().map(|member| member.id).collect();
     let relaxed: Vec<&str> = relaxed(turn).iter().map(|relaxed| relaxed.word()).collect();
     visit(&ClusterFacts {
-        cluster_id: turn.server.cluster_id,
+        cluster_id: turn.group.cluster_id,
         node_id: node.id,
         role: status.role.into(),
         term: status.term,
@@ -166,7 +164,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
             config::Fsync::Never => Fsync::Never,
         },
         data_dir,
-        connections_max: turn.server.connections_max,
+        connections_max: turn.server.admission.connections_max,
         memory_max: config.memory_bytes_max,
         memory_policy: match config.evict {
             config::Evict::None => "noeviction",
@@ -183,7 +181,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
 pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
     let status = turn.node.status();
     let Baseline { connections, rejected, requests, reads, traffic_bytes } = *baseline;
-    let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffer_bytes);
+    let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffers.bytes());
     let listeners = |kind| turn.pubsub.subscribers.count(kind) as u64;
     StatsFacts {
         keys: status.keys as u64,
@@ -193,19 +191,17 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         shard_channels: listeners(SubscriptionKind::ShardChannel),
         tracking_clients: turn.pubsub.trackers.len() as u64,
         tracked_keys: turn.pubsub.trackers.keys() as u64,
-        snapshots: turn.server.snapshots,
+        snapshots: turn.group.snapshots,
         used_memory: used_memory as u64,
-        used_memory_peak: used_memory.max(server.memory_bytes_peak) as u64,
-        commands_per_second: server
-            .request_rate
-            .per_second(turn.now.monotonic, server.requests_total),
-        input_bytes_total: server.input_bytes_total - traffic_bytes[0],
-        output_bytes_total: server.output_bytes_total - traffic_bytes[1],
+        used_memory_peak: used_memory.max(server.counters.memory_bytes_peak()) as u64,
+        commands_per_second: server.counters.requests_per_second(turn.now.monotonic),
+        input_bytes_total: server.counters.input_bytes - traffic_bytes[0],
+        output_bytes_total: server.counters.output_bytes - traffic_bytes[1],
         resident_memory: process.resident_bytes,
         connected_clients: turn.clients.len() as u64,
-        connections_total: turn.server.connections_total - connections,
-        connections_rejected: turn.server.connections_rejected - rejected,
-        commands_total: turn.server.requests_total - requests,
+        connections_total: turn.server.counters.connections - connections,
+        connections_rejected: turn.server.counters.rejected_connections - rejected,
+        commands_total: turn.server.counters.requests - requests,
         hits: status.reads_found - reads[0],
         misses: status.reads_missed - reads[1],
         expired: status.ended,

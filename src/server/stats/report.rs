@@ -1,5 +1,5 @@
 //! A point-in-time copy of everything that the monitoring endpoints show: the client-visible
-//! [status](super::facts) and a little more, owned so that another thread can keep it.
+//! [status](super::facts) and further details, owned so that another thread can keep it.
 
 use std::time::Duration;
 
@@ -8,8 +8,7 @@ use kvorum_protocol::{NodeId, Role};
 
 use super::facts::{client_address, stats_facts, with_cluster};
 use super::latencies::Latencies;
-use crate::server::request::control::Baseline;
-use crate::server::request::turn::Turn;
+use crate::server::request::{Baseline, Turn};
 use crate::server::stats::process::ProcessUse;
 
 /// A node's status at one moment. Contains no keys, values or client addresses.
@@ -35,9 +34,9 @@ pub struct Report {
     pub members: Vec<MemberReport>,
     /// The relaxed guarantees: label and description.
     pub relaxed: Vec<(&'static str, String)>,
-    /// Counters since the process began, and sizes.
+    /// Counters since the process started, and current sizes.
     pub stats: StatsFacts,
-    /// How long requests took.
+    /// Request and turn latencies.
     pub latencies: Latencies,
     /// Memory in bytes, by kind.
     pub memory: [(&'static str, u64); 6],
@@ -47,7 +46,7 @@ pub struct Report {
     pub evicts: bool,
     /// Whether remote clients are served without authentication.
     pub is_open: bool,
-    /// Watches of keys.
+    /// The number of key watches.
     pub watches: u64,
     /// The connection limit.
     pub connections_max: u64,
@@ -55,14 +54,14 @@ pub struct Report {
     pub slowed_total: u64,
 }
 
-/// A member, as a node knows it.
+/// This node's view of a member.
 #[derive(Clone, Debug)]
 pub struct MemberReport {
     /// Its node id.
     pub id: NodeId,
-    /// Whether it has a vote.
+    /// Whether it is a voter.
     pub is_voter: bool,
-    /// Where clients reach it.
+    /// Its client address.
     pub address: String,
     /// Its HTTP port, on the same host.
     pub http_port: Option<u16>,
@@ -94,7 +93,7 @@ impl Report {
             ("keys", state.store.bytes()),
             ("sessions", state.sessions.bytes() + state.replies.bytes()),
             ("history", state.history.bytes()),
-            ("buffers", server.buffer_bytes),
+            ("buffers", server.buffers.bytes()),
             ("log", node.log_memory_bytes()),
             ("watches", turn.pubsub.watchers.bytes()),
         ];
@@ -116,8 +115,8 @@ impl Report {
             evicts: server.config.evict != crate::config::Evict::None,
             is_open: server.is_open(),
             watches: turn.pubsub.watchers.len() as u64,
-            connections_max: server.connections_max as u64,
-            slowed_total: server.slowed_total,
+            connections_max: server.admission.connections_max as u64,
+            slowed_total: server.counters.rate_limit_pauses,
         })
     }
 }

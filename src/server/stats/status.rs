@@ -8,8 +8,7 @@ use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
 
 use super::facts::{client_address, with_cluster, with_facts};
 use crate::server::peer::Peers;
-use crate::server::request::execute::ClientState;
-use crate::server::request::turn::Turn;
+use crate::server::request::{ClientState, Turn};
 
 /// Answers WHO_IS_LEADER with the leader's client address, if known.
 pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
@@ -34,7 +33,7 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
     let line = MembersLine {
         id: turn.node.config().id,
         leader: turn.node.status().leader,
-        members: MemberList::new(members).expect("the list of the node, and a real address"),
+        members: MemberList::new(members).expect("the member list and this address are valid"),
         index: Some(turn.node.members_index()),
         // The mark after the line includes the cluster id.
         cluster: None,
@@ -45,12 +44,12 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
 
 /// Returns the mark that identifies this cluster. It omits members that this node has not met.
 fn mark(turn: &Turn<'_>) -> ClusterMark {
-    let mut incarnations = turn.server.incarnations.clone();
+    let mut incarnations = turn.group.incarnations.clone();
     incarnations.extend(turn.peers.map(Peers::incarnations).unwrap_or_default());
-    ClusterMark { cluster: turn.server.cluster_id, incarnations }
+    ClusterMark { cluster: turn.group.cluster_id, incarnations }
 }
 
-/// Commands about the node itself, which the other protocols may send, too: for `kvorum top`.
+/// Commands about the node itself, which binary clients such as `kvorum top` may send too.
 pub const ABOUT_NODE: [CommandNumber; 2] =
     [CommandNumber::of("info"), CommandNumber::of("hotkeys")];
 
@@ -63,11 +62,11 @@ pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) 
     Response::Reply { version: turn.node.applied(), reply: turn.scratch }
 }
 
-/// Puts a line into the scratch of the turn, where it lives until the answer is encoded.
+/// Copies a line to the turn's scratch buffer, where it lives until the reply is encoded.
 pub fn in_scratch<'t>(turn: &'t mut Turn<'_>, line: &str) -> &'t str {
     turn.scratch.clear();
     turn.scratch.extend_from_slice(line.as_bytes());
-    str::from_utf8(turn.scratch).expect("just written")
+    str::from_utf8(turn.scratch).expect("copied from a string")
 }
 
 fn line(turn: &Turn<'_>) -> String {
@@ -99,7 +98,7 @@ fn line(turn: &Turn<'_>) -> String {
             list(cluster.voters),
             list(cluster.learners),
             turn.node.members_index(),
-            turn.server.snapshots.index,
+            turn.group.snapshots.index,
             turn.node.log_floor().next(),
             cluster.write_quorum,
             cluster.read_quorum,
@@ -113,7 +112,7 @@ fn line(turn: &Turn<'_>) -> String {
             turn.node.config().quorum_timeout.as_millis(),
         )
     })
-    .expect("a String takes everything");
+    .expect("writing to a String cannot fail");
     line
 }
 

@@ -10,12 +10,12 @@ use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version
 
 use super::RespFrontend;
 use crate::server::auth::Login;
-use crate::server::connection::detect_protocol::{TOO_MANY_OF_USER, refusal};
-use crate::server::request::catch_up::Step;
-use crate::server::request::control::apply_effect;
-use crate::server::request::execute::{ClientState, Outcome, RequestOptions};
-use crate::server::request::turn::{Pause, Turn};
-use crate::server::stats::facts::with_facts;
+use crate::server::connection::TOO_MANY_OF_USER;
+use crate::server::frontends::detect::rejection;
+use crate::server::request::{
+    ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect,
+};
+use crate::server::stats::with_facts;
 
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with a leader; subscribe again, or at another node";
@@ -43,7 +43,9 @@ impl RespFrontend {
         if login == Some(Login::TooMany) {
             turn.server.latencies.refuse_with(ErrorCode::Busy);
             if self.state.wants_reply() {
-                out.extend_from_slice(refusal(b"*", ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes());
+                out.extend_from_slice(
+                    rejection(true, ErrorCode::Busy, TOO_MANY_OF_USER).as_bytes(),
+                );
             }
             return Ok(());
         }
@@ -79,14 +81,14 @@ impl RespFrontend {
             }
             After::Effect(effect) => apply_effect(client, turn, effect),
             After::Snapshot => {
-                turn.save_snapshot();
+                turn.group.save_snapshot();
                 Ok(())
             }
             After::Close => Err(Pause::Close),
         }
     }
 
-    /// Waits until the node has [caught up](crate::server::request::catch_up). Returns false if the
+    /// Waits until the node has [caught up](crate::server::request::CatchUp). Returns false if the
     /// subscription is refused.
     fn await_catch_up(
         &mut self,

@@ -20,7 +20,7 @@ use timing::Timing;
 use crate::core::{Instant, Now};
 use crate::server::clock;
 use crate::server::logging::{AuditLog, Entry};
-use crate::server::request::execute::ClientState;
+use crate::server::request::ClientState;
 
 /// The most keys sampled from one command.
 const SAMPLED_KEYS_MAX: usize = 16;

@@ -5,8 +5,7 @@ use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
 use super::{ACCEPTED, DONE, Executed};
-use crate::server::request::execute::ClientState;
-use crate::server::request::turn::Turn;
+use crate::server::request::{ClientState, Turn};
 
 pub use kvorum_commands::command_of;
 
@@ -24,7 +23,7 @@ pub fn observe_request(
     each_command(request, &mut |command, database| {
         let executed = Executed { command, database, protocol, is_refused: false, outcome };
         let server = &mut *turn.server;
-        server.observers.observe(turn.now, server.requests_total, client, &executed);
+        server.observers.observe(turn.now, server.counters.requests, client, &executed);
     });
 }
 

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::connections::connection_mut;
-use super::{READ_BUFFER_BYTES, Reactor};
+use super::READ_BUFFER_BYTES;
 use crate::core::Now;
 use crate::core::state::store::{KeyHash, Store};
+use crate::server::connection::Connections;
+use crate::server::request::ServerContext;
 
 /// Connections per group. The first waits for the reads of all.
 const CONNECTIONS_MAX: usize = 16;
@@ -21,7 +22,7 @@ const BYTES_SOFT: usize = 16 << 10;
 pub(super) struct ReadAhead {
     /// Holds one full read after `BYTES_SOFT`.
     buffer: Box<[u8]>,
-    /// Invariant: these match the first connections of the queue, in order.
+    /// Invariant: these match the first connections of the ready queue, in order.
     inputs: VecDeque<Input>,
 }
 
@@ -39,7 +40,13 @@ impl ReadAhead {
         ReadAhead { buffer, inputs: VecDeque::with_capacity(CONNECTIONS_MAX) }
     }
 
-    /// Returns the input of the connection that was just dequeued.
+    /// Whether the current group is fully served.
+    pub(super) fn is_empty(&self) -> bool {
+        self.inputs.is_empty()
+    }
+
+    /// Returns the input of the connection that was just dequeued, and prefetches the next one's
+    /// value.
     pub(super) fn take(&mut self, connection: u64, store: &Store) -> &[u8] {
         let Some(input) = self.inputs.pop_front() else { return &[] };
         assert_eq!(input.connection, connection, "connections are served as they were read");
@@ -48,24 +55,26 @@ impl ReadAhead {
         }
         &self.buffer[input.range]
     }
-}
 
-impl Reactor {
-    /// Flushes the previous group, and reads a new one from the next `count` connections. Does
-    /// nothing until the previous group is fully served.
-    pub(super) fn read_ahead(&mut self, now: &Now, count: usize) {
-        if !self.read_ahead.inputs.is_empty() {
-            return;
-        }
-        self.send_dirty();
+    /// Reads a new group from the next `count` ready connections, and prefetches the keys of their
+    /// GETs.
+    pub(super) fn fill(
+        &mut self,
+        now: &Now,
+        count: usize,
+        connections: &mut Connections,
+        server: &mut ServerContext,
+        store: &Store,
+    ) {
         if count < 2 {
             return;
         }
-        let ReadAhead { buffer, inputs } = &mut self.read_ahead;
+        let ReadAhead { buffer, inputs } = self;
         let mut end = 0;
-        for &id in self.queue.iter().take(count.min(CONNECTIONS_MAX)) {
+        for position in 0..count.min(CONNECTIONS_MAX) {
+            let Some(&id) = connections.ready().get(position) else { break };
             let start = end;
-            if let Some(connection) = connection_mut(&mut self.connections, id)
+            if let Some(connection) = connections.get_mut(id)
                 && !connection.client().is_rate_limited(now.monotonic)
             {
                 end += connection.read_ahead(&mut buffer[start..][..READ_BUFFER_BYTES]);
@@ -75,11 +84,9 @@ impl Reactor {
                 break;
             }
         }
-        let store = self.node.store();
         for Input { connection, range, hash } in inputs.iter_mut() {
-            let connection = connection_mut(&mut self.connections, *connection);
-            let key =
-                connection.and_then(|it| it.key_of_get(&buffer[range.clone()], &mut self.server));
+            let connection = connections.get_mut(*connection);
+            let key = connection.and_then(|it| it.key_of_get(&buffer[range.clone()], server));
             *hash = key.map(|key| store.hash(key));
         }
         store.prefetch_all(inputs.iter().filter_map(|input| input.hash));

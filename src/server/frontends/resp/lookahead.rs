@@ -4,7 +4,7 @@
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
 
 use crate::core::state::store::KeyHash;
-use crate::server::request::turn::Turn;
+use crate::server::request::Turn;
 
 /// The most commands decoded ahead.
 const COMMANDS_MAX: usize = 16;
@@ -16,8 +16,8 @@ const COMMAND_BYTES_MAX: usize = 16 << 10;
 /// Consecutive commands of the connection being served. All connections share this buffer, so its
 /// contents do not last between calls.
 #[derive(Debug, Default)]
-pub struct Ahead {
-    commands: Vec<Next>,
+pub struct Lookahead {
+    commands: Vec<DecodedCommand>,
     /// The next command to execute.
     next: usize,
     /// Commands from this index on are stale.
@@ -26,7 +26,7 @@ pub struct Ahead {
 
 /// A whole command.
 #[derive(Debug, Default)]
-pub struct Next {
+pub struct DecodedCommand {
     /// Its arguments, as ranges of the input that begins with it.
     pub args: Args,
     /// Its length in the input.
@@ -35,7 +35,7 @@ pub struct Next {
     pub hash: Option<KeyHash>,
 }
 
-impl Ahead {
+impl Lookahead {
     /// Discards the remaining commands.
     pub fn clear(&mut self) {
         (self.next, self.end) = (0, 0);
@@ -43,7 +43,7 @@ impl Ahead {
 
     /// Takes the next command.
     #[inline]
-    pub fn take(&mut self) -> Option<&Next> {
+    pub fn take(&mut self) -> Option<&DecodedCommand> {
         if self.next == self.end {
             return None;
         }
@@ -54,12 +54,12 @@ impl Ahead {
     /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys of
     /// plain GETs.
     #[inline]
-    pub fn look(&mut self, turn: &Turn<'_>, input: &[u8]) {
+    pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
         if self.next < self.end {
             return;
         }
         self.clear();
-        self.commands.resize_with(COMMANDS_MAX, Next::default);
+        self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());
         let mut offset = 0;
         for next in &mut self.commands {

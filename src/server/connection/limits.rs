@@ -1,0 +1,162 @@
+//! The limits that all connections share: their number, and the memory of their buffers.
+
+use std::net::IpAddr;
+
+use super::Connection;
+use super::quotas::{QuotaHandle, Quotas, network};
+use crate::config::Config;
+use crate::core::Instant;
+use crate::server::request::{ClientState, ServerContext};
+
+/// The error for a connection beyond the node's limit.
+const TOO_MANY_CONNECTIONS: &str = "too many connections (--connections-max); try again later";
+
+/// The error for a connection beyond the per-address limit.
+const TOO_MANY_FROM_ADDRESS: &str =
+    "too many connections from this address (--connections-per-address-max); try again later";
+
+/// The error for a connection beyond the per-user limit.
+pub const TOO_MANY_OF_USER: &str =
+    "too many connections of this user (--connections-per-user-max); try again later";
+
+/// Admission control for new connections and logins.
+#[derive(Debug)]
+pub struct Admission {
+    /// The connection limit.
+    pub connections_max: usize,
+    /// The highest connection limit for which the process has file descriptors.
+    connections_ceiling: usize,
+    by_address: Quotas<IpAddr>,
+    by_user: Quotas<Box<str>>,
+}
+
+impl Admission {
+    /// Creates the state for a process with descriptors for `connections_max` clients.
+    pub fn new(config: &Config, connections_max: usize) -> Admission {
+        Admission {
+            connections_max,
+            connections_ceiling: connections_max,
+            by_address: Quotas::new(config.address_limits),
+            by_user: Quotas::new(config.user_limits),
+        }
+    }
+
+    /// Returns the highest connection limit that can be set at runtime.
+    pub fn connections_ceiling(&self) -> usize {
+        self.connections_ceiling
+    }
+
+    /// Registers a new connection beside `connected` others. Returns the handle on its address's
+    /// quota, and the reason for rejecting it, if any.
+    pub fn admit(
+        &mut self,
+        address: IpAddr,
+        connected: usize,
+        now: Instant,
+    ) -> (Option<QuotaHandle>, Option<&'static str>) {
+        let quota = self.by_address.join(network(address), now);
+        if connected >= self.connections_max {
+            return (quota, Some(TOO_MANY_CONNECTIONS));
+        }
+        let is_over_quota = quota.as_ref().is_some_and(QuotaHandle::exceeds_connection_limit);
+        (quota, is_over_quota.then_some(TOO_MANY_FROM_ADDRESS))
+    }
+
+    /// Registers a connection of `user`. Returns `None` without per-user limits.
+    pub fn join_user(&mut self, user: &str, now: Instant) -> Option<QuotaHandle> {
+        self.by_user.join(user.into(), now)
+    }
+}
+
+/// The memory of all connections' buffers.
+#[derive(Debug)]
+pub struct BufferTotals {
+    /// The limit on unread output: `--client-output-max`.
+    pub output_max: usize,
+    /// The limit on all other buffers: `--client-input-max`.
+    input_max: usize,
+    bytes: usize,
+    /// The part of `bytes` that is buffered because clients do not read.
+    unread_bytes: usize,
+}
+
+impl BufferTotals {
+    /// Creates the totals of a server without connections.
+    pub fn new(config: &Config) -> BufferTotals {
+        BufferTotals {
+            output_max: config.client_output_bytes_max,
+            input_max: config.client_input_bytes_max,
+            bytes: 0,
+            unread_bytes: 0,
+        }
+    }
+
+    /// Returns the size of all buffers.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether total unread output exceeds its limit. All clients must then read before being
+    /// served, and stalled ones are evicted.
+    #[inline]
+    pub fn is_over_output_max(&self) -> bool {
+        self.unread_bytes > self.output_max
+    }
+
+    /// Whether unread output exceeds twice its limit, so that clients that read are evicted too.
+    #[inline]
+    pub fn are_full(&self) -> bool {
+        self.unread_bytes / 2 > self.output_max
+    }
+
+    /// Returns how large this client's inbox, now `inbox_bytes`, may grow.
+    pub(super) fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
+        let left = self.input_max.saturating_sub(self.bytes.saturating_sub(self.unread_bytes));
+        inbox_bytes + client.memory_left().map_or(left, |own| own.min(left))
+    }
+
+    /// Whether this client must read all its replies before it is served.
+    #[inline]
+    pub(super) fn has_no_capacity_for(&self, client: &ClientState) -> bool {
+        self.is_over_output_max() || client.memory_left() == Some(0)
+    }
+}
+
+/// One connection's contribution to the server's totals.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    /// Bytes received that are not counted yet.
+    pub received: usize,
+    /// Bytes sent that are not counted yet.
+    pub sent: usize,
+    /// The buffer sizes at the last update.
+    bytes: usize,
+    unread_bytes: usize,
+}
+
+impl Connection {
+    /// Returns the size of its buffers at the last [update](Connection::update_totals).
+    pub fn counted_bytes(&self) -> usize {
+        self.usage.bytes
+    }
+
+    /// Adds its new traffic and the change in its buffer sizes to the server's totals.
+    #[inline]
+    pub fn update_totals(&mut self, server: &mut ServerContext) {
+        let (bytes, unread_bytes) = (self.buffer_bytes(), self.unread_bytes());
+        let before =
+            std::mem::replace(&mut self.usage, Usage { bytes, unread_bytes, received: 0, sent: 0 });
+        server.counters.input_bytes += before.received as u64;
+        server.counters.output_bytes += before.sent as u64;
+        let totals = &mut server.buffers;
+        totals.bytes = totals.bytes + bytes - before.bytes;
+        totals.unread_bytes = totals.unread_bytes + unread_bytes - before.unread_bytes;
+        self.client.count_buffers(bytes);
+    }
+
+    /// Subtracts the buffers of a removed connection from the server's totals.
+    pub fn remove_from_totals(&self, server: &mut ServerContext) {
+        server.buffers.bytes -= self.usage.bytes;
+        server.buffers.unread_bytes -= self.usage.unread_bytes;
+    }
+}

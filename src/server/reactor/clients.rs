@@ -1,0 +1,543 @@
+//! The client side of the reactor: accepts, serves, flushes and closes connections.
+
+mod acceptor;
+mod read_ahead;
+mod retry_queue;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_protocol::{LogIndex, Response};
+use mio::event::Event;
+use mio::net::TcpStream;
+
+use super::group::RaftGroup;
+use super::poller::Poller;
+use crate::core::{Instant, Node, Now, Output, Reply, ReplyTo};
+use crate::server::auth::HashThread;
+use crate::server::clock;
+use crate::server::connection::{Connection, Connections, Next, OutboxPool};
+use crate::server::frontends::Port;
+use crate::server::listener::Listener;
+use crate::server::pubsub::{PubSub, PushSender};
+use crate::server::request::{ClientState, ServerContext, Turn};
+use crate::server::stats::latencies::reason_of;
+
+use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
+use read_ahead::ReadAhead;
+use retry_queue::RetryQueue;
+
+/// The most connections beyond `--connections-max` that stay open to read their error reply.
+pub const SURPLUS_MAX: usize = 32;
+
+/// Minimum bytes of backlogged requests per retry, even if the log has no space.
+pub const RETRIED_BYTES_MIN: usize = 4 << 20;
+
+/// The most that one turn reads from a connection, which also keeps turns fair.
+const READ_BUFFER_BYTES: usize = 128 << 10;
+
+/// A turn stops serving clients after this long, so that the log and the timers run.
+const TURN_MAX: Duration = Duration::from_millis(2);
+
+/// A turn reads the clock after this many connections, and after each one with large buffers.
+const CLOCK_EVERY: usize = 16;
+const LARGE_BUFFER_BYTES: usize = 64 << 10;
+
+/// Capacity that the scratch buffer for replies retains.
+const SCRATCH_KEPT_BYTES: usize = 1 << 20;
+
+/// Retry interval for backlogged requests when no event arrives.
+const BACKLOG_RETRY: Duration = Duration::from_millis(50);
+
+/// How long reading pauses when a connection's address or user exceeds its rate limit.
+const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(10);
+
+/// Interval of the check for incomplete requests that have timed out.
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval of the check for stalled clients, while the server waits for one to read or send.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An evicted client with more unread output than this is dropped without its final error reply.
+const EVICTED_BYTES_MAX: usize = 4 << 20;
+
+/// The reply address of the read by which logins catch up with the leader. No connection has this
+/// id.
+const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
+
+/// All client connections, and the state that they share.
+pub struct Clients {
+    /// The client ports.
+    pub acceptor: Acceptor,
+    /// Process-wide settings, counters and users.
+    pub server: ServerContext,
+    connections: Connections,
+    /// Connections whose next request waits for capacity in the log or the core.
+    backlog: RetryQueue,
+    /// Connections that have exceeded a rate limit.
+    rate_limited: RetryQueue,
+    /// When to check for timeouts and stalled clients next.
+    sweep_at: Instant,
+    pubsub: PubSub,
+    hash_thread: HashThread,
+    /// The read buffer of all connections.
+    read_buffer: Box<[u8]>,
+    read_ahead: ReadAhead,
+    pool: OutboxPool,
+}
+
+impl Clients {
+    /// Registers the client ports.
+    pub fn new(
+        listeners: Vec<(Port, Listener)>,
+        server: ServerContext,
+        poller: &Poller,
+    ) -> io::Result<Clients> {
+        let registry = poller.registry();
+        Ok(Clients {
+            acceptor: Acceptor::new(listeners, registry)?,
+            connections: Connections::new(server.admission.connections_max, registry.try_clone()?),
+            server,
+            backlog: RetryQueue::new(BACKLOG_RETRY),
+            rate_limited: RetryQueue::new(RATE_LIMIT_PAUSE),
+            sweep_at: Instant::NEVER,
+            pubsub: PubSub::default(),
+            hash_thread: HashThread::new(Arc::clone(poller.waker())),
+            read_buffer: vec![0; READ_BUFFER_BYTES].into(),
+            read_ahead: ReadAhead::new(),
+            pool: OutboxPool::default(),
+        })
+    }
+
+    /// Whether a connection is ready to be served.
+    pub fn has_ready(&self) -> bool {
+        !self.connections.ready().is_empty()
+    }
+
+    /// Whether a request waits for capacity in the log or the core.
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Whether a connection has output for the next [`flush`](Clients::flush).
+    pub fn has_unflushed(&self) -> bool {
+        self.connections.has_dirty()
+    }
+
+    /// Whether any connection may still have output to send.
+    pub fn has_pending_output(&self) -> bool {
+        self.connections.iter().any(Connection::has_pending_output)
+    }
+
+    /// Whether a connection with this id exists.
+    pub fn is_connected(&mut self, id: u64) -> bool {
+        self.connections.get_mut(id).is_some()
+    }
+
+    /// Returns the next timer deadline.
+    pub fn deadline(&self) -> Instant {
+        self.sweep_at
+            .min(self.acceptor.deadline())
+            .min(self.pubsub.deadline())
+            .min(self.server.users.logins.deadline())
+            .min(self.backlog.deadline())
+            .min(self.rate_limited.deadline())
+    }
+
+    /// Returns a view of the whole server, for a status report.
+    pub fn turn<'a>(&'a mut self, now: &'a Now, group: &'a mut RaftGroup) -> Turn<'a> {
+        group.turn(now, &mut self.server, &self.connections, &mut self.pubsub)
+    }
+
+    // Accepting
+
+    /// Accepts pending connections.
+    pub fn accept(&mut self, now: &Now) {
+        let mut attempts = ACCEPTS_PER_TURN;
+        while let Some((stream, peer, port)) =
+            self.acceptor.accept(now.monotonic, &mut attempts, &mut self.server.counters)
+        {
+            if let Err(error) = self.add(stream, peer, port, now.monotonic) {
+                log::warn!("{peer}: cannot register the connection: {error}");
+            }
+        }
+    }
+
+    fn add(
+        &mut self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        port: Port,
+        now: Instant,
+    ) -> io::Result<()> {
+        if stream.set_nodelay(true).is_err() {
+            // The client has already disconnected, as health probes do.
+            return Ok(());
+        }
+        let ServerContext { counters, admission, users, .. } = &mut self.server;
+        counters.connections += 1;
+        let admitted = self.connections.len() - self.connections.surplus();
+        let (quota, rejection) = admission.admit(peer.ip(), admitted, now);
+        if let Some(reason) = rejection {
+            counters.rejected_connections += 1;
+            if self.connections.surplus() >= SURPLUS_MAX {
+                reject(stream, port, reason);
+                return Ok(());
+            }
+        }
+        self.connections.insert(|id| {
+            let access = users.anonymous_access();
+            let mut client = ClientState::new(id, counters.connections, peer, now, access);
+            client.address_quota = quota;
+            Connection::new(stream, port, client, rejection)
+        })
+    }
+
+    // Serving
+
+    /// Records a readiness event, and queues the connection.
+    #[inline]
+    pub fn on_event(&mut self, id: u64, event: &Event) {
+        let Some(connection) = self.connections.enqueue(id) else { return };
+        let has_ended = event.is_read_closed() || event.is_error();
+        // Treat a broken connection as writable: the write then returns the error.
+        let is_writable = event.is_writable() || event.is_error();
+        connection.on_event(event.is_readable(), has_ended, is_writable);
+    }
+
+    /// Queues the connections whose pause is over, and reloads the users if they have changed. Runs
+    /// before requests are served.
+    pub fn resume_paused(&mut self, now: &Now, node: &Node) {
+        // Retry the backlog periodically, so that its requests can time out.
+        if self.backlog.restart_if_expired(now.monotonic) {
+            self.retry_backlog(node.write_room_bytes().max(RETRIED_BYTES_MIN));
+        }
+        if self.rate_limited.restart_if_expired(now.monotonic) {
+            while let Some(id) = self.rate_limited.pop() {
+                self.connections.enqueue(id);
+            }
+        }
+        if self.server.users.are_outdated(node) {
+            self.reload_users(node);
+        }
+        let logins = &mut self.server.users.logins;
+        self.hash_thread.take_results().for_each(|done| logins.on_result(done));
+        for (id, answer) in logins.take_answers(now.monotonic) {
+            if let Some(connection) = self.connections.enqueue(id) {
+                connection.wake(answer);
+            }
+        }
+    }
+
+    /// Queues backlogged connections, up to `bytes_left` of requests. The limit keeps the turn
+    /// short: each attempt parses its request again, even if it is then refused.
+    pub fn retry_backlog(&mut self, mut bytes_left: usize) {
+        while bytes_left > 0
+            && let Some(id) = self.backlog.pop()
+        {
+            let Some(connection) = self.connections.enqueue(id) else { continue };
+            bytes_left = bytes_left.saturating_sub(connection.counted_bytes());
+            connection.end_backlog();
+        }
+    }
+
+    /// Serves each ready connection once, until the turn's time is up or the open batch has
+    /// `writes_max` entries.
+    pub fn serve(&mut self, now: &Now, group: &mut RaftGroup, writes_max: Option<usize>) {
+        self.server.tls.iter_mut().for_each(|tls| tls.handshakes.begin_turn());
+        let script_steps_end = group.node.state().script_steps() + group.node.config().slice_steps;
+        let ready = self.connections.ready().len();
+        for served in 0..ready {
+            if self.read_ahead.is_empty() {
+                self.flush();
+                let Clients { connections, server, .. } = self;
+                self.read_ahead.fill(now, ready - served, connections, server, group.node.store());
+            }
+            let Some(id) = self.connections.dequeue() else { break };
+            let Some(buffer_bytes) = self.serve_one(id, now, group, script_steps_end) else {
+                continue;
+            };
+            let reads_clock =
+                served % CLOCK_EVERY == CLOCK_EVERY - 1 || buffer_bytes > LARGE_BUFFER_BYTES;
+            if self.server.buffers.are_full()
+                || writes_max.is_some_and(|max| group.node.writers().open >= max)
+                || group.node.state().script_steps() >= script_steps_end
+                || group.activity.is_long()
+                || reads_clock && clock::monotonic().since(now.monotonic) > TURN_MAX
+            {
+                break;
+            }
+        }
+        self.flush();
+        self.evict_stalled(now.monotonic);
+    }
+
+    /// Serves a connection that was just dequeued. Returns the size of its buffers, or `None` if it
+    /// is closed or rate-limited.
+    #[inline]
+    fn serve_one(
+        &mut self,
+        id: u64,
+        now: &Now,
+        group: &mut RaftGroup,
+        script_steps_end: u64,
+    ) -> Option<usize> {
+        let input = self.read_ahead.take(id, group.node.store());
+        let mut connection = self.connections.take(id)?;
+        if connection.client().is_rate_limited(now.monotonic) {
+            self.server.counters.rate_limit_pauses += 1;
+            connection.defer_input(input);
+            connection.update_totals(&mut self.server);
+            self.connections.put_back(connection);
+            self.rate_limited.push(id, || now.monotonic);
+            return None;
+        }
+        let requests_before = self.server.counters.requests;
+        let mut turn = group.turn(now, &mut self.server, &self.connections, &mut self.pubsub);
+        turn.script_steps_end = script_steps_end;
+        let next = connection.serve(&mut turn, input, &mut self.read_buffer, &mut self.pool);
+        turn.scratch.clear();
+        turn.scratch.shrink_to(SCRATCH_KEPT_BYTES);
+        if connection.can_time_out() {
+            self.sweep_within(now.monotonic, TIMEOUT_CHECK_INTERVAL);
+        }
+        let requests = self.server.counters.requests - requests_before;
+        connection.client().note_requests(requests, now.monotonic);
+        // The larger of before and after: input that was just consumed took time too.
+        let buffer_bytes = connection.counted_bytes().max(connection.buffer_bytes());
+        connection.update_totals(&mut self.server);
+        if connection.is_open() {
+            self.pubsub.resume_watches(&mut connection);
+        } else {
+            // Unsubscribe now: the client may close the socket much later.
+            self.pubsub.remove(id);
+        }
+        self.connections.put_back(connection);
+        self.schedule(id, next);
+        for killed in std::mem::take(&mut self.server.control.killed) {
+            // Flush earlier replies first.
+            self.flush();
+            self.remove(killed);
+        }
+        Some(buffer_bytes)
+    }
+
+    fn schedule(&mut self, id: u64, next: Next) {
+        match next {
+            Next::Wait => {}
+            Next::AwaitClient => self.sweep_within(clock::monotonic(), STALL_CHECK_INTERVAL),
+            Next::Deliver => _ = self.connections.mark_dirty(id),
+            Next::Again => _ = self.connections.enqueue(id),
+            Next::AwaitBacklog => self.backlog.push(id, clock::monotonic),
+            Next::Drop => self.remove(id),
+        }
+    }
+
+    // Users
+
+    #[cold]
+    fn reload_users(&mut self, node: &Node) {
+        self.server.users.reload(node);
+        self.connections.enqueue_if(|connection| {
+            let watches = self.pubsub.has_watcher(connection.id());
+            let must_close = !connection.renew_access(&self.server.users, watches);
+            if must_close {
+                let peer = connection.client().peer;
+                log::info!("{peer}: closed: its user was changed, disabled or deleted");
+                connection.close();
+            }
+            must_close
+        });
+    }
+
+    /// Passes this turn's passwords to the hash thread. Before a wrong password is refused, starts
+    /// a linearizable read, after which this node has every user that was created earlier.
+    pub fn check_passwords(&mut self, now: &Now, group: &mut RaftGroup) {
+        let logins = &mut self.server.users.logins;
+        for job in logins.take_jobs() {
+            if let Err(job) = self.hash_thread.submit(job) {
+                // Fail closed: a password that cannot be checked is rejected.
+                logins.on_result(job.fail());
+            }
+        }
+        if logins.begin_catch_up() && group.read_barrier(now, LOGINS, None).is_some() {
+            logins.end_catch_up();
+        }
+    }
+
+    // Replies and pushes
+
+    /// Encodes the core's replies for their connections. Calls `unclaimed` for each reply without
+    /// a connection.
+    pub fn queue_replies(&mut self, node: &Node, out: &Output, unclaimed: impl Fn(&Reply)) {
+        let applied = node.applied();
+        for reply in &out.replies {
+            let Some(connection) = self.connections.mark_dirty(reply.to.connection) else {
+                if reply.to == LOGINS {
+                    self.server.users.logins.end_catch_up();
+                }
+                unclaimed(reply);
+                continue;
+            };
+            let response = out.response(&reply.answer, node.members());
+            self.server.latencies.complete(reply.to.stamp);
+            self.server.latencies.refuse(reason_of(&response));
+            let item = out.values.item(&reply.answer);
+            connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);
+        }
+    }
+
+    /// Encodes a reply that does not come from the core.
+    pub fn queue_reply(&mut self, to: ReplyTo, response: &Response<'_>, applied: LogIndex) {
+        let Some(connection) = self.connections.mark_dirty(to.connection) else { return };
+        connection.complete(to.tag, response, None, applied, &mut self.pool);
+        self.server.latencies.complete(to.stamp);
+    }
+
+    /// Sends the queued replies and pushes, with one write per connection.
+    pub fn flush(&mut self) {
+        while let Some(connection) = self.connections.pop_dirty() {
+            let (id, next) = (connection.id(), connection.deliver(&mut self.pool));
+            connection.update_totals(&mut self.server);
+            self.pubsub.resume_watches(connection);
+            self.schedule(id, next);
+        }
+    }
+
+    /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
+    /// together with the replies, and precede them.
+    pub fn notify_before_replies(&mut self, node: &mut Node) {
+        if self.pubsub.is_idle() {
+            return;
+        }
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
+        self.pubsub.notify_before_replies(node, &mut sender);
+        for (id, reason) in sender.into_disconnected() {
+            let Some(connection) = self.connections.get_mut(id) else { continue };
+            log::warn!("{}: closed: {reason}", connection.client().peer);
+            self.remove(id);
+        }
+    }
+
+    /// Sends watch events for the entries applied in this turn.
+    pub fn notify_watchers(&mut self, now: &Now, node: &Node) {
+        if self.pubsub.watchers.is_empty() {
+            return;
+        }
+        let is_over_limit = self.server.buffers.is_over_output_max();
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
+        self.pubsub.watchers.listen(now.monotonic, node, &mut sender);
+        self.flush();
+    }
+
+    /// Sends this turn's commands to monitors, and flushes them to the audit log.
+    pub fn notify_observers(&mut self, now: &Now) {
+        self.server.observers.end_turn();
+        if self.server.observers.monitors.is_empty() {
+            return;
+        }
+        let is_over_limit = self.server.buffers.is_over_output_max();
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
+        self.server.observers.monitors.send(now.wall_ms, |id, lines| sender.offer(id, lines));
+        self.flush();
+    }
+
+    /// Closes subscribers and watchers, and invalidates client-side caches, because this node has
+    /// lost contact with its cluster.
+    #[cold]
+    pub fn notify_of_isolation(&mut self, node: &Node) {
+        let mut closed = 0;
+        self.connections.enqueue_if(|connection| {
+            let is_affected =
+                connection.is_open() && !connection.accepts_stale_reads(node.config().read_quorum);
+            if is_affected {
+                let watches = self.pubsub.has_watcher(connection.id());
+                closed += usize::from(connection.notify_of_isolation(watches, &mut self.pool));
+            }
+            is_affected
+        });
+        if closed > 0 {
+            log::warn!("no leader is reachable: closed {closed} subscribers and watchers");
+        }
+    }
+
+    // Closing
+
+    /// Stops taking requests on all connections. Their pending replies are still sent.
+    pub fn close_all(&mut self) {
+        self.connections.enqueue_if(|connection| {
+            connection.close();
+            true
+        });
+    }
+
+    fn remove(&mut self, id: u64) {
+        let Some(connection) = self.connections.remove(id) else { return };
+        connection.remove_from_totals(&mut self.server);
+        self.pubsub.remove(id);
+        self.server.observers.remove_monitor(id);
+    }
+
+    fn sweep_within(&mut self, now: Instant, interval: Duration) {
+        self.sweep_at = self.sweep_at.min(now.after(interval));
+    }
+
+    /// Drops connections whose request or close has timed out, and queues stalled ones.
+    pub fn sweep(&mut self, now: &Now) {
+        if self.sweep_at > now.monotonic {
+            return;
+        }
+        self.sweep_at = Instant::NEVER;
+        let mut timed_out = Vec::new();
+        let (mut can_time_out, mut can_stall) = (false, false);
+        self.connections.enqueue_if(|connection| {
+            if connection.has_timed_out(now.monotonic) {
+                timed_out.push(connection.id());
+            }
+            can_time_out |= connection.can_time_out();
+            let must_serve = connection.check_stall();
+            can_stall |= must_serve == Some(false);
+            must_serve == Some(true)
+        });
+        timed_out.into_iter().for_each(|id| self.remove(id));
+        if can_stall {
+            self.sweep_within(now.monotonic, STALL_CHECK_INTERVAL);
+        } else if can_time_out {
+            self.sweep_within(now.monotonic, TIMEOUT_CHECK_INTERVAL);
+        }
+    }
+
+    /// Evicts stalled clients, largest output first, while the total exceeds `--client-output-max`.
+    fn evict_stalled(&mut self, now: Instant) {
+        if !self.server.buffers.is_over_output_max() {
+            return;
+        }
+        let (limit, is_urgent) = (self.server.buffers.output_max, self.server.buffers.are_full());
+        let mut candidates: Vec<(usize, u64)> = (self.connections.iter())
+            .filter(|it| !it.is_abandoned() && (is_urgent || it.is_stalled()))
+            .map(|it| (it.unread_bytes(), it.id()))
+            .collect();
+        candidates.sort_unstable();
+        while self.server.buffers.is_over_output_max()
+            && let Some((unread_bytes, id)) = candidates.pop()
+        {
+            let Some(connection) = self.connections.enqueue(id) else { continue };
+            let message = format!(
+                "closed: the client is not reading its replies: {unread_bytes} bytes are buffered \
+                 for it, and the total for all clients exceeds {limit} (--client-output-max)"
+            );
+            log::warn!("{}: {message}", connection.client().peer);
+            connection.abandon(now, &message, &mut self.pool);
+            connection.update_totals(&mut self.server);
+            if connection.unread_bytes() > EVICTED_BYTES_MAX {
+                self.remove(id);
+            }
+        }
+        // Buffer space is available again for the remaining clients.
+        for (_, id) in candidates {
+            self.connections.enqueue(id);
+        }
+    }
+}

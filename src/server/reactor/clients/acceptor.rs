@@ -1,0 +1,113 @@
+//! The client ports, and the timer that decides when to accept from them.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kvorum_protocol::ErrorCode;
+use mio::net::TcpStream;
+use mio::{Interest, Registry};
+
+use crate::core::Instant;
+use crate::server::frontends::Port;
+use crate::server::listener::{Accepted, Listener};
+use crate::server::reactor::CLIENT_LISTENERS;
+use crate::server::stats::Counters;
+
+/// Accepts per turn, so that a connection storm does not starve existing clients.
+pub const ACCEPTS_PER_TURN: usize = 64;
+
+/// Delay before accepting again after an error.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Accepts connections from all client ports.
+pub struct Acceptor {
+    /// In the order of their priority.
+    listeners: Vec<(Port, Listener)>,
+    /// When to accept next; `NEVER` while no connection is known to be pending.
+    deadline: Instant,
+    /// No connection is accepted before this time.
+    opens_at: Instant,
+}
+
+impl Acceptor {
+    /// Registers the listeners.
+    pub(super) fn new(
+        mut listeners: Vec<(Port, Listener)>,
+        registry: &Registry,
+    ) -> io::Result<Acceptor> {
+        for (_, listener) in &mut listeners {
+            registry.register(listener.source(), CLIENT_LISTENERS, Interest::READABLE)?;
+        }
+        Ok(Acceptor { listeners, deadline: Instant::NEVER, opens_at: Instant::default() })
+    }
+
+    /// Leaves new connections in the kernel's accept queue until `opens_at`.
+    pub fn delay_until(&mut self, opens_at: Instant) {
+        self.opens_at = opens_at;
+    }
+
+    /// Ends the delay.
+    pub fn open(&mut self) {
+        (self.opens_at, self.deadline) = (Instant::default(), Instant::default());
+    }
+
+    /// Records that a connection is pending.
+    pub fn on_event(&mut self, now: Instant) {
+        self.deadline = now.max(self.opens_at);
+    }
+
+    /// Returns when to accept next.
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Returns the next pending connection, using up at most `attempts`. Rejects and counts those
+    /// for which the process has no file descriptor.
+    #[inline]
+    pub(super) fn accept(
+        &mut self,
+        now: Instant,
+        attempts: &mut usize,
+        counters: &mut Counters,
+    ) -> Option<(TcpStream, SocketAddr, Port)> {
+        while self.deadline <= now && *attempts > 0 {
+            *attempts -= 1;
+            match self.accept_any() {
+                Ok((Accepted::Connection(stream, peer), port)) => {
+                    return Some((stream, peer, port));
+                }
+                Ok((Accepted::OutOfDescriptors(stream), port)) => {
+                    counters.rejected_connections += 1;
+                    reject(stream, port, "the process is out of file descriptors");
+                    self.listeners.iter_mut().for_each(|(_, listener)| listener.restore_spare());
+                }
+                Ok((Accepted::Nobody, _)) => self.deadline = Instant::NEVER,
+                Err(error) => {
+                    log::warn!("cannot accept a connection: {error}");
+                    self.deadline = now.after(RETRY);
+                }
+            }
+        }
+        None
+    }
+
+    /// Accepts from the first port with a pending connection.
+    fn accept_any(&mut self) -> io::Result<(Accepted, Port)> {
+        for (port, listener) in &mut self.listeners {
+            match listener.accept()? {
+                Accepted::Nobody => {}
+                accepted => return Ok((accepted, *port)),
+            }
+        }
+        Ok((Accepted::Nobody, Port::Main))
+    }
+}
+
+/// Rejects a connection with one best-effort, non-blocking write.
+pub fn reject(mut stream: TcpStream, port: Port, reason: &str) {
+    let mut first = [0; 1024];
+    let count = stream.read(&mut first).unwrap_or_default();
+    // If the write fails, the client still sees the close.
+    let _ = stream.write(port.rejection(&first[..count], ErrorCode::Busy, reason).as_bytes());
+}
