@@ -1,5 +1,5 @@
-# Alerts for kvorum. Each says what is wrong (summary) and what to do (description).
-# severity: critical, somebody has to look now; warning, today; info, know about it.
+# Alerts for kvorum. The summary states the problem, and the description the remedy.
+# severity: critical needs action now, warning needs action today, and info needs none.
 groups:
   - name: kvorum
     rules:
@@ -22,49 +22,49 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: No node of the cluster knows a leader; nothing can be written
+          summary: "The cluster has no leader and cannot accept writes"
           description: >-
-            A majority of the voters has to run and reach each other at their peer ports. Start those that are
-            down; kvorum status --servers with all of them shows who answers.
+            A majority of the voters must be running and able to reach each other on their peer ports. Start the nodes
+            that are down. kvorum status --servers with all addresses shows which nodes respond.
 
       - alert: KvorumNodeDown
         expr: up{job="kvorum"} == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is down"
           description: >-
-            Look at its last log lines: one says why it has stopped and what to do. The cluster goes on as long as a
-            majority is left.
+            Its last log lines give the cause and the remedy. The cluster stays available while a majority of the voters
+            is up.
 
       - alert: KvorumLoopStuck
         expr: kvorum_loop_silent_seconds > 5
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} runs and serves nobody"
+          summary: "{{ $labels.instance }} is running but not serving requests"
           description: >-
-            Its loop has not turned for {{ $value | humanizeDuration }}. Look whether the machine swaps or its disk
-            hangs (vmstat 1, dmesg), then start the process again.
+            Its event loop has been stalled for {{ $value | humanizeDuration }}. Check whether the machine is swapping
+            or its disk hangs (vmstat 1, dmesg), then restart the node.
 
       - alert: KvorumMemberAway
         expr: kvorum_member_connected == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.member }} does not answer its leader"
+          summary: "Node {{ $labels.member }} is unreachable from the leader"
           description: >-
-            Start it again, or look at the network between the peer ports. If it will not come back: kvorum member
-            remove, then kvorum member add.
+            Restart the node, or check the network between the peer ports. If the node is permanently lost, replace it
+            with kvorum member remove and kvorum member add.
 
       - alert: KvorumMemberLags
         expr: kvorum_member_lag_entries > 100000 and kvorum_member_connected == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.member }} lacks {{ $value | humanize }} entries"
+          summary: "Node {{ $labels.member }} lags by {{ $value | humanize }} entries"
           description: >-
-            It does not keep up, and could not take over. Compare its disk (kvorum_log_sync_duration_seconds) and
-            its network with those of the leader.
+            It cannot become the leader until it catches up. Compare its disk (kvorum_log_sync_duration_seconds) and its
+            network with the leader's.
 
       - alert: KvorumElections
         expr: max by (job) (increase(kvorum_term[15m])) > 3
@@ -72,8 +72,8 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} elections in 15 minutes"
           description: >-
-            Leaders are lost again and again. Most often a machine has too little CPU, or the network loses packets; on
-            slow links raise --heartbeat-ms and --election-timeout-ms.
+            The leader changes repeatedly. The usual causes are CPU starvation and packet loss; the node logs give the
+            reason for each election. On slow links, raise --heartbeat-ms and --election-timeout-ms.
 
       - alert: KvorumWritesSlow
         expr: >-
@@ -82,9 +82,9 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "1 % of writes take longer than {{ $value | humanizeDuration }}"
+          summary: "The p99 write latency is {{ $value | humanizeDuration }}"
           description: >-
-            See whether the disks are slow (kvorum_log_sync_duration_seconds) or the loop of the leader is busy
+            Check whether the disks are slow (kvorum_log_sync_duration_seconds) or the leader's event loop is saturated
             (rate of kvorum_turn_duration_seconds_sum near 1).
 
       - alert: KvorumRequestsRefused
@@ -93,20 +93,20 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses requests: {{ $labels.reason }}"
+          summary: "{{ $labels.instance }} is rejecting requests: {{ $labels.reason }}"
           description: >-
-            memory_limit: delete keys or raise --memory-max. disk_full: free some space. busy, quorum_timeout: the
-            disks or the network do not keep up.
+            For memory_limit, delete keys or raise --memory-max. For disk_full, free disk space. For busy and
+            quorum_timeout, the disks or the network are too slow for the load.
 
       - alert: KvorumLoopBusy
         expr: rate(kvorum_turn_duration_seconds_sum[5m]) > 0.9
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The serving thread of {{ $labels.instance }} is busy for {{ $value | humanizePercentage }} of the time"
+          summary: "The event loop of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
           description: >-
-            More load will make requests wait. Read from followers, too, send more requests at once, and look for
-            slow commands with SLOWLOG GET.
+            More load will raise latency. Spread reads over the followers, pipeline requests, and look for slow commands
+            with SLOWLOG GET.
 
       - alert: KvorumDiskSlow
         expr: >-
@@ -114,29 +114,29 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes up to {{ $value | humanizeDuration }} for a sync"
+          summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            Every write waits for a sync on a majority. Give the data directory a disk of its own, or a faster one; if
-            only one node has it, let another lead (kvorum transfer).
+            Every write waits for an fsync on a majority. Move the data directory to a dedicated or faster disk. If only
+            this node is slow, transfer leadership away from it (kvorum transfer).
 
       - alert: KvorumDiskStuck
         expr: kvorum_log_write_pending_seconds > 2
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "The disk of {{ $labels.instance }} has not taken a write for {{ $value | humanizeDuration }}"
+          summary: "A disk write on {{ $labels.instance }} has been pending for {{ $value | humanizeDuration }}"
           description: >-
-            dmesg says whether it has failed. Let another node lead (kvorum transfer), and replace the disk.
+            Check dmesg for disk errors. Transfer leadership to another node (kvorum transfer), and replace the disk.
 
       - alert: KvorumDiskAlmostFull
         expr: kvorum_disk_free_bytes / kvorum_disk_size_bytes < 0.1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free"
+          summary: "Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
           description: >-
-            Free some space or enlarge the disk. The node needs room for its log and two snapshots; before the disk is
-            full, writes are refused.
+            Free space or enlarge the disk. The node needs space for its log and two snapshots, and rejects writes
+            before the disk is full.
 
       - alert: KvorumMemoryAlmostFull
         expr: >-
@@ -145,26 +145,27 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Keys and values of {{ $labels.instance }} fill {{ $value | humanizePercentage }} of --memory-max"
+          summary: "The data on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of --memory-max"
           description: >-
-            Without --evict writes are refused when it is full: delete keys, let them end by time, or start the nodes
-            with a larger --memory-max. With --evict this is as it should be, and the alert can go.
+            Without --evict, writes are rejected at the limit: delete keys, set TTLs, or raise --memory-max. With
+            --evict this is expected, and you can remove the alert.
 
       - alert: KvorumConnectionsAlmostAll
         expr: kvorum_connections / kvorum_connections_max > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has few connections left"
+          summary: "{{ $labels.instance }} is close to its connection limit"
           description: >-
-            Let programs share connections, or raise --connections-max and the limit of descriptors (ulimit -n).
+            Use connection pools in the clients, or raise --connections-max and the file descriptor limit (ulimit -n).
 
       - alert: KvorumSnapshotFails
         expr: increase(kvorum_snapshot_failures_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} could not write a snapshot; its log grows"
-          description: The log lines of the node say why. Most often the disk is full.
+          summary: "{{ $labels.instance }} cannot write a snapshot, so its log keeps growing"
+          description: >-
+            The node's log gives the cause, which is usually a full disk.
 
       - alert: KvorumCertificateEnds
         expr: kvorum_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -182,14 +183,14 @@ groups:
         annotations:
           summary: "The clocks of {{ $labels.instance }} and node {{ $labels.member }} differ by {{ $value | humanizeDuration }}"
           description: >-
-            Keys may end too early or too late when leaders change. Have both machines set their clocks by NTP.
+            Keys may expire too early or too late after a leader change. Synchronise both clocks with NTP.
 
       - alert: KvorumPromiseRelaxed
         expr: kvorum_relaxed == 1
         for: 10m
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} gives up a promise: {{ $labels.promise }}"
+          summary: "{{ $labels.instance }} runs with a relaxed guarantee: {{ $labels.promise }}"
           description: >-
-            w and fsync: acknowledged writes can be lost. r: reads may be stale. If that is not meant, start the node
-            without --write-quorum, --fsync or --read-quorum; else silence this alert.
+            With w or fsync, acknowledged writes can be lost. With r, reads may be stale. If that is not intended, start
+            the node without --write-quorum, --fsync or --read-quorum. Otherwise silence this alert.
