@@ -61,6 +61,7 @@ pub use pending::eviction::Evict;
 pub use pending::replica_wait::Wait;
 pub use raft::capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
 pub use raft::clock::ClockJump;
+pub use raft::event::{ClusterEvent, EventKind, EventReason};
 pub use raft::hash_check::Disagreement;
 pub use raft::keepalive::Keepalive;
 pub use raft::log::{EntryId, LogEnd};

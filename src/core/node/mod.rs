@@ -31,6 +31,7 @@ use crate::raft::leading::Leading;
 use crate::raft::log::Log;
 use crate::raft::membership::Membership;
 use crate::raft::quorum::majority;
+use crate::raft::recorder::EventRecorder;
 use crate::raft::versions::Versions;
 use crate::recovery::Recovery;
 use crate::sampling::Stopwatch;
@@ -144,6 +145,7 @@ pub struct Node {
     pub(super) split_told: bool,
     pub(super) reads_found: u64,
     pub(super) reads_missed: u64,
+    pub(super) events: EventRecorder,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub(super) bug: Option<crate::injected_bugs::Bug>,
@@ -216,6 +218,7 @@ impl Node {
             split_told: false,
             reads_found: 0,
             reads_missed: 0,
+            events: EventRecorder::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
             #[cfg(feature = "seeded-bugs")]

@@ -10,6 +10,7 @@ use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation, refuse};
 use crate::output::{Record, Refusal};
 use crate::raft::RaftRole;
+use crate::raft::event::{EventKind, EventReason};
 use crate::raft::following::Following;
 use crate::raft::leading::Leading;
 use crate::raft::log::EntryId;
@@ -28,10 +29,11 @@ impl Node {
     pub fn member_lost(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         self.raft.lose(member);
+        self.events.on_disconnected(self.raft.term(), member);
         if self.raft.is_leader() || self.raft.leader() != Some(member) {
             return;
         }
-        self.raft.become_follower(None);
+        self.become_leaderless(EventReason::LeaderDisconnected);
         self.following.lost_at = Some(self.now);
         self.asks.repeat();
         let wait = self.rng.random_range(Duration::ZERO..LOST_LEADER_WAIT_MAX);
@@ -83,11 +85,17 @@ impl Node {
             _ if self.may_stand() => self.ask_for_pre_votes(),
             _ => {
                 // A node that cannot campaign must still stop redirecting clients to a dead leader.
-                self.raft.become_follower(None);
+                self.become_leaderless(EventReason::ElectionTimeout);
                 self.asks.repeat();
                 self.postpone_election();
             }
         }
+    }
+
+    /// Becomes a follower or learner without a leader.
+    pub(crate) fn become_leaderless(&mut self, reason: EventReason) {
+        self.events.on_role_ending(&self.raft, reason);
+        self.raft.become_follower(None);
     }
 
     pub(crate) fn is_lone_voter(&self) -> bool {
@@ -103,11 +111,14 @@ impl Node {
 
     fn ask_for_pre_votes(&mut self) {
         self.postpone_election();
-        if self.following.lost_at.is_some_and(|at| self.is_within_election_timeout(at)) {
+        let lost_at = self.following.lost_at;
+        let is_leader_dead = lost_at.is_some_and(|at| self.is_within_election_timeout(at));
+        if is_leader_dead {
             // The other voters may not have noticed the leader's death yet, and this node may be
             // the only one whose log can win.
             self.retry_soon();
         }
+        self.record_pre_vote(is_leader_dead);
         self.raft.become_pre_candidate();
         self.asks.repeat();
         let (end, term) = (*self.log.end(), Term(self.raft.term().0 + 1));
@@ -116,14 +127,36 @@ impl Node {
         self.win_election();
     }
 
+    fn record_pre_vote(&mut self, is_leader_dead: bool) {
+        let was_candidate = self.raft.role() == RaftRole::Candidate;
+        let ending = match was_candidate && self.raft.is_refused() {
+            true => EventReason::VoteRejected,
+            false => EventReason::ElectionTimeout,
+        };
+        self.events.on_role_ending(&self.raft, ending);
+        let reason = match (was_candidate, is_leader_dead) {
+            (true, _) => EventReason::PreviousElectionFailed,
+            (false, true) => EventReason::LeaderDisconnected,
+            (false, false) => EventReason::ElectionTimeout,
+        };
+        // The only voter cannot lose, so only its win is reported.
+        if !self.is_lone_voter() {
+            self.events.on_pre_vote(&self.raft, reason, self.now, self.config.election_timeout);
+        }
+    }
+
     /// Enters the next term as a candidate.
-    pub(crate) fn stand(&mut self, is_transfer: bool) {
+    fn stand(&mut self, reason: EventReason) {
         self.postpone_election();
         let vote_lsn = self.log.take_lsn();
         self.raft.become_candidate(vote_lsn);
         self.begin_term();
         let (end, term) = (*self.log.end(), self.raft.term());
         let (last, last_term) = (end.index, end.term);
+        if !self.is_lone_voter() {
+            self.events.record(term, EventKind::ElectionStarted, reason);
+        }
+        let is_transfer = matches!(reason, EventReason::TransferFrom(_));
         self.send_to_voters(&Message::VoteRequest { term, last, last_term, is_transfer });
     }
 
@@ -153,7 +186,7 @@ impl Node {
     /// agrees.
     pub(crate) fn win_election(&mut self) {
         if self.raft.role() == RaftRole::PreCandidate && self.raft.is_granted() {
-            self.stand(false);
+            self.stand(self.events.pre_vote_reason());
         }
         let own_vote_is_durable = self.raft.vote_lsn() <= self.log.durable_lsn();
         inject_bug!(self, OwnVoteBeforeDurable, own_vote_is_durable = true);
@@ -168,6 +201,11 @@ impl Node {
         self.clocks.begin_course();
         let first_index = self.push_first_entry();
         self.raft.become_leader(first_index);
+        let reason = match self.is_lone_voter() {
+            true => EventReason::OnlyVoter,
+            false => EventReason::Votes { granted: self.raft.votes(), voters: self.voters().len() },
+        };
+        self.events.on_elected(self.raft.term(), self.config.id, reason);
         // A read still waiting for the previous leader's read index could observe this leader's
         // writes.
         let replies = &mut self.replies;
@@ -179,9 +217,14 @@ impl Node {
         self.send_heartbeats();
     }
 
-    /// Enters a higher term that another node has begun.
-    pub(crate) fn enter_term(&mut self, term: Term) {
-        self.step_down();
+    /// Enters a higher term after a message from `from`.
+    pub(crate) fn enter_term(&mut self, from: NodeId, term: Term) {
+        let reason = match self.leading.as_ref().and_then(|leading| leading.transfer) {
+            Some(transfer) if transfer.to == from => EventReason::TransferTo(from),
+            _ => EventReason::HigherTerm(from, term),
+        };
+        self.step_down(reason);
+        self.events.on_role_ending(&self.raft, reason);
         inject_bug!(
             self,
             TermNotPersisted,
@@ -193,9 +236,10 @@ impl Node {
     }
 
     /// Steps down in the current term, if this node is the leader.
-    pub(crate) fn step_down(&mut self) {
+    pub(crate) fn step_down(&mut self, reason: EventReason) {
         inject_bug!(self, ReadsSurviveLeadership, self.keep_rounds());
         let Some(leading) = self.leading.take() else { return };
+        self.events.record(self.raft.term(), EventKind::SteppedDown, reason);
         if !self.raft.is_voter() {
             self.successor = leading.transfer.map(|transfer| transfer.to);
         }
@@ -305,7 +349,7 @@ impl Node {
     /// even though they have a live leader.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
         if self.raft.leader() == Some(from) && self.raft.is_voter() && self.may_stand() {
-            self.stand(true);
+            self.stand(EventReason::TransferFrom(from));
         }
     }
 
@@ -317,7 +361,9 @@ impl Node {
             Some(_) => return Err(Violation("its term has another leader")),
             None => {
                 self.successor = None;
+                self.events.on_role_ending(&self.raft, EventReason::LeaderIs(leader));
                 self.raft.become_follower(Some(leader));
+                self.events.on_leader(self.raft.term(), leader);
                 self.asks.repeat();
             }
         }

@@ -14,6 +14,7 @@ use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::output::{Record, SnapshotFetch, SnapshotPart};
 use crate::raft::RaftRole;
+use crate::raft::event::EventReason;
 use crate::raft::following::Parked;
 use crate::raft::log::LogEnd;
 use crate::raft::terms::Terms;
@@ -238,7 +239,7 @@ impl Node {
         }
         if matches!(self.raft.role(), RaftRole::PreCandidate | RaftRole::Candidate) {
             // A candidacy is only valid for the log with which it started.
-            self.raft.become_follower(None);
+            self.become_leaderless(EventReason::SnapshotInstalled);
         }
         self.install_log(end, terms);
         self.adopt_members(members_index, members);

@@ -10,6 +10,7 @@ use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::output::Fetch;
 use crate::pending::read_rounds::Rounds;
+use crate::raft::event::EventReason;
 use crate::raft::hash_check::HashCheck;
 use crate::raft::member_changes::is_voter;
 use crate::raft::progress::Progress;
@@ -123,8 +124,7 @@ impl Node {
         leading.members.iter_mut().for_each(|member| member.check(now, timeout, resend_timeout));
         if now >= leading.count_at {
             leading.count_at = now.after(timeout);
-            if !self.has_quorum_of_listeners() {
-                self.step_down();
+            if !self.check_responses() {
                 return;
             }
         }
@@ -134,12 +134,26 @@ impl Node {
         }
     }
 
-    fn has_quorum_of_listeners(&self) -> bool {
+    /// Runs check-quorum: steps down and returns false unless a majority of the voters has
+    /// responded within an election timeout.
+    fn check_responses(&mut self) -> bool {
         let leading = self.leading.as_ref().expect("a leader leads");
-        let is_heard = |heard_at| self.now.since(heard_at) < self.config.election_timeout;
-        let voters = leading.members.iter().filter(|member| member.is_voter);
-        let heard = voters.filter(|member| member.heard_at.is_some_and(is_heard)).count();
-        heard + self.own_votes() >= majority(self.raft.voters().len())
+        let (term, voters) = (self.raft.term(), self.raft.voters().len());
+        let mut reachable = self.own_votes();
+        for member in &leading.members {
+            if member.heard_at.is_some_and(|at| self.now.since(at) < self.config.election_timeout) {
+                reachable += usize::from(member.is_voter);
+            } else {
+                self.events.on_silence(term, member.id);
+            }
+        }
+        let has_quorum = reachable >= majority(voters);
+        if !has_quorum {
+            let reason = EventReason::NoQuorum { reachable, voters };
+            self.events.on_no_quorum(term, reason);
+            self.step_down(reason);
+        }
+        has_quorum
     }
 
     /// Returns this node's weight in quorums. A removed leader commits its removal without counting
@@ -167,6 +181,7 @@ impl Node {
     pub fn member_joined(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         self.raft.find(member);
+        self.events.on_connected(self.raft.term(), member);
         let Some(leading) = &mut self.leading else {
             self.asks.repeat();
             return;
@@ -182,6 +197,7 @@ impl Node {
     /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do
     /// not count on the member until it reconnects.
     pub fn member_parted(&mut self, member: NodeId) {
+        self.events.on_disconnected(self.raft.term(), member);
         if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.member_mut(member))
         {
             progress.is_parted = true;

@@ -12,6 +12,7 @@ use crate::node::{Node, refuse};
 use crate::output::{Refusal, ReplyTo};
 use crate::pending::read_rounds::Needed;
 use crate::raft::RaftRole;
+use crate::raft::event::EventReason;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::majority;
 use crate::time::Now;
@@ -313,7 +314,8 @@ impl Node {
 
     /// Updates the membership after the commit index has advanced.
     pub(crate) fn settle_members(&mut self) {
-        if self.membership.commit(self.log.committed()) {
+        if let Some((index, old)) = self.membership.commit(self.log.committed()) {
+            self.events.on_members(self.raft.term(), (index, &old), self.membership.committed());
             self.follow_members();
         }
     }
@@ -321,6 +323,7 @@ impl Node {
     /// Adopts the member list of a snapshot. `index` is the index of the list's entry.
     pub fn adopt_members(&mut self, index: LogIndex, list: MemberList) {
         inject_bug!(self, InstallKeepsMembers, return);
+        self.events.on_members(self.raft.term(), self.membership.committed(), (index, &list));
         self.membership.replace(index, list);
         self.follow_members();
     }
@@ -333,9 +336,9 @@ impl Node {
             && !self.raft.is_voter()
             && self.membership.is_settled()
             && !self.is_transferring();
-        if is_over && self.transfer_to_best().is_err() {
+        if is_over && self.transfer_to_best(EventReason::NotVoter).is_err() {
             // No voter has responded recently. The first one to return starts an election.
-            self.step_down();
+            self.step_down(EventReason::NotVoter);
         }
     }
 
@@ -343,10 +346,10 @@ impl Node {
     /// requests and campaigning, and redirects clients to the last known leader.
     pub fn retire(&mut self, now: &Now) {
         self.now = now.monotonic;
-        self.step_down();
+        self.step_down(EventReason::NotVoter);
         self.successor = self.raft.leader().or(self.successor);
         self.is_retired = true;
-        self.raft.become_follower(None);
+        self.become_leaderless(EventReason::NotVoter);
         let (refusal, replies) = (self.not_leader(), &mut self.replies);
         self.asks.void(|to| refuse(replies, to, refusal));
     }

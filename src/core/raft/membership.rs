@@ -105,15 +105,16 @@ impl Membership {
         is_shorter
     }
 
-    /// Marks the lists up to `committed` as committed. Returns whether any was newly committed.
-    pub fn commit(&mut self, committed: LogIndex) -> bool {
-        let decided = self.lists.partition_point(|(index, _)| *index <= committed);
-        let is_news = decided > 1;
-        if is_news {
-            self.lists.drain(..decided - 1);
-            self.note_change();
+    /// Marks the lists up to `committed` as committed. If any was newly committed, returns the
+    /// previous committed list and its index.
+    pub fn commit(&mut self, committed: LogIndex) -> Option<(LogIndex, MemberList)> {
+        let count = self.lists.partition_point(|(index, _)| *index <= committed);
+        if count <= 1 {
+            return None;
         }
-        is_news
+        let previous = self.lists.drain(..count - 1).next();
+        self.note_change();
+        previous
     }
 
     /// Replaces all lists with that of a snapshot.
@@ -170,8 +171,8 @@ mod tests {
         assert!(membership.truncate(LogIndex(8)));
         assert!(!membership.truncate(LogIndex(5)));
         assert_eq!(membership.list(), &two);
-        assert!(!membership.commit(LogIndex(4)));
-        assert!(membership.commit(LogIndex(5)));
+        assert_eq!(membership.commit(LogIndex(4)), None);
+        assert_eq!(membership.commit(LogIndex(5)), Some((LogIndex(1), one)));
         assert_eq!(membership.committed(), (LogIndex(5), &two));
         assert!(!membership.truncate(LogIndex(5)));
         membership.replace(LogIndex(20), three.clone());

@@ -10,6 +10,7 @@
 //! - `versions`: the cluster versions that members support; `clock`: log time.
 //! - `keepalive`: staying in the cluster during a long command.
 //! - [`hash_check`]: state hash checks between replicas.
+//! - `event`: the cluster events that the shell logs; `recorder`: their detection and queue.
 //!
 //! This file holds the election state: term, vote and role (Raft paper, section 5.2), with pre-vote
 //! (thesis, section 9.6).
@@ -17,6 +18,7 @@
 pub(crate) mod capacity;
 pub(crate) mod clock;
 mod election;
+pub(crate) mod event;
 pub(crate) mod following;
 pub mod hash_check;
 mod install;
@@ -28,6 +30,7 @@ pub(crate) mod membership;
 pub(crate) mod progress;
 pub mod quorum;
 mod receive;
+pub(crate) mod recorder;
 pub mod terms;
 mod transfer;
 pub(crate) mod versions;
@@ -183,9 +186,14 @@ impl Raft {
         left < crate::raft::quorum::majority(self.voters.len())
     }
 
+    /// Returns the number of granted votes.
+    pub fn votes(&self) -> usize {
+        self.granted.len()
+    }
+
     /// Whether a majority has granted its vote.
     pub fn is_granted(&self) -> bool {
-        self.granted.len() >= crate::raft::quorum::majority(self.voters.len())
+        self.votes() >= crate::raft::quorum::majority(self.voters.len())
     }
 
     /// Becomes the leader. `first_index` is the no-op that the caller appends.

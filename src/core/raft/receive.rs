@@ -31,6 +31,7 @@ impl Node {
         if term.0.saturating_sub(self.raft.term().0) > TERM_JUMP_MAX {
             return Err(Violation("its term is far beyond every term so far"));
         }
+        self.events.on_message(self.raft.term(), from);
         match message {
             Message::PreVoteRequest { term, last, last_term } => {
                 self.on_pre_vote_request(from, term, last, last_term);
@@ -47,7 +48,7 @@ impl Node {
             _ => {}
         }
         if term > self.raft.term() {
-            self.enter_term(term);
+            self.enter_term(from, term);
         }
         if term < self.raft.term() {
             self.answer_old_term(from, message);

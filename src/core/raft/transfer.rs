@@ -6,6 +6,7 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
 use crate::node::{Node, TransferError};
+use crate::raft::event::{EventKind, EventReason};
 use crate::raft::progress::Progress;
 use crate::time::{Instant, Now};
 
@@ -45,17 +46,17 @@ impl Node {
             }
             Some(to) => to,
             None if self.is_lone_voter() => return Err(TransferError::Alone),
-            None => return self.transfer_to_best(),
+            None => return self.transfer_to_best(EventReason::Requested),
         };
-        self.begin_transfer(to);
+        self.begin_transfer(to, EventReason::Requested);
         Ok(())
     }
 
     /// Starts a leadership transfer to the most up-to-date voter.
-    pub(crate) fn transfer_to_best(&mut self) -> Result<(), TransferError> {
+    pub(crate) fn transfer_to_best(&mut self, reason: EventReason) -> Result<(), TransferError> {
         let best = self.live_voters().max_by_key(|member| member.matched);
         let to = best.ok_or(TransferError::AllSilent)?.id;
-        self.begin_transfer(to);
+        self.begin_transfer(to, reason);
         Ok(())
     }
 
@@ -67,7 +68,8 @@ impl Node {
         members.filter(move |member| member.is_voter && member.heard_at.is_some_and(is_recent))
     }
 
-    fn begin_transfer(&mut self, to: NodeId) {
+    fn begin_transfer(&mut self, to: NodeId, reason: EventReason) {
+        self.events.record(self.raft.term(), EventKind::TransferStarted(to), reason);
         let deadline = self.now.after(self.config.election_timeout);
         let leading = self.leading.as_mut().expect("a leader leads");
         leading.transfer = Some(Transfer { to, deadline, is_told: false });
@@ -102,12 +104,15 @@ impl Node {
         let (now, durable) = (self.now, self.log.durable_lsn());
         let is_idle = self.log.staged_bytes() == 0;
         let leading = self.leading.as_mut().expect("a leader leads");
-        let is_late = leading.transfer.is_some_and(|transfer| now >= transfer.deadline);
-        if is_late && !self.raft.is_voter() {
-            self.step_down();
-            return;
+        if let Some(late) = leading.transfer.filter(|transfer| now >= transfer.deadline) {
+            let aborted = EventKind::TransferAborted(late.to);
+            self.events.record(self.raft.term(), aborted, EventReason::TransferTimeout);
+            if !self.raft.is_voter() {
+                self.step_down(EventReason::NotVoter);
+                return;
+            }
+            leading.transfer = None;
         }
-        leading.transfer = leading.transfer.filter(|_| !is_late);
         if is_idle || leading.durable_since.0 != durable {
             leading.durable_since = (durable, now);
             return;
@@ -123,7 +128,7 @@ impl Node {
             // Restart the stall timer to delay the next attempt.
             let leading = self.leading.as_mut().expect("a leader leads");
             leading.durable_since = (durable, now);
-            self.begin_transfer(best);
+            self.begin_transfer(best, EventReason::DiskStalled);
         }
     }
 }

@@ -161,6 +161,8 @@ pub enum Step {
     Lose(Text),
     /// What those are told who watch from this entry on.
     Watch(u64),
+    /// The cluster events that it has recorded since the last `events`.
+    Events,
     /// What its disk holds.
     Log,
     /// Its disk does what it was asked for.
@@ -391,6 +393,7 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
             cluster.machine(id).send_keepalive();
             return Ok(cluster.turn(id));
         }
+        Step::Events => return Ok(cluster.machine(id).events()),
         Step::Log => return Ok(cluster.machine(id).log()),
         Step::Waiting => return Ok(cluster.machine(id).waiting()),
         Step::Serve => return Ok(cluster.serve(id)),

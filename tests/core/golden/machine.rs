@@ -365,6 +365,13 @@ impl Machine {
     }
 
     /// That nodes have different states.
+    /// Takes the cluster events, one line each.
+    pub fn events(&mut self) -> String {
+        let events = std::iter::from_fn(|| self.node.take_event());
+        let level = |is_warning| if is_warning { "WARN" } else { "INFO" };
+        events.map(|it| format!("{} {} {it}\n", level(it.is_warning()), it.kind.name())).collect()
+    }
+
     pub fn take_disagreement(&mut self) -> Option<Disagreement> {
         self.node.take_disagreement()
     }
