@@ -30,22 +30,59 @@ const KEY_STEPS: u64 = 10;
 /// The log accepts no entries while more than this many bytes are committed but not applied.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 
-/// The reasons why the applied index may lag the commit index.
+/// The state of applying, mostly the reasons why the applied index may lag the commit index.
 #[derive(Default)]
 pub(crate) struct Applying {
     /// The current slice is used up. Nothing is applied until the next tick.
-    pub is_paused: bool,
+    is_paused: bool,
     /// A snapshot is due, and can only start once all committed entries are applied.
-    pub awaits_cut: bool,
+    is_snapshot_waiting: bool,
     /// The log continues after a snapshot whose keys are not [loaded](Node::loaded) yet.
-    pub is_loading: bool,
+    is_loading: bool,
+    /// For [`time_writes`](Node::time_writes).
+    stopwatch: Stopwatch,
+}
+
+impl Applying {
+    /// Whether the current slice is used up.
+    #[inline]
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Allows the next slice.
+    pub(crate) fn resume(&mut self) {
+        self.is_paused = false;
+    }
+
+    /// Records whether a snapshot waits for the committed entries to be applied.
+    pub(crate) fn set_snapshot_waiting(&mut self, is_waiting: bool) {
+        self.is_snapshot_waiting = is_waiting;
+    }
+
+    /// Stops applying until the state of an installed snapshot is loaded.
+    pub(crate) fn begin_loading(&mut self) {
+        (self.is_loading, self.is_snapshot_waiting) = (true, false);
+    }
+
+    /// Continues applying on the loaded state.
+    pub(crate) fn end_loading(&mut self) {
+        assert!(std::mem::take(&mut self.is_loading), "a snapshot was installed");
+    }
+
+    /// Whether the state of an installed snapshot is being loaded.
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading
+    }
 }
 
 impl Node {
     /// Whether the state has to catch up before the log takes further entries.
     #[inline]
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.log.unapplied_bytes() > if self.applying.awaits_cut { 0 } else { UNAPPLIED_BYTES_MAX }
+        self.log.unapplied_bytes()
+            > if self.applying.is_snapshot_waiting { 0 } else { UNAPPLIED_BYTES_MAX }
     }
 
     /// Whether committed entries are waiting for the next slice.
@@ -79,7 +116,7 @@ impl Node {
     /// Enables sampling of the apply time of writes with `clock`. [`Output::timed`] receives the
     /// results.
     pub fn time_writes(&mut self, clock: fn() -> Instant) {
-        self.stopwatch = Stopwatch::new(clock);
+        self.applying.stopwatch = Stopwatch::new(clock);
     }
 
     /// Prefetches the items that a batch will access into the CPU cache.
@@ -110,7 +147,7 @@ impl Node {
     }
 
     fn apply_until(&mut self, steps_end: u64, out: &mut Output) -> bool {
-        self.stopwatch.look(self.now);
+        self.applying.stopwatch.look(self.now);
         loop {
             if self.answer_reads(steps_end, out) {
                 return true;
@@ -125,25 +162,25 @@ impl Node {
                 self,
                 |this| &this.state.store,
                 |this, entry| {
-                    let began = this.stopwatch.begin(entry.index.0);
+                    let began = this.applying.stopwatch.begin(entry.index.0);
                     let suspect = || Suspect {
                         index: entry.index,
                         command: entry.command,
-                        connection: this.writes.connection_of(entry.index),
+                        connection: this.pending.writes.connection_of(entry.index),
                     };
                     let outcome = crash::applying(&suspect, || apply(&mut this.state, time, entry));
                     if this.is_midway() {
                         return ControlFlow::Break(());
                     }
                     if let Some(began) = began {
-                        let took = this.stopwatch.end(entry.index.0, began);
+                        let took = this.applying.stopwatch.end(entry.index.0, began);
                         out.timed.push((command_of(&Request::Write(entry.command)), took));
                     }
                     inject_bug!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));
                     this.log.mark_applied(entry.index, entry.end);
-                    this.checkpoints.pass(entry.index, || this.state.hash());
+                    this.hashes.on_applied(entry.index, || this.state.hash());
                     this.answer_write(entry.index, outcome, out);
-                    let read_waits = this.reads.first_index() == Some(entry.index);
+                    let read_waits = this.pending.reads.first_index() == Some(entry.index);
                     if (read_waits && this.answer_reads(steps_end, out))
                         || this.steps() >= steps_end
                         || entry.index == this.log.committed()
@@ -162,15 +199,14 @@ impl Node {
     #[inline]
     pub(super) fn answer_write(&mut self, index: LogIndex, outcome: Outcome, out: &mut Output) {
         let (reply, values, kept) =
-            (&self.state.reply, &mut out.values.bytes, &mut self.kept_replies);
+            (&self.state.reply, &mut out.values.bytes, &mut self.pending.kept_replies);
         let answer = |is_due: bool| match outcome.answer(reply, values) {
             Answer::Reply { version, start, .. } if !is_due => {
-                kept.insert(index, (version, values.split_off(start)));
-                Answer::KeptReply { index }
+                kept.keep(index, version, values.split_off(start))
             }
             answer => answer,
         };
-        if let Some((to, answer)) = self.writes.applied(index, answer) {
+        if let Some((to, answer)) = self.pending.writes.applied(index, answer) {
             out.replies.push(Reply { to, answer });
         }
     }

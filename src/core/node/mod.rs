@@ -2,31 +2,27 @@
 
 mod applying;
 mod config;
+mod outbox;
 mod requests;
 mod status;
 mod watching;
 
-use std::collections::{BTreeMap, VecDeque};
-
-use kvorum_protocol::peer::{Message, SnapshotChunk};
+use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use crate::injected_bugs::inject_bug;
-use crate::output::{Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch};
+use crate::output::{Output, Record, Refusal};
 use crate::pending::eviction::Evictor;
-use crate::pending::forwards::Forwards;
-use crate::pending::lease_clock::LeaseClock;
-use crate::pending::read_index::Asks;
-use crate::pending::read_queue::PendingReads;
-use crate::pending::replica_wait::Waits;
-use crate::pending::write_queue::PendingWrites;
+use crate::pending::expiry::Expiry;
+use crate::pending::queues::PendingRequests;
 use crate::raft::Raft;
 use crate::raft::capacity::{LogCapacity, NextSegment, RECORD_OVERHEAD_BYTES};
 use crate::raft::clock::Clocks;
+use crate::raft::election_timer::ElectionTimer;
 use crate::raft::following::Following;
-use crate::raft::hash_check::{Checkpoints, Disagreement};
+use crate::raft::hash_check::StateHashes;
 use crate::raft::leading::Leading;
 use crate::raft::log::Log;
 use crate::raft::membership::Membership;
@@ -34,21 +30,18 @@ use crate::raft::quorum::majority;
 use crate::raft::recorder::EventRecorder;
 use crate::raft::versions::Versions;
 use crate::recovery::Recovery;
-use crate::sampling::Stopwatch;
 use crate::state::State;
 use crate::time::{Instant, Now};
 
 use applying::Applying;
 pub use config::NodeConfig;
+pub(crate) use outbox::Outbox;
 pub use requests::{Asker, Options, ReadOutcome, TransferError, Violation, WriteOutcome};
+use status::ReadCounts;
 pub use status::{MemberProgress, NodeStatus, Writers};
 
 /// `poll` stops once its replies hold this many bytes of values. The shell then polls again.
 pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
-
-/// Maximum number of messages waiting for the term and vote to become durable. Beyond it the oldest
-/// are dropped, which Raft tolerates.
-const GATED_MAX: usize = 1024;
 
 /// The deterministic core of one node.
 ///
@@ -89,62 +82,15 @@ pub struct Node {
     pub(super) leading: Option<Box<Leading>>,
     /// Follower state.
     pub(super) following: Following,
-    pub(super) writes: PendingWrites,
-    pub(super) reads: PendingReads,
-    pub(super) asks: Asks,
-    pub(super) waits: Waits,
-    pub(super) forwards: Forwards,
-    /// Records made since the last `seal`.
-    pub(super) records: Vec<(Lsn, Record)>,
-    /// Messages held, in order, until the record at the given LSN is durable.
-    pub(super) gated: VecDeque<(Lsn, NodeId, Message)>,
-    /// Messages and fetches made since the last `poll` or `seal`.
-    pub(super) messages: Vec<(NodeId, Message)>,
-    pub(super) fetches: Vec<Fetch>,
-    pub(super) snapshot_fetches: Vec<SnapshotFetch>,
-    /// Members with an outstanding log fetch, and with an outstanding snapshot fetch.
-    pub(super) fetching: Vec<NodeId>,
-    pub(super) fetching_snapshot: Vec<NodeId>,
-    /// Snapshot chunks received since the last `poll`.
-    pub(super) snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
-    /// Replies produced outside `poll`.
-    pub(super) replies: Vec<Reply>,
-    /// The leader to redirect clients to once this node is removed and receives no more messages.
-    pub(super) successor: Option<NodeId>,
-    /// This node has been removed from the cluster.
-    pub(super) is_retired: bool,
-    /// When to start an election; `None` before the first tick.
-    pub(super) election_deadline: Option<Instant>,
-    /// The current term and vote were not yet durable at the last tick.
-    pub(super) votes_soon: bool,
+    pub(super) election_timer: ElectionTimer,
+    pub(super) pending: PendingRequests,
+    pub(super) outbox: Outbox,
     /// The guaranteed free capacity of the log.
     pub(super) capacity: LogCapacity,
-    pub(super) checkpoints: Checkpoints,
-    /// A state hash mismatch not yet reported to the shell.
-    pub(super) disagreement: Option<Disagreement>,
-    /// This leader's last entry that removes expired keys.
-    pub(super) removal: LogIndex,
-    /// Removal of expired keys is deferred because the log is full.
-    pub(super) removes_later: bool,
-    /// No waiting request times out before this: see [`Node::note_long_command`].
-    pub(super) timeouts_resume_at: Instant,
-    /// The time of the last tick.
-    pub(super) ticked_at: Instant,
-    /// For [`time_writes`](Node::time_writes).
-    pub(super) stopwatch: Stopwatch,
-    pub(super) lease_clock: LeaseClock,
-    /// This leader's last eviction entry.
-    pub(super) eviction: LogIndex,
+    pub(super) hashes: StateHashes,
+    pub(super) expiry: Expiry,
     pub(super) evictor: Evictor,
-    /// The cluster version that this leader has proposed in its term, or 0.
-    pub(super) raised: u16,
-    /// Held command replies of writes whose W is not a majority, by entry index, each with the
-    /// index at which the write took effect.
-    pub(super) kept_replies: BTreeMap<LogIndex, (LogIndex, Vec<u8>)>,
-    /// A hash mismatch without a majority has been reported. It is reported only once.
-    pub(super) split_told: bool,
-    pub(super) reads_found: u64,
-    pub(super) reads_missed: u64,
+    pub(super) read_counts: ReadCounts,
     pub(super) events: EventRecorder,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
@@ -164,7 +110,6 @@ impl Node {
     pub fn new(config: NodeConfig, mut recovery: Recovery, log_room_bytes: u64) -> Node {
         let snapshot = recovery.void_log();
         let applied = recovery.log.committed.index;
-        let checkpoints = Checkpoints::new(config.checkpoint_entries, applied);
         let mut lists = recovery.lists;
         if lists.first().is_none_or(|(index, _)| *index > recovery.log.committed.index) {
             lists.insert(0, (LogIndex(0), config.members.clone()));
@@ -173,10 +118,11 @@ impl Node {
         let voters: Vec<NodeId> = membership.list().voters().map(|member| member.id).collect();
         let is_alone = membership.is_alone();
         let mut rng = SmallRng::seed_from_u64(config.seed);
+        let first_query_id = rand::RngExt::random::<u64>(&mut rng) >> 1;
         let kept_bytes_max = if is_alone { 0 } else { config.log_cache_bytes };
         let mut node = Node {
             now: Instant::default(),
-            writes: PendingWrites::new(majority(voters.len())),
+            pending: PendingRequests::new(majority(voters.len()), first_query_id),
             raft: Raft::new(config.id, voters, recovery.term, recovery.voted_for),
             log: Log::new(recovery.log, kept_bytes_max),
             state: recovery.state,
@@ -185,39 +131,13 @@ impl Node {
             clocks: Clocks::default(),
             leading: None,
             following: Following::default(),
-            reads: PendingReads::default(),
-            asks: Asks::new(rand::RngExt::random::<u64>(&mut rng) >> 1),
-            waits: Waits::default(),
-            forwards: Forwards::default(),
-            records: Vec::new(),
-            gated: VecDeque::new(),
-            messages: Vec::new(),
-            fetches: Vec::new(),
-            snapshot_fetches: Vec::new(),
-            fetching: Vec::new(),
-            fetching_snapshot: Vec::new(),
-            snapshot_parts: Vec::new(),
-            replies: Vec::new(),
-            successor: None,
-            is_retired: false,
-            election_deadline: None,
-            votes_soon: false,
+            election_timer: ElectionTimer::new(config.election_timeout),
+            outbox: Outbox::default(),
             capacity: LogCapacity::new(log_room_bytes),
-            checkpoints,
-            disagreement: None,
-            removal: LogIndex(0),
-            eviction: LogIndex(0),
+            hashes: StateHashes::new(config.checkpoint_entries, applied),
+            expiry: Expiry::default(),
             evictor: Evictor::default(),
-            removes_later: false,
-            timeouts_resume_at: Instant::default(),
-            ticked_at: Instant::default(),
-            stopwatch: Stopwatch::default(),
-            lease_clock: LeaseClock::default(),
-            raised: 0,
-            kept_replies: BTreeMap::new(),
-            split_told: false,
-            reads_found: 0,
-            reads_missed: 0,
+            read_counts: ReadCounts::default(),
             events: EventRecorder::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
@@ -280,30 +200,18 @@ impl Node {
         } else {
             self.tick_election();
         }
-        if self.now >= self.timeouts_resume_at {
-            self.refuse_late_requests();
-        }
+        let refusal = Refusal::QuorumTimeout;
+        inject_bug!(self, TimeoutMeansRefused, refusal = Refusal::Busy);
+        let rounds = self.leading.as_mut().map(|leading| &mut leading.rounds);
+        self.pending.time_out(self.now, refusal, rounds, &mut self.outbox);
         self.look_at_log_time(now);
         inject_bug!(self, OwnClockEndsKeys, self.end_keys_by(now.wall_ms));
         self.end_due_keys(now);
         self.evict();
         self.state.store.do_maintenance();
-        self.applying.is_paused = false;
-        if self.waits.deadline() <= self.now {
+        self.applying.resume();
+        if self.pending.waits.deadline() <= self.now {
             self.answer_waits(Some(self.now));
-        }
-    }
-
-    /// Fails the requests that have exceeded their timeout.
-    fn refuse_late_requests(&mut self) {
-        let timeout = Refusal::QuorumTimeout;
-        inject_bug!(self, TimeoutMeansRefused, timeout = Refusal::Busy);
-        let (now, replies) = (self.now, &mut self.replies);
-        self.writes.time_out(now, |to| refuse(replies, to, timeout));
-        self.reads.time_out(now, |to| refuse(replies, to, Refusal::ReadTimeout));
-        self.asks.time_out(now, |to| refuse(replies, to, Refusal::ReadTimeout));
-        if let Some(leading) = &mut self.leading {
-            leading.rounds.time_out(now, |to| refuse(replies, to, Refusal::ReadTimeout));
         }
     }
 
@@ -320,7 +228,7 @@ impl Node {
     /// then deliver `out` and poll again.
     pub fn poll(&mut self, out: &mut Output) -> bool {
         self.answer_waits(None);
-        out.replies.append(&mut self.replies);
+        self.outbox.drain_replies(out);
         self.decide();
         self.answer_other_writes(out);
         self.settle_asks();
@@ -340,7 +248,7 @@ impl Node {
             self.acknowledge();
             self.tell_hash();
         }
-        self.send_gated(out);
+        self.outbox.drain_peer_output(self.log.durable_lsn(), out);
         more
     }
 
@@ -354,8 +262,8 @@ impl Node {
         } else {
             self.ask();
         }
-        self.send_gated(out);
-        out.records.append(&mut self.records);
+        self.outbox.drain_peer_output(self.log.durable_lsn(), out);
+        self.outbox.drain_records(out);
     }
 
     pub(super) fn seal_open(&mut self, term: Term, now: &Now) {
@@ -373,36 +281,14 @@ impl Node {
         if let Record::Batch(batch) = &record {
             self.capacity.use_up(batch.bytes().len());
         }
-        self.records.push((lsn, record));
+        self.outbox.push_record(lsn, record);
     }
 
     /// Sends a message as soon as the current term and vote are durable.
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         let gate = self.raft.vote_lsn();
         inject_bug!(self, VoteBeforeDurable, gate = self.early_gate(&message));
-        if gate <= self.log.durable_lsn() {
-            self.messages.push((to, message));
-            return;
-        }
-        // Acknowledgements are cumulative, so only the latest one is kept.
-        if matches!(message, Message::Ack { .. }) {
-            self.gated.retain(|(_, _, waits)| !matches!(waits, Message::Ack { .. }));
-        }
-        if self.gated.len() == GATED_MAX {
-            self.gated.pop_front();
-        }
-        self.gated.push_back((gate, to, message));
-    }
-
-    pub(super) fn send_gated(&mut self, out: &mut Output) {
-        let durable = self.log.durable_lsn();
-        out.messages.append(&mut self.messages);
-        while let Some((_, to, message)) = self.gated.pop_front_if(|gated| gated.0 <= durable) {
-            out.messages.push((to, message));
-        }
-        out.fetches.append(&mut self.fetches);
-        out.snapshot_fetches.append(&mut self.snapshot_fetches);
-        out.snapshot_parts.append(&mut self.snapshot_parts);
+        self.outbox.send(to, message, gate, self.log.durable_lsn());
     }
 
     // Queries from the shell
@@ -410,22 +296,19 @@ impl Node {
     /// When the shell should call [`tick`](Node::tick) next, if nothing else happens.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        if self.state.store.needs_maintenance() || self.applying.is_paused || self.is_eviction_due()
+        if self.state.store.needs_maintenance()
+            || self.applying.is_paused()
+            || self.is_eviction_due()
         {
             return self.now;
         }
-        let requests = self.writes.deadline().min(self.reads.deadline());
-        let requests = requests.min(match &self.leading {
-            Some(leading) => leading.rounds.deadline(),
-            None => self.asks.deadline(self.ask_patience()),
-        });
-        let requests = requests.max(self.timeouts_resume_at);
-        let requests = requests.min(self.waits.deadline()).min(self.forwards.deadline());
+        let rounds = self.leading.as_ref().map(|leading| &leading.rounds);
+        let requests = self.pending.deadline(rounds, self.ask_patience());
         match &self.leading {
             Some(leading) => requests.min(leading.deadline(self.is_alone())).min(self.ends_at()),
             None => {
                 let votes = self.raft.vote_lsn() > self.log.durable_lsn();
-                let election = self.election_deadline.unwrap_or_default();
+                let election = self.election_timer.deadline().unwrap_or_default();
                 let election = if votes { Instant::NEVER } else { election };
                 requests.min(election)
             }
@@ -435,14 +318,14 @@ impl Node {
     /// Whether [`seal`](Node::seal) would output any records.
     #[must_use]
     pub fn has_records(&self) -> bool {
-        !self.records.is_empty() || self.log.open_bytes() > 0
+        !self.outbox.records().is_empty() || self.log.open_bytes() > 0
     }
 
     /// Returns the records waiting for `seal`. Observers need them because the node's output may
     /// already depend on them.
     #[must_use]
     pub fn records(&self) -> &[(Lsn, Record)] {
-        &self.records
+        self.outbox.records()
     }
 
     /// Sets the memory limit; see [`NodeConfig::memory_max`].
@@ -467,8 +350,4 @@ impl Node {
             voters: u8::try_from(voters).expect("bounded by VOTERS_MAX"),
         })
     }
-}
-
-pub(super) fn refuse(replies: &mut Vec<Reply>, to: ReplyTo, refusal: Refusal) {
-    replies.push(Reply { to, answer: Answer::Refused(refusal) });
 }

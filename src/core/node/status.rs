@@ -55,6 +55,22 @@ pub struct NodeStatus {
     pub reads_missed: u64,
 }
 
+/// Counts the GETs that found their key, and those that did not.
+#[derive(Default)]
+pub(crate) struct ReadCounts {
+    hits: u64,
+    misses: u64,
+}
+
+impl ReadCounts {
+    /// Counts one GET.
+    #[inline(always)]
+    pub(crate) fn count(&mut self, is_hit: bool) {
+        self.hits += u64::from(is_hit);
+        self.misses += u64::from(!is_hit);
+    }
+}
+
 /// The writes in flight on a leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Writers {
@@ -133,7 +149,7 @@ impl Node {
     #[must_use]
     pub fn writers(&self) -> Writers {
         let (open, open_bytes) = (self.log.open_entries(), self.log.open_bytes());
-        Writers { waiting: self.writes.count(), open, open_bytes }
+        Writers { waiting: self.pending.writes.count(), open, open_bytes }
     }
 
     /// Returns the replication progress of the other members. Empty unless this node is the leader.
@@ -176,8 +192,8 @@ impl Node {
             memory_bytes: self.state.bytes(),
             ended: self.state.ended,
             evicted: self.state.evicted,
-            reads_found: self.reads_found,
-            reads_missed: self.reads_missed,
+            reads_found: self.read_counts.hits,
+            reads_missed: self.read_counts.misses,
         }
     }
 }

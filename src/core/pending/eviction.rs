@@ -48,12 +48,21 @@ pub enum Evict {
 /// The progress of eviction on this node.
 #[derive(Debug, Default)]
 pub struct Evictor {
+    /// This leader's last eviction entry.
+    last_entry: LogIndex,
     /// The applied index at the last search for keys.
     searched_at: LogIndex,
     /// Set while the memory is over the limit and no key may be evicted: when to search again.
     exhausted_until: Option<Instant>,
     /// When a follower next reports its reads, however few they are.
     report_at: Instant,
+}
+
+impl Evictor {
+    /// Forgets the entry of an earlier leadership, which may have been truncated.
+    pub(crate) fn begin_leadership(&mut self) {
+        self.last_entry = LogIndex(0);
+    }
 }
 
 impl Node {
@@ -66,7 +75,7 @@ impl Node {
     /// Returns the memory limit if it is exceeded and this node may append an eviction now.
     fn exceeded_limit(&self) -> Option<u64> {
         let max = self.config.memory_max.filter(|_| self.config.evict != Evict::None)?;
-        (self.may_remove(self.eviction) && self.projected_memory() > max).then_some(max)
+        (self.may_remove(self.evictor.last_entry) && self.projected_memory() > max).then_some(max)
     }
 
     /// Returns whether the next tick has keys to evict, so that it is due at once.
@@ -94,7 +103,7 @@ impl Node {
         let is_exhausted = !may_evict && self.state.bytes() as u64 > max;
         self.evictor.exhausted_until = is_exhausted.then(|| self.now.after(self.config.heartbeat));
         if may_evict && let Some(index) = self.push_own(&Command::new(Op::Remove(removal))) {
-            self.eviction = index;
+            self.evictor.last_entry = index;
         }
     }
 

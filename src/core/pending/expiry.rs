@@ -12,6 +12,7 @@ use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
 
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
+use crate::pending::lease_clock::LeaseClock;
 use crate::raft::RaftRole;
 use crate::state::store::leases::id_of;
 use crate::state::store::{Item, KeyHash};
@@ -38,16 +39,40 @@ const REMOVED_BYTES_SOFT: usize = 64 << 10;
 /// Delay before retrying a removal that could not be appended.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
+/// The leader's progress in removing expired keys and leases.
+#[derive(Debug, Default)]
+pub(crate) struct Expiry {
+    /// This leader's last removal entry.
+    last_entry: LogIndex,
+    /// The last removal was deferred, because the log is full or leases may not expire yet.
+    is_deferred: bool,
+    /// The time of the last tick.
+    ticked_at: Instant,
+    pub(super) lease_clock: LeaseClock,
+}
+
+impl Expiry {
+    /// Forgets the entry of an earlier leadership, which may have been truncated.
+    pub(crate) fn begin_leadership(&mut self) {
+        self.last_entry = LogIndex(0);
+    }
+
+    /// Returns when to tick for a key that had `left` to live at the last tick.
+    fn next_tick(&self, left: Duration) -> Instant {
+        self.ticked_at.after(if self.is_deferred { left.max(RETRY_PAUSE) } else { left })
+    }
+}
+
 impl Node {
     /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
     /// previous removal entry is in flight.
     pub(crate) fn ends_at(&self) -> Instant {
-        let first = self.state.store.first_end().filter(|_| self.may_remove(self.removal));
-        let look = self.lease_clock_at();
+        let first =
+            self.state.store.first_end().filter(|_| self.may_remove(self.expiry.last_entry));
+        let look = self.lease_clock_at(self.expiry.ticked_at);
         let Some(first) = first else { return look };
         let left = Duration::from_millis(first.0.saturating_sub(self.state.read_time.0));
-        let left = if self.removes_later { left.max(RETRY_PAUSE) } else { left };
-        self.ticked_at.after(left).min(look)
+        self.expiry.next_tick(left).min(look)
     }
 
     /// Whether this node may append a removal entry, given the previous one at `last`.
@@ -57,17 +82,17 @@ impl Node {
 
     /// Appends an entry that removes expired keys and leases.
     pub(crate) fn end_due_keys(&mut self, now: &Now) {
-        self.ticked_at = now.monotonic;
+        self.expiry.ticked_at = now.monotonic;
         let time = self.state.read_time;
         let leases_until = self.tick_lease_clock();
-        self.removes_later = leases_until.is_none() && self.state.store.counts_leases();
+        self.expiry.is_deferred = leases_until.is_none() && self.state.store.counts_leases();
         let first = self.state.store.first_end().filter(|first| *first <= time);
-        if first.is_some() && !self.may_remove(self.removal) {
+        if first.is_some() && !self.may_remove(self.expiry.last_entry) {
             return;
         }
         let new_deadlines = self.state.store.take_new_deadlines();
         let Some(first) = first else { return };
-        let has_writes = self.log.next_index() > self.removal.next();
+        let has_writes = self.log.next_index() > self.expiry.last_entry.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut lease_keys) = (0, 0);
         // A lease expires atomically, however many keys it has.
@@ -95,8 +120,8 @@ impl Node {
         let mut list = Vec::new();
         let removal = Removal::encode(Reason::Ended, removed, &mut list);
         match self.push_own(&Command::new(Op::Remove(removal))) {
-            Some(index) => self.removal = index,
-            None => self.removes_later = true,
+            Some(index) => self.expiry.last_entry = index,
+            None => self.expiry.is_deferred = true,
         }
         if lease_keys > 0 {
             // The entry's log time decides whether a lease has expired. It must be the time of this

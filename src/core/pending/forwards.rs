@@ -68,15 +68,15 @@ impl Node {
         if !is_known || call.as_bytes().len() > FORWARDED_BYTES_MAX || !is_forwardable(call) {
             return None;
         }
-        if self.forwards.waiting.len() >= FORWARDS_MAX {
+        if self.pending.forwards.waiting.len() >= FORWARDS_MAX {
             return Some(WriteOutcome::Later);
         }
-        let (id, term) = (self.forwards.next_id, self.raft.term());
+        let (id, term) = (self.pending.forwards.next_id, self.raft.term());
         let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
         let deadline = now.monotonic.after(timeout);
         let reply: &[u8] = if is_message(call) { b":0\r\n" } else { b"+OK\r\n" };
-        self.forwards.waiting.push(Forward { id, to, deadline, term, index: None, reply });
-        self.forwards.next_id += 1;
+        self.pending.forwards.waiting.push(Forward { id, to, deadline, term, index: None, reply });
+        self.pending.forwards.next_id += 1;
         let call = call.as_bytes().to_vec().into();
         self.send(leader, Message::PublishRequest { term, id, call });
         Some(WriteOutcome::Forwarded)
@@ -107,39 +107,46 @@ impl Node {
 
     /// Handles the leader's reply to a forwarded request. `index` is 0 if it was rejected.
     pub(crate) fn on_publish_reply(&mut self, id: u64, index: LogIndex) {
-        let waiting = &mut self.forwards.waiting;
+        let waiting = &mut self.pending.forwards.waiting;
         let Ok(at) = waiting.binary_search_by_key(&id, |forward| forward.id) else { return };
         if index > LogIndex(0) {
             waiting[at].index = Some(index);
             return;
         }
-        let answer = Answer::Refused(Refusal::Busy);
-        self.replies.push(Reply { to: waiting.remove(at).to, answer });
+        self.outbox.refuse(waiting.remove(at).to, Refusal::Busy);
     }
 
     /// Replies to the forwarded requests that have been applied or lost.
     pub(crate) fn answer_forwards(&mut self, out: &mut Output) {
-        if self.forwards.waiting.is_empty() {
+        if self.pending.forwards.waiting.is_empty() {
             return;
         }
         let (applied, now, present) = (self.log.applied(), self.now, self.raft.term());
         let terms = self.log.terms();
-        self.forwards.waiting.retain(|Forward { to, deadline, term, index, reply, .. }| {
-            let answer = match index {
-                Some(index) if *index <= applied => match terms.term_at(*index) == Some(*term) {
-                    true => {
-                        let start = out.values.bytes.len();
-                        out.values.bytes.extend_from_slice(reply);
-                        Answer::Reply { version: *index, start, end: out.values.bytes.len() }
+        self.pending.forwards.waiting.retain(
+            |Forward { to, deadline, term, index, reply, .. }| {
+                let answer = match index {
+                    Some(index) if *index <= applied => {
+                        match terms.term_at(*index) == Some(*term) {
+                            true => {
+                                let start = out.values.bytes.len();
+                                out.values.bytes.extend_from_slice(reply);
+                                Answer::Reply {
+                                    version: *index,
+                                    start,
+                                    end: out.values.bytes.len(),
+                                }
+                            }
+                            false => Answer::Refused(Refusal::LeaderChanged),
+                        }
                     }
-                    false => Answer::Refused(Refusal::LeaderChanged),
-                },
-                None if *term != present => Answer::Refused(Refusal::LeaderChanged),
-                _ if *deadline <= now => Answer::Refused(Refusal::QuorumTimeout),
-                _ => return true,
-            };
-            out.replies.push(Reply { to: *to, answer });
-            false
-        });
+                    None if *term != present => Answer::Refused(Refusal::LeaderChanged),
+                    _ if *deadline <= now => Answer::Refused(Refusal::QuorumTimeout),
+                    _ => return true,
+                };
+                out.replies.push(Reply { to: *to, answer });
+                false
+            },
+        );
     }
 }

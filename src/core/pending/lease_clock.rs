@@ -39,10 +39,10 @@ pub(crate) struct LeaseClock {
 }
 
 impl Node {
-    /// Returns when the leader has to tick next for the sake of leases.
-    pub(crate) fn lease_clock_at(&self) -> Instant {
+    /// Returns when the leader has to tick next for the sake of leases, given its last tick.
+    pub(crate) fn lease_clock_at(&self, ticked_at: Instant) -> Instant {
         match self.state.store.counts_leases() {
-            true => self.ticked_at.after(TICK),
+            true => ticked_at.after(TICK),
             false => Instant::NEVER,
         }
     }
@@ -52,16 +52,16 @@ impl Node {
     /// arrived since then may still be unread.
     pub(crate) fn tick_lease_clock(&mut self) -> Option<LogTimeMs> {
         if !self.raft.is_leader() {
-            self.lease_clock = LeaseClock::default();
+            self.expiry.lease_clock = LeaseClock::default();
             return None;
         }
         let time = self.state.read_time;
-        let since = *self.lease_clock.served_until.get_or_insert(self.log.end().time);
+        let since = *self.expiry.lease_clock.served_until.get_or_insert(self.log.end().time);
         // A renewal, or a new lease, may be waiting behind long entries.
         let lag_ms = time.0.saturating_sub(self.state.store.time().0);
         let lags = !self.is_ready() || self.is_between_slices() && lag_ms > PAUSE_MS;
         if !self.state.store.counts_leases() {
-            self.lease_clock.served_until = Some(if lags { since } else { time });
+            self.expiry.lease_clock.served_until = Some(if lags { since } else { time });
             return None;
         }
         if !self.may_remove(LogIndex(0)) {
@@ -69,19 +69,19 @@ impl Node {
         }
         if time.0.saturating_sub(since.0) > PAUSE_MS {
             self.push_pause(since)?;
-            self.lease_clock.served_until = Some(time);
+            self.expiry.lease_clock.served_until = Some(time);
             return None;
         }
         if lags || !self.capacity.holds(self.log.open_bytes()) {
             return None;
         }
-        self.lease_clock.served_until = Some(time);
+        self.expiry.lease_clock.served_until = Some(time);
         self.mark_time(time);
         Some(since.min(time))
     }
 
     fn push_pause(&mut self, since: LogTimeMs) -> Option<LogIndex> {
-        if self.state.metadata.version.max(self.raised) < HARDENED {
+        if self.proposed_version() < HARDENED {
             return self.push_own(&Command::new(Op::Noop));
         }
         self.push_expiry(Some(Removed::pause(since)))
@@ -89,7 +89,7 @@ impl Node {
 
     /// Appends an empty entry if the log has been idle for long enough.
     fn mark_time(&mut self, time: LogTimeMs) {
-        let (end, clock) = (self.log.end(), &mut self.lease_clock);
+        let (end, clock) = (self.log.end(), &mut self.expiry.lease_clock);
         if end.index != clock.mark {
             clock.idle_since = end.time;
         }
@@ -100,7 +100,7 @@ impl Node {
             && self.log.applied() == end.index
             && let Some(index) = self.push_expiry(None)
         {
-            self.lease_clock.mark = index;
+            self.expiry.lease_clock.mark = index;
         }
     }
 

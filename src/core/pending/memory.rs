@@ -74,7 +74,7 @@ impl Node {
     }
 
     fn records_memory_limit(&self) -> bool {
-        self.state.metadata.version.max(self.raised) >= HARDENED
+        self.proposed_version() >= HARDENED
     }
 
     /// Returns the limit for the batch that is sealed next. It is in terms of the data size that

@@ -1,6 +1,7 @@
 //! Pending requests, which wait for log capacity, for replication, or for confirmation that a read
 //! is linearizable.
 //!
+//! - `queues` holds the queues of all kinds, and times their requests out.
 //! - `writes` admits and answers writes, which wait in the `write_queue`.
 //! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
 //!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
@@ -13,11 +14,12 @@
 //! - `lookup` executes reads against the state.
 
 pub mod eviction;
-mod expiry;
+pub(crate) mod expiry;
 pub(crate) mod forwards;
 pub(crate) mod lease_clock;
 mod lookup;
 mod memory;
+pub(crate) mod queues;
 pub(crate) mod read_index;
 pub(crate) mod read_queue;
 pub(crate) mod read_rounds;

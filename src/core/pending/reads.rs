@@ -51,8 +51,7 @@ impl Node {
         if let Read::Get(key) = read {
             let hash = asker.hash.unwrap_or_else(|| self.state.store.hash(key));
             let found = self.state.found(hash, key);
-            self.reads_found += u64::from(found.is_some());
-            self.reads_missed += u64::from(found.is_none());
+            self.read_counts.count(found.is_some());
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
@@ -70,7 +69,7 @@ impl Node {
             Quorum::All | Quorum::Count(_) => false,
         };
         let is_applied = asker.after.max(self.first_readable()) <= self.log.applied()
-            && !self.applying.is_paused;
+            && !self.applying.is_paused();
         matches!(read, Read::Get(_)) && needs_nobody && is_applied && !self.is_loading()
     }
 
@@ -164,7 +163,7 @@ impl Node {
         }
         let read = PendingRead { to: asker.to, read: OwnedRead::new(read), condition, deadline };
         let value_bytes = value_bytes(&self.state, &read.read.borrow());
-        self.reads.push(after, read);
+        self.pending.reads.push(after, read);
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 
@@ -192,9 +191,7 @@ impl Node {
         let take = |values: &mut _| look_up_into(state, read, asker.hash, values);
         let answer = leading.rounds.hold(condition, asker.to, deadline, take);
         if let Read::Get(_) = read {
-            let is_missing = answer == Answer::NotFound;
-            self.reads_found += u64::from(!is_missing);
-            self.reads_missed += u64::from(is_missing);
+            self.read_counts.count(answer != Answer::NotFound);
         }
         let value_bytes = leading.rounds.value_bytes() - before;
         Ok(ReadOutcome::Waiting { value_bytes })
@@ -220,7 +217,7 @@ impl Node {
         if self.is_full_of_reads(asker.after) {
             return Ok(ReadOutcome::Later);
         }
-        self.asks.push(kind, asker.to, read, (asker.after, deadline));
+        self.pending.asks.push(kind, asker.to, read, (asker.after, deadline));
         Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
     }
 
@@ -235,8 +232,10 @@ impl Node {
         if self.is_alone() && after <= self.log.applied() {
             return false;
         }
-        let (mut len, mut bytes) =
-            (self.reads.len() + self.asks.len(), self.reads.key_bytes() + self.asks.key_bytes());
+        let (mut len, mut bytes) = (
+            self.pending.reads.len() + self.pending.asks.len(),
+            self.pending.reads.key_bytes() + self.pending.asks.key_bytes(),
+        );
         if let Some(leading) = &self.leading {
             len += leading.rounds.len();
             bytes += leading.rounds.value_bytes();
@@ -308,7 +307,7 @@ impl Node {
     /// [`steps`](Node::steps) reach `steps_end`.
     pub(crate) fn answer_reads(&mut self, steps_end: u64, out: &mut Output) -> bool {
         while self.steps() < steps_end
-            && let Some(waiting) = self.reads.take(self.log.applied())
+            && let Some(waiting) = self.pending.reads.take(self.log.applied())
         {
             let (state, read) = (&self.state, waiting.read.borrow());
             if let Some(condition) = waiting.condition
@@ -340,7 +339,7 @@ impl Node {
     pub(crate) fn ask(&mut self) {
         let (patience, term, leader) = (self.ask_patience(), self.raft.term(), self.raft.leader());
         let mut sent = Vec::new();
-        self.asks.send(self.now, patience, |kind, id| {
+        self.pending.asks.send(self.now, patience, |kind, id| {
             let can_send = kind != Kind::Leader || leader.is_some();
             if can_send {
                 sent.push((kind, id));
@@ -356,7 +355,7 @@ impl Node {
             for voter in self.raft.voters().to_vec() {
                 if voter == self.config.id {
                     let EntryId { term: last_term, index: last } = self.log.durable_claim();
-                    self.asks.answer(id, voter, last_term, last);
+                    self.pending.asks.answer(id, voter, last_term, last);
                 } else {
                     self.send(voter, Message::DurableRequest { term, id });
                 }
@@ -375,14 +374,14 @@ impl Node {
                 Kind::Leader => true,
                 Kind::Voters(_) => applied >= index || applied_term > term,
             };
-            let Some((kind, reads, index)) = self.asks.take_ready(is_here) else { return };
+            let Some((kind, reads, index)) = self.pending.asks.take_ready(is_here) else { return };
             let index = if kind == Kind::Leader { index } else { applied };
             inject_bug!(self, FollowerReadsAtOnce, index = applied);
             for read in reads {
                 let at = read.after.max(index).max(self.first_readable());
                 let (to, deadline) = (read.to, read.deadline);
                 let read = PendingRead { to, read: read.read, condition: None, deadline };
-                self.reads.push(at, read);
+                self.pending.reads.push(at, read);
             }
         }
     }

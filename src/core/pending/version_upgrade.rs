@@ -14,7 +14,7 @@ impl Node {
     /// [`Refusal::OldMembers`].
     #[inline]
     pub(crate) fn need_version(&mut self, version: impl FnOnce() -> u16) -> Result<(), Refusal> {
-        let in_force = self.state.metadata.version.max(self.raised);
+        let in_force = self.proposed_version();
         // Finding the version of a command takes a lookup, which the usual case skips.
         if in_force == cluster_version::NEWEST {
             return Ok(());
@@ -41,7 +41,7 @@ impl Node {
         if !self.raft.is_leader() || in_force == cluster_version::NEWEST {
             return Some(in_force);
         }
-        self.is_ready().then(|| in_force.max(self.raised).max(self.common_version()))
+        self.is_ready().then(|| self.proposed_version().max(self.common_version()))
     }
 
     /// Returns the highest version that all members are known to support.
@@ -54,7 +54,7 @@ impl Node {
     }
 
     fn push_raise(&mut self, version: u16) -> LogIndex {
-        self.raised = version;
+        self.versions.set_proposed(version);
         let secret = self.state.store.secret().0.to_le_bytes();
         self.log.push(&Command::new(Op::Raise { version, secret: &secret }))
     }
@@ -63,9 +63,9 @@ impl Node {
     /// cluster version. A new cluster starts at the highest version that all members are known to
     /// support, and at least at `COMMANDS` unless a member is known to be older.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
-        self.raised = 0;
-        // Entries from an earlier leadership may have been truncated and never be applied.
-        (self.removal, self.eviction) = (LogIndex(0), LogIndex(0));
+        self.versions.set_proposed(0);
+        self.expiry.begin_leadership();
+        self.evictor.begin_leadership();
         let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
         if self.state.metadata.version > cluster_version::OLDEST {
             return self.push_raise(self.state.metadata.version);

@@ -87,7 +87,7 @@ impl Node {
         }
         let index = self.log.push(command);
         let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
-        self.writes.push(index, needed, to, now.monotonic.after(timeout));
+        self.pending.writes.push(index, needed, to, now.monotonic.after(timeout));
         WriteOutcome::Waiting(index)
     }
 
@@ -121,8 +121,8 @@ impl Node {
 
     /// Answers the writes whose W is not a majority.
     pub(crate) fn answer_other_writes(&mut self, out: &mut Output) {
-        if !self.writes.has_others() || self.leading.is_none() {
-            self.kept_replies.clear();
+        if !self.pending.writes.has_others() || self.leading.is_none() {
+            self.pending.kept_replies.clear();
             return;
         }
         let all = self.raft.voters().len();
@@ -132,12 +132,9 @@ impl Node {
             ALL_VOTERS => held[all - 1],
             voters => held.get(voters - 1).copied().unwrap_or_default(),
         };
-        while let Some((to, mut answer)) = self.writes.take_other(held_by) {
+        while let Some((to, mut answer)) = self.pending.writes.take_other(held_by) {
             if let Answer::KeptReply { index } = answer {
-                let (version, mut reply) = self.kept_replies.remove(&index).expect("it was kept");
-                let start = out.values.bytes.len();
-                out.values.bytes.append(&mut reply);
-                answer = Answer::Reply { version, start, end: out.values.bytes.len() };
+                answer = self.pending.kept_replies.release(index, &mut out.values.bytes);
             }
             out.replies.push(Reply { to, answer });
         }
@@ -153,29 +150,31 @@ impl Node {
         if !self.raft.is_leader() {
             return Err(self.not_leader());
         }
-        if self.waits.count() >= PENDING_WAITS_MAX {
+        if self.pending.waits.count() >= PENDING_WAITS_MAX {
             return Err(Refusal::Busy);
         }
         let others = wait.others.min(self.progress().count());
         let (wait, own) = (Wait { others, ..wait }, self.log.durable());
         let others = self.durable_elsewhere();
-        Ok(self.waits.admit(now.monotonic, to, wait, own, &others))
+        Ok(self.pending.waits.admit(now.monotonic, to, wait, own, &others))
     }
 
     /// Answers the waits that are satisfied or have timed out at `now`.
     pub(crate) fn answer_waits(&mut self, now: Option<Instant>) {
-        if self.waits.count() == 0 {
+        if self.pending.waits.count() == 0 {
             return;
         }
         if !self.raft.is_leader() {
-            let answer = Answer::Refused(Refusal::LeaderChanged);
-            self.replies.extend(self.waits.take_all().map(|to| Reply { to, answer }));
+            self.pending
+                .waits
+                .take_all()
+                .for_each(|to| self.outbox.refuse(to, Refusal::LeaderChanged));
             return;
         }
         let own = self.log.durable();
         let others = self.durable_elsewhere();
-        self.waits.answer(now, own, &others, |to, copies| {
-            self.replies.push(Reply { to, answer: Answer::Copies(copies) });
+        self.pending.waits.answer(now, own, &others, |to, copies| {
+            self.outbox.reply(to, Answer::Copies(copies));
         });
     }
 
@@ -185,7 +184,7 @@ impl Node {
 
     #[cold]
     pub(crate) fn not_leader(&self) -> Refusal {
-        match self.raft.leader().or(self.successor) {
+        match self.raft.redirect_target() {
             Some(leader) => Refusal::NotLeader { leader },
             None => Refusal::NoLeader,
         }

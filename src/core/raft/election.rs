@@ -1,13 +1,10 @@
 //! Elections: campaigning, voting and stepping down.
 
-use std::time::Duration;
-
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
-use rand::RngExt;
 
 use crate::injected_bugs::inject_bug;
-use crate::node::{Node, Violation, refuse};
+use crate::node::{Node, Violation};
 use crate::output::{Record, Refusal};
 use crate::raft::RaftRole;
 use crate::raft::event::{EventKind, EventReason};
@@ -15,13 +12,6 @@ use crate::raft::following::Following;
 use crate::raft::leading::Leading;
 use crate::raft::log::EntryId;
 use crate::time::{Instant, Now};
-
-/// Maximum random delay before an election when the leader's process is known to be dead. Long
-/// enough to avoid split votes, and short enough for clients not to notice.
-const LOST_LEADER_WAIT_MAX: Duration = Duration::from_millis(20);
-
-/// Maximum random delay before retrying an election that may soon succeed.
-const RETRY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Reports that the process of `member` is dead: its connection broke and reconnecting was
@@ -35,9 +25,8 @@ impl Node {
         }
         self.become_leaderless(EventReason::LeaderDisconnected);
         self.following.lost_at = Some(self.now);
-        self.asks.repeat();
-        let wait = self.rng.random_range(Duration::ZERO..LOST_LEADER_WAIT_MAX);
-        self.election_deadline = Some(self.now.after(wait));
+        self.pending.asks.repeat();
+        self.election_timer.expire_soon(self.now, &mut self.rng);
     }
 
     /// Reports that part of a message has arrived from `member`.
@@ -53,40 +42,26 @@ impl Node {
         self.postpone_election();
     }
 
-    /// Resets the election timer to a random value in `[T, 2T)`, which makes split votes rare.
     fn postpone_election(&mut self) {
-        let timeout = self.config.election_timeout;
-        let wait = self.rng.random_range(timeout..timeout * 2);
-        self.election_deadline = Some(self.now.after(wait));
-    }
-
-    fn retry_soon(&mut self) {
-        let wait = self.rng.random_range(LOST_LEADER_WAIT_MAX..RETRY_WAIT_MAX);
-        self.election_deadline = Some(self.now.after(wait));
+        self.election_timer.restart(self.now, &mut self.rng);
     }
 
     pub(crate) fn tick_election(&mut self) {
-        if self.is_retired {
-            self.election_deadline = Some(Instant::NEVER);
-            return;
+        if self.raft.is_retired() {
+            return self.election_timer.stop();
         }
         if self.raft.vote_lsn() > self.log.durable_lsn() {
-            // Restart the timer only once the vote is durable and the requests are sent. Otherwise
-            // a node with a slow disk would keep starting elections and never finish one.
-            self.votes_soon = true;
-            return;
+            return self.election_timer.suspend();
         }
-        if std::mem::take(&mut self.votes_soon) {
-            self.postpone_election();
-        }
-        match self.election_deadline {
+        self.election_timer.resume(self.now, &mut self.rng);
+        match self.election_timer.deadline() {
             None if !self.is_lone_voter() => self.postpone_election(),
             Some(deadline) if self.now < deadline => {}
             _ if self.may_stand() => self.ask_for_pre_votes(),
             _ => {
                 // A node that cannot campaign must still stop redirecting clients to a dead leader.
                 self.become_leaderless(EventReason::ElectionTimeout);
-                self.asks.repeat();
+                self.pending.asks.repeat();
                 self.postpone_election();
             }
         }
@@ -116,11 +91,11 @@ impl Node {
         if is_leader_dead {
             // The other voters may not have noticed the leader's death yet, and this node may be
             // the only one whose log can win.
-            self.retry_soon();
+            self.election_timer.retry_soon(self.now, &mut self.rng);
         }
         self.record_pre_vote(is_leader_dead);
         self.raft.become_pre_candidate();
-        self.asks.repeat();
+        self.pending.asks.repeat();
         let (end, term) = (*self.log.end(), Term(self.raft.term().0 + 1));
         let (last, last_term) = (end.index, end.term);
         self.send_to_voters(&Message::PreVoteRequest { term, last, last_term });
@@ -163,15 +138,15 @@ impl Node {
     /// Persists the new term and resets the per-term state.
     fn begin_term(&mut self) {
         self.write_vote();
-        self.gated.clear();
+        self.outbox.drop_gated();
         self.following = Following { matched: self.log.committed(), ..Following::default() };
-        self.asks.repeat();
+        self.pending.asks.repeat();
     }
 
     pub(crate) fn write_vote(&mut self) {
         let (term, voted_for) = (self.raft.term(), self.raft.voted_for());
         let record = Record::TermVote { term, voted_for };
-        self.records.push((self.raft.vote_lsn(), record));
+        self.outbox.push_record(self.raft.vote_lsn(), record);
     }
 
     fn send_to_voters(&mut self, message: &Message) {
@@ -208,8 +183,7 @@ impl Node {
         self.events.on_elected(self.raft.term(), self.config.id, reason);
         // A read still waiting for the previous leader's read index could observe this leader's
         // writes.
-        let replies = &mut self.replies;
-        self.asks.void(|to| refuse(replies, to, Refusal::NoLeader));
+        self.pending.asks.void(|to| self.outbox.refuse(to, Refusal::NoLeader));
         let others = self.membership.list().members().iter().filter(|m| m.id != self.config.id);
         let leading = Leading::new(others, next, self.now, self.config.election_timeout);
         inject_bug!(self, ReadsSurviveLeadership, leading = self.with_kept_rounds(leading));
@@ -241,12 +215,11 @@ impl Node {
         let Some(leading) = self.leading.take() else { return };
         self.events.record(self.raft.term(), EventKind::SteppedDown, reason);
         if !self.raft.is_voter() {
-            self.successor = leading.transfer.map(|transfer| transfer.to);
+            self.raft.set_successor(leading.transfer.map(|transfer| transfer.to));
         }
         self.refuse_writes();
-        let replies = &mut self.replies;
-        leading.rounds.void(|to, refusal| refuse(replies, to, refusal));
-        self.reads.void_conditional(|to| refuse(replies, to, Refusal::NoLeader));
+        leading.rounds.void(|to, refusal| self.outbox.refuse(to, refusal));
+        self.pending.reads.void_conditional(|to| self.outbox.refuse(to, Refusal::NoLeader));
         // The open batch has been neither replicated nor written to the local log.
         self.log.discard_open();
         self.following.matched = self.log.committed();
@@ -257,8 +230,7 @@ impl Node {
     /// Fails the pending writes, because another leader may replace their entries.
     fn refuse_writes(&mut self) {
         inject_bug!(self, WaitersSurviveLeadership, return);
-        let replies = &mut self.replies;
-        self.writes.drain().for_each(|to| refuse(replies, to, Refusal::LeaderChanged));
+        self.pending.writes.drain().for_each(|to| self.outbox.refuse(to, Refusal::LeaderChanged));
     }
 
     /// Whether the leader was in contact too recently to allow an election (Raft thesis, section
@@ -341,7 +313,7 @@ impl Node {
         if self.raft.is_refused() {
             // The vote is split, typically after a leader crash, or another log is longer. Waiting
             // does not help, and the retry starts with a pre-vote, which is not disruptive.
-            self.retry_soon();
+            self.election_timer.retry_soon(self.now, &mut self.rng);
         }
     }
 
@@ -360,11 +332,11 @@ impl Node {
             Some(known) if known == leader => {}
             Some(_) => return Err(Violation("its term has another leader")),
             None => {
-                self.successor = None;
+                self.raft.set_successor(None);
                 self.events.on_role_ending(&self.raft, EventReason::LeaderIs(leader));
                 self.raft.become_follower(Some(leader));
                 self.events.on_leader(self.raft.term(), leader);
-                self.asks.repeat();
+                self.pending.asks.repeat();
             }
         }
         self.on_leader_contact();

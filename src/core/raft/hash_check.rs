@@ -237,18 +237,53 @@ impl std::fmt::Display for Disagreement {
     }
 }
 
+/// A node's own state hashes, and the mismatches found with them.
+#[derive(Debug)]
+pub(crate) struct StateHashes {
+    checkpoints: Checkpoints,
+    /// A mismatch not yet reported to the shell.
+    disagreement: Option<Disagreement>,
+    /// A mismatch without a majority has been reported. It is reported only once.
+    has_reported_split: bool,
+}
+
+impl StateHashes {
+    /// Creates the state for a node that has applied the entries up to `applied`, with a checkpoint
+    /// every `interval` entries.
+    pub(crate) fn new(interval: u64, applied: LogIndex) -> StateHashes {
+        let checkpoints = Checkpoints::new(interval, applied);
+        StateHashes { checkpoints, disagreement: None, has_reported_split: false }
+    }
+
+    /// Notes that the entry at `index` was applied. Calls `hash` only at a checkpoint.
+    #[inline]
+    pub(crate) fn on_applied(&mut self, index: LogIndex, hash: impl FnOnce() -> u64) {
+        self.checkpoints.pass(index, hash);
+    }
+
+    fn report_outvoted(&mut self, index: LogIndex, own: u64, majority: u64) {
+        self.disagreement = Some(Disagreement::Outvoted { index, own, majority });
+    }
+
+    fn report_split(&mut self, index: LogIndex, own: u64, other: u64) {
+        if !std::mem::replace(&mut self.has_reported_split, true) {
+            self.disagreement = Some(Disagreement::Split { index, own, other });
+        }
+    }
+}
+
 impl Node {
     /// Takes the unreported state mismatch, if any. An [outvoted](Disagreement::Outvoted) node must
     /// not send any further reply or message.
     pub fn take_disagreement(&mut self) -> Option<Disagreement> {
-        self.disagreement.take()
+        self.hashes.disagreement.take()
     }
 
     // The leader
 
     /// Periodically requests all members' hashes at the last checkpoint.
     pub(crate) fn ask_for_hashes(&mut self) {
-        let Some((index, own_hash)) = self.checkpoints.last() else { return };
+        let Some((index, own_hash)) = self.hashes.checkpoints.last() else { return };
         let (now, own) = (self.now, self.config.id);
         let Some(leading) = &mut self.leading else { return };
         if leading.members.is_empty() || !leading.hash_check.is_due(index, now) {
@@ -281,7 +316,7 @@ impl Node {
 
     fn outvote(&mut self, id: NodeId, index: LogIndex, own: u64, majority: u64) {
         if id == self.config.id {
-            self.disagreement = Some(Disagreement::Outvoted { index, own, majority });
+            self.hashes.report_outvoted(index, own, majority);
             return;
         }
         let term = self.raft.term();
@@ -298,13 +333,7 @@ impl Node {
         let other = other.expect("not all of them agree");
         let term = self.raft.term();
         self.send_to_others(&Message::StateDiffers { term, index, hash: own, is_majority: false });
-        self.notice_split(index, own, other);
-    }
-
-    fn notice_split(&mut self, index: LogIndex, own: u64, other: u64) {
-        if !std::mem::replace(&mut self.split_told, true) {
-            self.disagreement = Some(Disagreement::Split { index, own, other });
-        }
+        self.hashes.report_split(index, own, other);
     }
 
     fn send_to_others(&mut self, message: &Message) {
@@ -327,7 +356,8 @@ impl Node {
         let Some(index) = self.following.asked_hash_at.take_if(|index| *index <= applied) else {
             return;
         };
-        let (Some(leader), Some(hash)) = (self.raft.leader(), self.checkpoints.at(index)) else {
+        let (Some(leader), Some(hash)) = (self.raft.leader(), self.hashes.checkpoints.at(index))
+        else {
             return;
         };
         self.following.told_hash = Some((index, hash));
@@ -347,8 +377,8 @@ impl Node {
             true if own == hash => {
                 return Err(Violation("it calls a state wrong that is that of the majority"));
             }
-            true => self.disagreement = Some(Disagreement::Outvoted { index, own, majority: hash }),
-            false => self.notice_split(index, own, hash),
+            true => self.hashes.report_outvoted(index, own, hash),
+            false => self.hashes.report_split(index, own, hash),
         }
         Ok(())
     }
@@ -356,7 +386,7 @@ impl Node {
     /// Returns the hash that this node has reported, or would report, for `index`.
     fn own_hash_at(&self, index: LogIndex) -> Option<u64> {
         let told = self.following.told_hash.filter(|(at, _)| *at == index);
-        told.map(|(_, hash)| hash).or_else(|| self.checkpoints.at(index))
+        told.map(|(_, hash)| hash).or_else(|| self.hashes.checkpoints.at(index))
     }
 }
 

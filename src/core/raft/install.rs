@@ -40,8 +40,9 @@ impl Node {
         if self.is_loading() {
             return None;
         }
-        self.applying.awaits_cut = self.log.applied() != self.log.committed();
-        if self.applying.awaits_cut || !self.state.store.is_settled() {
+        let is_behind = self.log.applied() != self.log.committed();
+        self.applying.set_snapshot_waiting(is_behind);
+        if is_behind || !self.state.store.is_settled() {
             return None;
         }
         let end = *self.log.committed_end();
@@ -136,19 +137,18 @@ impl Node {
     pub(crate) fn fetch_snapshot_for(&mut self, at: usize) {
         let member = &mut self.leading.as_mut().expect("a leader sends").members[at];
         let id = member.id;
-        if self.fetching_snapshot.contains(&id) {
+        if self.outbox.snapshot_fetches.is_outstanding(id) {
             return;
         }
         if let Some((index, offset)) = member.snapshot_part_due() {
-            self.fetching_snapshot.push(id);
-            self.snapshot_fetches.push(SnapshotFetch { member: id, index, offset });
+            self.outbox.snapshot_fetches.start(id, SnapshotFetch { member: id, index, offset });
         }
     }
 
     /// Delivers the result of a [`SnapshotFetch`]; `None` if the read failed.
     pub fn snapshot_fetched(&mut self, now: &Now, member: NodeId, part: Option<SnapshotPart>) {
         self.now = now.monotonic;
-        self.fetching_snapshot.retain(|waits| *waits != member);
+        self.outbox.snapshot_fetches.finish(member);
         let term = self.raft.term();
         let Some(leading) = &mut self.leading else { return };
         let Some(progress) = leading.member_mut(member) else { return };
@@ -196,7 +196,7 @@ impl Node {
         if index <= self.log.committed() {
             return Err(Violation("its snapshot contradicts committed entries"));
         }
-        self.snapshot_parts.push((from, chunk));
+        self.outbox.push_snapshot_chunk(from, chunk);
         Ok(())
     }
 
@@ -252,7 +252,7 @@ impl Node {
         let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
-        (self.applying.is_loading, self.applying.awaits_cut) = (true, false);
+        self.applying.begin_loading();
         let former = std::mem::replace(&mut self.state, rest);
         inject_bug!(self, HistorySurvivesInstall, former = self.with_history_of(former));
         former
@@ -263,7 +263,7 @@ impl Node {
     /// # Panics
     /// When no snapshot is being loaded.
     pub fn loaded(&mut self, mut state: State) {
-        assert!(std::mem::take(&mut self.applying.is_loading), "a snapshot was installed");
+        self.applying.end_loading();
         state.scripts.inherit(&mut self.state.scripts);
         state.history = std::mem::take(&mut self.state.history);
         // All nodes must order their keys identically, so that a SCAN can resume on any of them.
@@ -277,7 +277,7 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn is_loading(&self) -> bool {
-        self.applying.is_loading
+        self.applying.is_loading()
     }
 
     /// Continues the log after the startup snapshot, which the log does not reach.

@@ -60,6 +60,6 @@ impl Node {
     /// times out for as long again: it could not be served meanwhile, and the other members may
     /// still be applying the same entry.
     pub fn note_long_command(&mut self, now: &Now, took: Duration) {
-        self.timeouts_resume_at = self.timeouts_resume_at.max(now.monotonic.after(took));
+        self.pending.suspend_timeouts(now.monotonic.after(took));
     }
 }

@@ -183,7 +183,7 @@ impl Node {
         self.raft.find(member);
         self.events.on_connected(self.raft.term(), member);
         let Some(leading) = &mut self.leading else {
-            self.asks.repeat();
+            self.pending.asks.repeat();
             return;
         };
         let Some(progress) = leading.member_mut(member) else { return };
@@ -252,7 +252,7 @@ impl Node {
     /// `from`, or none if the read failed.
     pub fn fetched(&mut self, now: &Now, member: NodeId, from: LogIndex, batches: Vec<Batch>) {
         self.now = now.monotonic;
-        self.fetching.retain(|waits| *waits != member);
+        self.outbox.log_fetches.finish(member);
         let Some(leading) = &mut self.leading else { return };
         let Some(progress) = leading.member_mut(member) else { return };
         if !progress.fetched(from) {
@@ -323,19 +323,15 @@ impl Node {
                 break;
             }
             if next < first_in_memory {
-                if self.fetching.contains(&id) {
+                if self.outbox.log_fetches.is_outstanding(id) {
                     return;
                 }
-                self.fetching.push(id);
                 member.fetch();
                 let terms = self.log.terms().between(next, first_in_memory);
-                self.fetches.push(Fetch {
-                    member: id,
-                    from: next,
-                    end: first_in_memory,
-                    bytes_max: FETCH_BYTES,
-                    terms,
-                });
+                let (from, end, bytes_max) = (next, first_in_memory, FETCH_BYTES);
+                self.outbox
+                    .log_fetches
+                    .start(id, Fetch { member: id, from, end, bytes_max, terms });
                 return;
             }
             let mut bytes = 0;

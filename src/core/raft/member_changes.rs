@@ -8,7 +8,7 @@ use kvorum_protocol::{
 };
 
 use crate::injected_bugs::inject_bug;
-use crate::node::{Node, refuse};
+use crate::node::Node;
 use crate::output::{Refusal, ReplyTo};
 use crate::pending::read_rounds::Needed;
 use crate::raft::RaftRole;
@@ -152,7 +152,7 @@ impl Node {
         }
         let index = self.append_members(now, &command, list);
         let deadline = now.monotonic.after(timeout.unwrap_or(self.config.quorum_timeout));
-        self.writes.push(index, Needed::Majority, to, deadline);
+        self.pending.writes.push(index, Needed::Majority, to, deadline);
         Ok(index)
     }
 
@@ -292,7 +292,7 @@ impl Node {
     pub(crate) fn follow_members(&mut self) {
         let list = self.membership.list();
         let voters: Vec<NodeId> = list.voters().map(|member| member.id).collect();
-        self.writes.set_majority(majority(voters.len()));
+        self.pending.writes.set_majority(majority(voters.len()));
         self.raft.set_voters(voters, self.membership.may_be_voter());
         let kept_bytes_max =
             if self.membership.is_alone() { 0 } else { self.config.log_cache_bytes };
@@ -347,11 +347,10 @@ impl Node {
     pub fn retire(&mut self, now: &Now) {
         self.now = now.monotonic;
         self.step_down(EventReason::NotVoter);
-        self.successor = self.raft.leader().or(self.successor);
-        self.is_retired = true;
+        self.raft.retire();
         self.become_leaderless(EventReason::NotVoter);
-        let (refusal, replies) = (self.not_leader(), &mut self.replies);
-        self.asks.void(|to| refuse(replies, to, refusal));
+        let refusal = self.not_leader();
+        self.pending.asks.void(|to| self.outbox.refuse(to, refusal));
     }
 
     // Getters

@@ -2,7 +2,8 @@
 //! methods use.
 //!
 //! - [`log`]: the in-memory log tail, with its [`terms`] and its disk capacity (`capacity`).
-//! - `election`: campaigning, voting and stepping down; `transfer`: leadership transfer.
+//! - `election`: campaigning, voting and stepping down, with the `election_timer`; `transfer`:
+//!   leadership transfer.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
 //!   follower's side.
 //! - `receive`: message dispatch; `install`: sending and installing snapshots.
@@ -18,6 +19,7 @@
 pub(crate) mod capacity;
 pub(crate) mod clock;
 mod election;
+pub(crate) mod election_timer;
 pub(crate) mod event;
 pub(crate) mod following;
 pub mod hash_check;
@@ -94,6 +96,10 @@ pub struct Raft {
     refused: Vec<NodeId>,
     /// The members whose process is known to be dead. No duplicates.
     lost: Vec<NodeId>,
+    /// The leader to redirect clients to once this node is removed and receives no more messages.
+    successor: Option<NodeId>,
+    /// This node has been removed from the cluster.
+    is_retired: bool,
 }
 
 impl Raft {
@@ -111,6 +117,8 @@ impl Raft {
             granted: Vec::new(),
             refused: Vec::new(),
             lost: Vec::new(),
+            successor: None,
+            is_retired: false,
         };
         raft.role = raft.idle_role();
         raft
@@ -237,6 +245,29 @@ impl Raft {
         if !self.is_leader() {
             self.role = self.idle_role();
         }
+    }
+
+    /// Sets the node to redirect clients to while no leader is known.
+    pub fn set_successor(&mut self, successor: Option<NodeId>) {
+        self.successor = successor;
+    }
+
+    /// Returns the node to redirect clients to: the leader, or else the successor.
+    #[must_use]
+    pub fn redirect_target(&self) -> Option<NodeId> {
+        self.leader.or(self.successor)
+    }
+
+    /// Records that this node has been removed. The current leader becomes its successor.
+    pub fn retire(&mut self) {
+        self.successor = self.redirect_target();
+        self.is_retired = true;
+    }
+
+    /// Whether this node has been removed from the cluster.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.is_retired
     }
 
     /// The current term.

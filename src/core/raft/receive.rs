@@ -108,10 +108,12 @@ impl Node {
             }
             Message::TimeoutNow { .. } => self.on_timeout_now(from),
             Message::ReadIndexRequest { id, .. } => self.on_read_index_request(from, id),
-            Message::ReadIndexReply { term, id, index } => self.asks.answer(id, from, term, index),
+            Message::ReadIndexReply { term, id, index } => {
+                self.pending.asks.answer(id, from, term, index)
+            }
             Message::DurableRequest { id, .. } => self.on_durable_request(from, id),
             Message::DurableReply { id, last, last_term, .. } => {
-                self.asks.answer(id, from, last_term, last);
+                self.pending.asks.answer(id, from, last_term, last);
             }
             Message::SnapshotChunk(chunk) => {
                 self.follow(from)?;

@@ -9,10 +9,13 @@ use kvorum_protocol::cluster_version::HARDENED;
 use crate::node::Node;
 use crate::state::settings;
 
-/// The versions that members have reported since this process started.
+/// The versions that members have reported since this process started, and the one that this
+/// node has proposed.
 #[derive(Debug, Default)]
 pub struct Versions {
     known: BTreeMap<NodeId, u16>,
+    /// The cluster version that this leader has proposed in its term, or 0.
+    proposed: u16,
 }
 
 impl Versions {
@@ -25,6 +28,11 @@ impl Versions {
     pub fn of(&self, member: NodeId) -> Option<u16> {
         self.known.get(&member).copied()
     }
+
+    /// Records the version that this leader has appended to the log; 0 for none.
+    pub fn set_proposed(&mut self, version: u16) {
+        self.proposed = version;
+    }
 }
 
 impl Node {
@@ -32,6 +40,13 @@ impl Node {
     /// version that the peer supports.
     pub fn met(&mut self, id: NodeId, cluster_version: u16) {
         self.versions.learn(id, cluster_version);
+    }
+
+    /// Returns the cluster version under which the next entry of this leader is applied, as far as
+    /// the applied entries and its own proposal determine it.
+    #[inline]
+    pub(crate) fn proposed_version(&self) -> u16 {
+        self.state.metadata.version.max(self.versions.proposed)
     }
 
     /// Whether a cluster version is in force, or all members are known to support it.

@@ -1,0 +1,109 @@
+//! All pending requests of a node, and their timeouts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_protocol::LogIndex;
+
+use crate::node::Outbox;
+use crate::output::{Answer, Refusal};
+use crate::pending::forwards::Forwards;
+use crate::pending::read_index::Asks;
+use crate::pending::read_queue::PendingReads;
+use crate::pending::read_rounds::Rounds;
+use crate::pending::replica_wait::Waits;
+use crate::pending::write_queue::PendingWrites;
+use crate::time::Instant;
+
+/// The requests that wait for a reply, in one queue per kind. A leader also holds reads in its
+/// [`Rounds`].
+pub(crate) struct PendingRequests {
+    pub(crate) writes: PendingWrites,
+    pub(crate) kept_replies: KeptReplies,
+    pub(crate) reads: PendingReads,
+    pub(crate) asks: Asks,
+    pub(crate) waits: Waits,
+    pub(crate) forwards: Forwards,
+    /// No read or write times out before this.
+    timeouts_resume_at: Instant,
+}
+
+impl PendingRequests {
+    /// Creates empty queues for a cluster whose majority is `majority`.
+    pub(crate) fn new(majority: usize, first_query_id: u64) -> PendingRequests {
+        PendingRequests {
+            writes: PendingWrites::new(majority),
+            kept_replies: KeptReplies::default(),
+            reads: PendingReads::default(),
+            asks: Asks::new(first_query_id),
+            waits: Waits::default(),
+            forwards: Forwards::default(),
+            timeouts_resume_at: Instant::default(),
+        }
+    }
+
+    /// Keeps reads and writes from timing out before `until`.
+    pub(crate) fn suspend_timeouts(&mut self, until: Instant) {
+        self.timeouts_resume_at = self.timeouts_resume_at.max(until);
+    }
+
+    /// Fails the reads and writes that have exceeded their timeout, the writes with `refusal`.
+    #[inline]
+    pub(crate) fn time_out(
+        &mut self,
+        now: Instant,
+        refusal: Refusal,
+        rounds: Option<&mut Rounds>,
+        outbox: &mut Outbox,
+    ) {
+        if now < self.timeouts_resume_at {
+            return;
+        }
+        self.writes.time_out(now, |to| outbox.refuse(to, refusal));
+        self.reads.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
+        self.asks.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
+        if let Some(rounds) = rounds {
+            rounds.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
+        }
+    }
+
+    /// Returns the time of the next timeout or retry. `rounds` is `None` unless this node is the
+    /// leader, and `query_timeout` is the initial retry timeout of a follower's query.
+    #[inline]
+    pub(crate) fn deadline(&self, rounds: Option<&Rounds>, query_timeout: Duration) -> Instant {
+        let unconfirmed =
+            rounds.map_or_else(|| self.asks.deadline(query_timeout), Rounds::deadline);
+        let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
+        first.max(self.timeouts_resume_at).min(self.waits.deadline()).min(self.forwards.deadline())
+    }
+}
+
+/// The command replies of applied writes that still wait for a write quorum above the majority.
+#[derive(Default)]
+pub(crate) struct KeptReplies {
+    /// By entry index, each with the index at which the write took effect.
+    replies: BTreeMap<LogIndex, (LogIndex, Vec<u8>)>,
+}
+
+impl KeptReplies {
+    /// Keeps the reply of the write at `index`, and returns the answer that stands in for it.
+    pub(crate) fn keep(&mut self, index: LogIndex, version: LogIndex, reply: Vec<u8>) -> Answer {
+        self.replies.insert(index, (version, reply));
+        Answer::KeptReply { index }
+    }
+
+    /// Moves the reply of the write at `index` to `values`, and returns the answer that refers to
+    /// it.
+    pub(crate) fn release(&mut self, index: LogIndex, values: &mut Vec<u8>) -> Answer {
+        let (version, mut reply) = self.replies.remove(&index).expect("the reply was kept");
+        let start = values.len();
+        values.append(&mut reply);
+        Answer::Reply { version, start, end: values.len() }
+    }
+
+    /// Drops all replies.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        self.replies.clear();
+    }
+}
