@@ -156,7 +156,7 @@ impl Recovery {
         assert!(end.index <= self.base.index, "the log was checked");
         (self.term, self.voted_for) = (term, voted_for);
         (self.log.last_lsn, self.log.floor) = (lsn, end.index);
-        self.goes_on_behind(end);
+        self.continue_after(end);
     }
 
     /// Records that the log ended at `former_end` before a repair.
@@ -165,7 +165,7 @@ impl Recovery {
     }
 
     /// Sets the end of the log read so far.
-    fn goes_on_behind(&mut self, end: LogEnd) {
+    fn continue_after(&mut self, end: LogEnd) {
         self.log.end = end;
         self.reached |= end == self.base;
     }
@@ -185,7 +185,7 @@ impl Recovery {
     ) -> Result<(), ReplayError> {
         assert_eq!(header.first_index, self.log.end.index.next(), "the log was checked");
         self.log.last_lsn = lsn;
-        self.goes_on_behind(LogEnd::of(header));
+        self.continue_after(LogEnd::of(header));
         self.log.end.reach(&mut self.log.former_end);
         if header.last_index() <= self.base.index {
             return Ok(());
@@ -197,11 +197,11 @@ impl Recovery {
         }
         self.learn_members(header, bytes)?;
         self.log.terms.push(header.last_index(), header.term);
-        if self.log.undecided.is_empty() && (self.is_alone() || self.is_decided(header)) {
+        if self.log.uncommitted.is_empty() && (self.is_alone() || self.is_decided(header)) {
             self.apply(header, bytes);
         } else {
             let copy = Batch::decode(Bytes::copy_from_slice(bytes));
-            self.log.undecided.push_back(copy.expect("the bytes were checked"));
+            self.log.uncommitted.push_back(copy.expect("the bytes were checked"));
         }
         Ok(())
     }
@@ -281,12 +281,12 @@ impl Recovery {
             // written.
             self.log.last_lsn = lsn;
             self.leave_snapshot();
-            self.goes_on_behind(end);
+            self.continue_after(end);
             return Ok(());
         }
-        let undecided = &mut self.log.undecided;
-        while undecided.pop_back_if(|last| last.header().last_index() > end.index).is_some() {}
-        let last = undecided.back().map_or(self.log.committed, |last| LogEnd::of(last.header()));
+        let uncommitted = &mut self.log.uncommitted;
+        while uncommitted.pop_back_if(|last| last.header().last_index() > end.index).is_some() {}
+        let last = uncommitted.back().map_or(self.log.committed, |last| LogEnd::of(last.header()));
         if last != end {
             return Err(ReplayError::Truncation);
         }
@@ -309,7 +309,7 @@ impl Recovery {
         self.log.last_lsn = lsn;
         self.leave_snapshot();
         self.log.floor = end.index;
-        self.goes_on_behind(end);
+        self.continue_after(end);
         self.log.end.reach(&mut self.log.former_end);
         Ok(())
     }
@@ -317,7 +317,7 @@ impl Recovery {
     /// Discards the entries read after the snapshot's end.
     fn leave_snapshot(&mut self) {
         self.reached = false;
-        self.log.undecided.clear();
+        self.log.uncommitted.clear();
         self.lists.truncate(1);
         self.log.terms.truncate(self.base.index);
     }
@@ -329,18 +329,18 @@ impl Recovery {
             return None;
         }
         self.log.floor = self.base.index;
-        self.goes_on_behind(self.base);
+        self.continue_after(self.base);
         Some(self.base)
     }
 
     /// Applies the entries up to `commit`, which are known to be committed.
     pub fn committed(&mut self, commit: LogIndex) {
         self.commit_hint = self.commit_hint.max(commit);
-        while let Some(first) = self.log.undecided.front() {
+        while let Some(first) = self.log.uncommitted.front() {
             if !self.is_decided(first.header()) {
                 break;
             }
-            let batch = self.log.undecided.pop_front().expect("there is a first");
+            let batch = self.log.uncommitted.pop_front().expect("there is a first");
             self.apply(batch.header(), batch.bytes());
         }
     }
@@ -401,7 +401,7 @@ impl Recovery {
             let indexes = batch.header().first_index.0..=batch.header().last_index().0;
             indexes.filter(|_| changes_users(batch.bytes(), &mut offset)).last()
         };
-        LogIndex(self.log.undecided.iter().rev().find_map(last_in).unwrap_or_default())
+        LogIndex(self.log.uncommitted.iter().rev().find_map(last_in).unwrap_or_default())
     }
 
     /// The last member list in the log; `None` on first boot.
@@ -478,9 +478,9 @@ mod tests {
         recovery.start(Lsn(3), Term(1), None, end_of(&log[2]));
         read(&mut recovery, 4, &log[3..]);
         assert_eq!(recovery.log.end, end_of(&log[8]));
-        assert_eq!(recovery.log.undecided.len(), 3);
+        assert_eq!(recovery.log.uncommitted.len(), 3);
         recovery.committed(LogIndex(8));
-        assert_eq!((recovery.log.undecided.len(), version(&recovery)), (1, Some(LogIndex(8))));
+        assert_eq!((recovery.log.uncommitted.len(), version(&recovery)), (1, Some(LogIndex(8))));
         assert_eq!(recovery.log.terms.term_at(LogIndex(9)), Some(Term(2)));
         assert_eq!((recovery.log.last_lsn, recovery.log.floor), (Lsn(9), LogIndex(3)));
         assert_eq!(recovery.void_log(), None);
@@ -504,7 +504,7 @@ mod tests {
         // Until another leader came, the log went another way, and further than the snapshot.
         recovery.committed(LogIndex(4));
         read(&mut recovery, 1, &void);
-        assert_eq!(recovery.log.undecided.len(), 0);
+        assert_eq!(recovery.log.uncommitted.len(), 0);
         recovery.truncate(Lsn(9), end_of(&void[3])).unwrap();
         read(&mut recovery, 10, &good[4..]);
         recovery.committed(LogIndex(9));
@@ -525,7 +525,7 @@ mod tests {
                 (recovery.log.end, version(&recovery)),
                 (end_of(&good[6]), Some(LogIndex(7)))
             );
-            assert!(recovery.log.undecided.is_empty());
+            assert!(recovery.log.uncommitted.is_empty());
         }
     }
 
@@ -554,7 +554,7 @@ mod tests {
         // Undecided at that time, it was cut by one leader and brought again by another.
         read(&mut recovery, 1, &log[..7]);
         assert_eq!(recovery.truncate(Lsn(8), end_of(&log[3])), Ok(()));
-        assert!(recovery.log.undecided.is_empty());
+        assert!(recovery.log.uncommitted.is_empty());
         read(&mut recovery, 9, &log[4..]);
         recovery.committed(LogIndex(8));
         assert_eq!((recovery.log.end, version(&recovery)), (end_of(&log[8]), Some(LogIndex(8))));

@@ -34,7 +34,7 @@ impl Node {
     }
 
     /// Expires keys by this node's clock.
-    pub(crate) fn end_keys_by(&mut self, wall_ms: u64) {
+    pub(crate) fn expire_keys_by(&mut self, wall_ms: u64) {
         self.state.store.advance(self.log.applied(), LogTimeMs(wall_ms));
     }
 
@@ -61,13 +61,13 @@ impl Node {
     }
 
     /// Truncates the entries after an Append, even if they match the leader's log.
-    pub(crate) fn cut_behind(&mut self, matched: LogIndex, batches: &[Batch]) {
+    pub(crate) fn truncate_after(&mut self, matched: LogIndex, batches: &[Batch]) {
         let last = batches.last().map_or(matched, |batch| batch.header().last_index());
         let first = last.max(self.log.committed()).next();
         if self.log.batch_with(first).is_some_and(|batch| batch.header().first_index == first) {
             let truncated = self.log.truncate(first);
             self.keep_record(truncated);
-            self.take_back_members();
+            self.revert_members();
             self.following.matched = self.following.matched.min(self.log.end().index);
         }
     }
@@ -100,7 +100,7 @@ impl Node {
 
     /// Returns the first position at or after `told` that the history still has.
     pub(crate) fn position_from(&self, told: LogIndex) -> Option<Position> {
-        let mut behind = (told.0..=self.applied().max(told).0).map(LogIndex);
-        behind.find_map(|told| self.state.history.position(told, self.applied()))
+        let mut following = (told.0..=self.applied().max(told).0).map(LogIndex);
+        following.find_map(|told| self.state.history.position(told, self.applied()))
     }
 }

@@ -148,7 +148,7 @@ impl Node {
             config,
         };
         if let Some(end) = snapshot {
-            node.go_on_behind_snapshot(end);
+            node.continue_after_snapshot(end);
         }
         node.state.history.set_bytes_max(node.config.history_bytes_max());
         node.state.history.set_ms_max(node.config.history_ms);
@@ -181,7 +181,7 @@ impl Node {
     /// Reports the guaranteed log capacity after the record at `written`, including the next
     /// segment if it is ready.
     pub fn set_log_room(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
-        let unseen_bytes = self.log.staged_bytes_behind(written, RECORD_OVERHEAD_BYTES);
+        let unseen_bytes = self.log.staged_bytes_after(written, RECORD_OVERHEAD_BYTES);
         self.capacity.set(bytes, unseen_bytes, next);
     }
 
@@ -194,7 +194,7 @@ impl Node {
     /// Runs the timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
         self.now = now.monotonic;
-        self.look_at_clock(now);
+        self.check_clock_jump(now);
         if self.raft.is_leader() {
             self.tick_leader();
         } else {
@@ -204,9 +204,9 @@ impl Node {
         inject_bug!(self, TimeoutMeansRefused, refusal = Refusal::Busy);
         let rounds = self.leading.as_mut().map(|leading| &mut leading.rounds);
         self.pending.time_out(self.now, refusal, rounds, &mut self.outbox);
-        self.look_at_log_time(now);
-        inject_bug!(self, OwnClockEndsKeys, self.end_keys_by(now.wall_ms));
-        self.end_due_keys(now);
+        self.update_read_time(now);
+        inject_bug!(self, OwnClockEndsKeys, self.expire_keys_by(now.wall_ms));
+        self.remove_expired(now);
         self.evict();
         self.state.store.do_maintenance();
         self.applying.resume();
@@ -231,7 +231,7 @@ impl Node {
         self.outbox.drain_replies(out);
         self.decide();
         self.answer_other_writes(out);
-        self.settle_asks();
+        self.settle_queries();
         let mut more = self.apply_committed(out);
         self.answer_other_writes(out);
         self.answer_forwards(out);
@@ -239,14 +239,14 @@ impl Node {
         if self.raft.is_leader() {
             self.begin_round();
             more |= self.release_reads(out);
-            self.go_on_transferring();
+            self.continue_transfer();
             self.replicate();
-            self.ask_for_hashes();
+            self.request_hashes();
         } else {
-            self.ask();
+            self.send_queries();
             self.take_parked();
             self.acknowledge();
-            self.tell_hash();
+            self.send_state_hash();
         }
         self.outbox.drain_peer_output(self.log.durable_lsn(), out);
         more
@@ -260,7 +260,7 @@ impl Node {
             self.begin_round();
             self.replicate();
         } else {
-            self.ask();
+            self.send_queries();
         }
         self.outbox.drain_peer_output(self.log.durable_lsn(), out);
         self.outbox.drain_records(out);
@@ -303,9 +303,11 @@ impl Node {
             return self.now;
         }
         let rounds = self.leading.as_ref().map(|leading| &leading.rounds);
-        let requests = self.pending.deadline(rounds, self.ask_patience());
+        let requests = self.pending.deadline(rounds, self.query_timeout());
         match &self.leading {
-            Some(leading) => requests.min(leading.deadline(self.is_alone())).min(self.ends_at()),
+            Some(leading) => {
+                requests.min(leading.deadline(self.is_alone())).min(self.expiry_deadline())
+            }
             None => {
                 let votes = self.raft.vote_lsn() > self.log.durable_lsn();
                 let election = self.election_timer.deadline().unwrap_or_default();

@@ -159,7 +159,7 @@ impl Node {
                 id: member.id,
                 matched: member.matched,
                 durable: member.durable,
-                heard_at: member.heard_at,
+                heard_at: member.last_contact,
             }
         })
     }

@@ -66,13 +66,13 @@ impl Expiry {
 impl Node {
     /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
     /// previous removal entry is in flight.
-    pub(crate) fn ends_at(&self) -> Instant {
+    pub(crate) fn expiry_deadline(&self) -> Instant {
         let first =
             self.state.store.first_end().filter(|_| self.may_remove(self.expiry.last_entry));
-        let look = self.lease_clock_at(self.expiry.ticked_at);
-        let Some(first) = first else { return look };
+        let lease_tick = self.lease_clock_at(self.expiry.ticked_at);
+        let Some(first) = first else { return lease_tick };
         let left = Duration::from_millis(first.0.saturating_sub(self.state.read_time.0));
-        self.expiry.next_tick(left).min(look)
+        self.expiry.next_tick(left).min(lease_tick)
     }
 
     /// Whether this node may append a removal entry, given the previous one at `last`.
@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// Appends an entry that removes expired keys and leases.
-    pub(crate) fn end_due_keys(&mut self, now: &Now) {
+    pub(crate) fn remove_expired(&mut self, now: &Now) {
         self.expiry.ticked_at = now.monotonic;
         let time = self.state.read_time;
         let leases_until = self.tick_lease_clock();
@@ -103,12 +103,12 @@ impl Node {
                 1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
             fits
         });
-        let due = leases.chain(self.state.store.due_items(time)).take(removed_max);
-        let due = due.take_while(|item| {
+        let expired = leases.chain(self.state.store.due_items(time)).take(removed_max);
+        let expired = expired.take_while(|item| {
             bytes += item.key().len();
             bytes <= REMOVED_BYTES_SOFT + item.key().len()
         });
-        let removed = due.map(|item| {
+        let removed = expired.map(|item| {
             let (database, version) = (item.database(), item.version());
             Removed { database, version, key: item.key() }
         });
@@ -142,7 +142,7 @@ impl Node {
     #[inline]
     pub(crate) fn time_for(&mut self, read: &Read<'_>, hash: Option<KeyHash>) -> Option<LogIndex> {
         let (store, time) = (&self.state.store, self.state.read_time);
-        let sees_due = match read {
+        let sees_expired = match read {
             _ if !store.has_deadlines() => false,
             Read::Get(key) | Read::Length(key) => {
                 let hash = hash.unwrap_or_else(|| store.hash(key));
@@ -151,27 +151,27 @@ impl Node {
             }
             _ => store.ends_by(time),
         };
-        self.time_behind(sees_due)
+        self.entry_for_time(sees_expired)
     }
 
     /// Like `time_for`, for reads on followers, which may access any key.
     pub(crate) fn time_for_any(&mut self) -> Option<LogIndex> {
-        self.time_behind(self.state.store.ends_by(self.state.read_time))
+        self.entry_for_time(self.state.store.ends_by(self.state.read_time))
     }
 
     #[inline]
-    fn time_behind(&mut self, sees_due: bool) -> Option<LogIndex> {
-        let may_see_due = sees_due || self.lacks_entries();
-        inject_bug!(self, EndsWithoutEntry, may_see_due = false);
-        inject_bug!(self, ShowsDueKeys, may_see_due = false);
-        if may_see_due { self.bring_time_forward() } else { Some(LogIndex(0)) }
+    fn entry_for_time(&mut self, sees_expired: bool) -> Option<LogIndex> {
+        let may_see_expired = sees_expired || self.has_unapplied_entries();
+        inject_bug!(self, EndsWithoutEntry, may_see_expired = false);
+        inject_bug!(self, ShowsDueKeys, may_see_expired = false);
+        if may_see_expired { self.bring_time_forward() } else { Some(LogIndex(0)) }
     }
 
     /// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
     /// wait for these, and their TTLs are not known in advance. The oldest cluster version has no
     /// TTLs.
     #[inline]
-    fn lacks_entries(&self) -> bool {
+    fn has_unapplied_entries(&self) -> bool {
         let RaftRole::Leader { first_index } = self.raft.role() else { return false };
         (self.is_between_slices() || self.log.applied().next() < first_index)
             && self.state.metadata.version > cluster_version::OLDEST

@@ -36,7 +36,7 @@ impl Node {
     ) -> Option<WriteOutcome> {
         // All writes share the margin, or a flood of deletes or messages would starve the others.
         // A write that a follower has forwarded cannot wait.
-        if self.memory_room(max) == 0 && to.connection != NOBODY.connection {
+        if self.memory_headroom(max) == 0 && to.connection != NOBODY.connection {
             return Some(WriteOutcome::Later);
         }
         let (can_evict, projected) = (self.can_evict(), self.projected_memory());
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Returns how many more bytes of writes the margin takes.
-    pub(super) fn memory_room(&self, max: u64) -> u64 {
+    pub(super) fn memory_headroom(&self, max: u64) -> u64 {
         margin(max).saturating_sub(self.pending_bytes())
     }
 
@@ -69,7 +69,7 @@ impl Node {
 
     /// Returns the bytes of the log that are not yet applied or not yet durable.
     fn pending_bytes(&self) -> u64 {
-        let sealed = self.log.undecided_bytes().max(self.log.staged_bytes());
+        let sealed = self.log.uncommitted_bytes().max(self.log.staged_bytes());
         (sealed + self.log.unapplied_bytes() + self.log.open_bytes()) as u64
     }
 

@@ -8,7 +8,7 @@ use kvorum_protocol::LogIndex;
 use crate::node::Outbox;
 use crate::output::{Answer, Refusal};
 use crate::pending::forwards::Forwards;
-use crate::pending::read_index::Asks;
+use crate::pending::read_index::ReadQueries;
 use crate::pending::read_queue::PendingReads;
 use crate::pending::read_rounds::Rounds;
 use crate::pending::replica_wait::Waits;
@@ -21,7 +21,7 @@ pub(crate) struct PendingRequests {
     pub(crate) writes: PendingWrites,
     pub(crate) kept_replies: KeptReplies,
     pub(crate) reads: PendingReads,
-    pub(crate) asks: Asks,
+    pub(crate) queries: ReadQueries,
     pub(crate) waits: Waits,
     pub(crate) forwards: Forwards,
     /// No read or write times out before this.
@@ -35,7 +35,7 @@ impl PendingRequests {
             writes: PendingWrites::new(majority),
             kept_replies: KeptReplies::default(),
             reads: PendingReads::default(),
-            asks: Asks::new(first_query_id),
+            queries: ReadQueries::new(first_query_id),
             waits: Waits::default(),
             forwards: Forwards::default(),
             timeouts_resume_at: Instant::default(),
@@ -61,7 +61,7 @@ impl PendingRequests {
         }
         self.writes.time_out(now, |to| outbox.refuse(to, refusal));
         self.reads.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
-        self.asks.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
+        self.queries.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
         if let Some(rounds) = rounds {
             rounds.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
         }
@@ -72,7 +72,7 @@ impl PendingRequests {
     #[inline]
     pub(crate) fn deadline(&self, rounds: Option<&Rounds>, query_timeout: Duration) -> Instant {
         let unconfirmed =
-            rounds.map_or_else(|| self.asks.deadline(query_timeout), Rounds::deadline);
+            rounds.map_or_else(|| self.queries.deadline(query_timeout), Rounds::deadline);
         let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
         first.max(self.timeouts_resume_at).min(self.waits.deadline()).min(self.forwards.deadline())
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, NodeId, Read, Term};
 
 use crate::output::ReplyTo;
-use crate::pending::read_queue::{LOOK_INTERVAL, OwnedRead};
+use crate::pending::read_queue::{OwnedRead, SCAN_INTERVAL};
 use crate::time::Instant;
 
 /// Maximum number of queries in flight. Further reads accumulate in the next query.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 /// Maximum number of times the retry timeout doubles, which takes it far beyond any link's latency.
 const DOUBLINGS_MAX: u32 = 4;
@@ -27,7 +27,7 @@ pub enum Kind {
 
 /// A read that waits for the result of a query.
 #[derive(Debug)]
-pub struct AskedRead {
+pub struct QueuedRead {
     /// The destination of the reply.
     pub to: ReplyTo,
     /// The read.
@@ -40,95 +40,97 @@ pub struct AskedRead {
 
 /// One query, and the reads that share it.
 #[derive(Debug)]
-pub struct Ask {
+pub struct Query {
     kind: Kind,
     /// Changes with each retry, so that a late reply, possibly from a deposed leader, is ignored.
     id: Option<u64>,
     sent_at: Instant,
     /// Number of attempts with the same leader. Each attempt doubles the timeout.
     times: u32,
-    reads: Vec<AskedRead>,
+    reads: Vec<QueuedRead>,
     /// The earliest deadline of the reads.
     earliest: Instant,
     /// The members that have replied.
-    heard: Vec<NodeId>,
+    responders: Vec<NodeId>,
     /// The entries that they reported. The reads wait for all of them.
     targets: Vec<(Term, LogIndex)>,
 }
 
 /// The pending queries.
 #[derive(Debug)]
-pub struct Asks {
-    asks: Vec<Ask>,
+pub struct ReadQueries {
+    queries: Vec<Query>,
     next_id: u64,
     len: usize,
     key_bytes: usize,
 }
 
-impl Asks {
+impl ReadQueries {
     /// Creates an empty set. `first_id` is random, so that IDs do not repeat after a restart.
-    pub fn new(first_id: u64) -> Asks {
-        Asks { asks: Vec::new(), next_id: first_id, len: 0, key_bytes: 0 }
+    pub fn new(first_id: u64) -> ReadQueries {
+        ReadQueries { queries: Vec::new(), next_id: first_id, len: 0, key_bytes: 0 }
     }
 
     /// Adds a read to the next query of this kind.
     pub fn push(&mut self, kind: Kind, to: ReplyTo, read: &Read<'_>, at: (LogIndex, Instant)) {
         let (after, deadline) = at;
-        let read = AskedRead { to, read: OwnedRead::new(read), after, deadline };
+        let read = QueuedRead { to, read: OwnedRead::new(read), after, deadline };
         self.len += 1;
         self.key_bytes += read.read.key_bytes();
-        if let Some(ask) = self.asks.iter_mut().find(|ask| ask.kind == kind && ask.id.is_none()) {
-            ask.earliest = ask.earliest.min(read.deadline);
-            ask.reads.push(read);
+        if let Some(query) =
+            self.queries.iter_mut().find(|query| query.kind == kind && query.id.is_none())
+        {
+            query.earliest = query.earliest.min(read.deadline);
+            query.reads.push(read);
             return;
         }
-        self.asks.push(Ask {
+        self.queries.push(Query {
             kind,
             id: None,
             sent_at: Instant::default(),
             times: 0,
             earliest: read.deadline,
             reads: vec![read],
-            heard: Vec::new(),
+            responders: Vec::new(),
             targets: Vec::new(),
         });
     }
 
-    /// Sends the queries that are new or unanswered after `patience`, each with a fresh ID. `send`
+    /// Sends the queries that are new or unanswered after `timeout`, each with a fresh ID. `send`
     /// returns false if it cannot send. Due queries of the same kind are merged.
     pub fn send(
         &mut self,
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
         mut send: impl FnMut(Kind, u64) -> bool,
     ) {
-        let is_due = |ask: &Ask| match ask.id {
+        let is_due = |query: &Query| match query.id {
             None => true,
-            Some(_) => !ask.is_complete() && now >= ask.answer_due(patience),
+            Some(_) => !query.is_complete() && now >= query.answer_due(timeout),
         };
-        let is_under_way = |ask: &&Ask| ask.id.is_some() && !ask.is_complete();
-        let mut under_way = self.asks.iter().filter(is_under_way).count();
+        let is_in_flight = |query: &&Query| query.id.is_some() && !query.is_complete();
+        let mut in_flight = self.queries.iter().filter(is_in_flight).count();
         let mut at = 0;
-        while at < self.asks.len() {
-            let (kind, is_new) = (self.asks[at].kind, self.asks[at].id.is_none());
-            let is_too_many = is_new && under_way >= UNDER_WAY_MAX;
-            if is_too_many || !is_due(&self.asks[at]) || !send(kind, self.next_id) {
+        while at < self.queries.len() {
+            let (kind, is_new) = (self.queries[at].kind, self.queries[at].id.is_none());
+            let is_too_many = is_new && in_flight >= IN_FLIGHT_MAX;
+            if is_too_many || !is_due(&self.queries[at]) || !send(kind, self.next_id) {
                 at += 1;
                 continue;
             }
-            under_way += usize::from(is_new);
-            let is_same = |ask: &mut Ask| ask.kind == kind && is_due(ask);
-            let others: Vec<Ask> = self.asks.extract_if(at + 1.., is_same).collect();
-            let ask = &mut self.asks[at];
+            in_flight += usize::from(is_new);
+            let is_same = |query: &mut Query| query.kind == kind && is_due(query);
+            let others: Vec<Query> = self.queries.extract_if(at + 1.., is_same).collect();
+            let query = &mut self.queries[at];
             for other in others {
-                ask.reads.extend(other.reads);
-                ask.earliest = ask.earliest.min(other.earliest);
+                query.reads.extend(other.reads);
+                query.earliest = query.earliest.min(other.earliest);
             }
-            ask.id = Some(self.next_id);
-            ask.sent_at = now;
-            ask.times += 1;
-            ask.heard.clear();
-            ask.targets.clear();
+            query.id = Some(self.next_id);
+            query.sent_at = now;
+            query.times += 1;
+            query.responders.clear();
+            query.targets.clear();
             self.next_id += 1;
             at += 1;
         }
@@ -136,17 +138,19 @@ impl Asks {
 
     /// Marks incomplete queries for resending, because the leader or its connection has changed.
     pub fn repeat(&mut self) {
-        for ask in self.asks.iter_mut().filter(|ask| !ask.is_complete()) {
-            (ask.id, ask.times) = (None, 0);
+        for query in self.queries.iter_mut().filter(|query| !query.is_complete()) {
+            (query.id, query.times) = (None, 0);
         }
     }
 
     /// Records the entry that `from` reported for query `id`.
     pub fn answer(&mut self, id: u64, from: NodeId, term: Term, index: LogIndex) {
-        let Some(ask) = self.asks.iter_mut().find(|ask| ask.id == Some(id)) else { return };
-        if !ask.is_complete() && !ask.heard.contains(&from) {
-            ask.heard.push(from);
-            ask.targets.push((term, index));
+        let Some(query) = self.queries.iter_mut().find(|query| query.id == Some(id)) else {
+            return;
+        };
+        if !query.is_complete() && !query.responders.contains(&from) {
+            query.responders.push(from);
+            query.targets.push((term, index));
         }
     }
 
@@ -154,27 +158,27 @@ impl Asks {
     pub fn take_ready(
         &mut self,
         is_here: impl Fn(Kind, Term, LogIndex) -> bool,
-    ) -> Option<(Kind, Vec<AskedRead>, LogIndex)> {
-        let is_ready = |ask: &Ask| {
-            let here = |(term, index): &(Term, LogIndex)| is_here(ask.kind, *term, *index);
-            ask.is_complete() && ask.targets.iter().all(here)
+    ) -> Option<(Kind, Vec<QueuedRead>, LogIndex)> {
+        let is_ready = |query: &Query| {
+            let here = |(term, index): &(Term, LogIndex)| is_here(query.kind, *term, *index);
+            query.is_complete() && query.targets.iter().all(here)
         };
-        let at = self.asks.iter().position(is_ready)?;
-        let ask = self.asks.remove(at);
-        self.forget(&ask.reads);
-        let index = ask.targets.iter().map(|(_, index)| *index).max();
-        Some((ask.kind, ask.reads, index.unwrap_or_default()))
+        let at = self.queries.iter().position(is_ready)?;
+        let query = self.queries.remove(at);
+        self.forget(&query.reads);
+        let index = query.targets.iter().map(|(_, index)| *index).max();
+        Some((query.kind, query.reads, index.unwrap_or_default()))
     }
 
-    fn forget(&mut self, reads: &[AskedRead]) {
+    fn forget(&mut self, reads: &[QueuedRead]) {
         self.len -= reads.len();
         self.key_bytes -= reads.iter().map(|read| read.read.key_bytes()).sum::<usize>();
     }
 
     /// Fails the reads that have timed out.
     pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
-        for ask in self.asks.iter_mut().filter(|ask| ask.earliest <= now) {
-            ask.reads.retain(|read| {
+        for query in self.queries.iter_mut().filter(|query| query.earliest <= now) {
+            query.reads.retain(|read| {
                 let is_late = read.deadline <= now;
                 if is_late {
                     refuse(read.to);
@@ -183,29 +187,29 @@ impl Asks {
                 }
                 !is_late
             });
-            let earliest = ask.reads.iter().map(|read| read.deadline).min();
-            ask.earliest = earliest.map_or(Instant::NEVER, |at| at.max(now.after(LOOK_INTERVAL)));
+            let earliest = query.reads.iter().map(|read| read.deadline).min();
+            query.earliest = earliest.map_or(Instant::NEVER, |at| at.max(now.after(SCAN_INTERVAL)));
         }
-        self.asks.retain(|ask| !ask.reads.is_empty());
+        self.queries.retain(|query| !query.reads.is_empty());
     }
 
     /// Fails all reads.
-    pub fn void(&mut self, mut refuse: impl FnMut(ReplyTo)) {
-        for ask in std::mem::take(&mut self.asks) {
-            ask.reads.iter().for_each(|read| refuse(read.to));
+    pub fn fail_all(&mut self, mut refuse: impl FnMut(ReplyTo)) {
+        for query in std::mem::take(&mut self.queries) {
+            query.reads.iter().for_each(|read| refuse(read.to));
         }
         (self.len, self.key_bytes) = (0, 0);
     }
 
     /// Returns the time of the next retry or timeout.
-    pub fn deadline(&self, patience: Duration) -> Instant {
+    pub fn deadline(&self, timeout: Duration) -> Instant {
         // An unsent query waits for a leader, not for a timer.
-        let repeat = |ask: &Ask| match ask.id {
-            Some(_) if !ask.is_complete() => ask.answer_due(patience),
+        let repeat = |query: &Query| match query.id {
+            Some(_) if !query.is_complete() => query.answer_due(timeout),
             _ => Instant::NEVER,
         };
-        let due = |ask: &Ask| repeat(ask).min(ask.earliest);
-        self.asks.iter().map(due).min().unwrap_or(Instant::NEVER)
+        let due = |query: &Query| repeat(query).min(query.earliest);
+        self.queries.iter().map(due).min().unwrap_or(Instant::NEVER)
     }
 
     /// Returns the number of pending reads.
@@ -219,11 +223,11 @@ impl Asks {
     }
 }
 
-impl Ask {
+impl Query {
     /// Returns the time of the next retry.
-    fn answer_due(&self, patience: Duration) -> Instant {
+    fn answer_due(&self, timeout: Duration) -> Instant {
         let doublings = self.times.saturating_sub(1).min(DOUBLINGS_MAX);
-        self.sent_at.after(patience * (1 << doublings))
+        self.sent_at.after(timeout * (1 << doublings))
     }
 
     fn is_complete(&self) -> bool {
@@ -231,6 +235,6 @@ impl Ask {
             Kind::Leader => 1,
             Kind::Voters(count) => count,
         };
-        self.heard.len() >= needed
+        self.responders.len() >= needed
     }
 }

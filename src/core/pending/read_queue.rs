@@ -78,23 +78,23 @@ impl OwnedRead {
 }
 
 /// Minimum interval between scans for timed-out requests, and so the maximum delay of a timeout.
-pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+pub const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Schedules scans for timed-out requests. Scans are slow and deadlines may be dense, so not every
 /// deadline gets its own scan.
 #[derive(Debug)]
-pub struct Look {
-    /// At most `LOOK_INTERVAL` after the earliest deadline.
+pub struct TimeoutScan {
+    /// At most `SCAN_INTERVAL` after the earliest deadline.
     at: Instant,
 }
 
-impl Default for Look {
-    fn default() -> Look {
-        Look { at: Instant::NEVER }
+impl Default for TimeoutScan {
+    fn default() -> TimeoutScan {
+        TimeoutScan { at: Instant::NEVER }
     }
 }
 
-impl Look {
+impl TimeoutScan {
     /// Registers a deadline.
     #[inline]
     pub fn note(&mut self, deadline: Instant) {
@@ -108,7 +108,7 @@ impl Look {
 
     /// Schedules the next scan, given the earliest deadline that remains.
     pub fn again(&mut self, earliest: Instant, now: Instant) {
-        self.at = earliest.max(now.after(LOOK_INTERVAL));
+        self.at = earliest.max(now.after(SCAN_INTERVAL));
         if earliest == Instant::NEVER {
             self.at = Instant::NEVER;
         }
@@ -124,13 +124,13 @@ pub struct PendingReads {
     len: usize,
     /// Bytes of the keys that they ask for.
     key_bytes: usize,
-    look: Look,
+    scan: TimeoutScan,
 }
 
 impl PendingReads {
     /// Queues a read until `index` is applied.
     pub fn push(&mut self, index: LogIndex, read: PendingRead) {
-        self.look.note(read.deadline);
+        self.scan.note(read.deadline);
         self.key_bytes += read.read.key_bytes();
         self.reads.entry(index).or_default().push_back(read);
         self.len += 1;
@@ -171,7 +171,7 @@ impl PendingReads {
 
     /// Returns when [`time_out`](PendingReads::time_out) is next due.
     pub fn deadline(&self) -> Instant {
-        self.look.deadline()
+        self.scan.deadline()
     }
 
     /// Fails the reads that have timed out.
@@ -188,11 +188,11 @@ impl PendingReads {
             }
             !is_late
         });
-        self.look.again(earliest, now);
+        self.scan.again(earliest, now);
     }
 
     /// Fails the reads that need a leadership confirmation, after leadership is lost.
-    pub fn void_conditional(&mut self, mut refuse: impl FnMut(ReplyTo)) {
+    pub fn fail_conditional(&mut self, mut refuse: impl FnMut(ReplyTo)) {
         self.retain(|read| {
             if read.condition.is_some() {
                 refuse(read.to);

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
-use crate::pending::read_queue::LOOK_INTERVAL;
+use crate::pending::read_queue::SCAN_INTERVAL;
 use crate::time::Instant;
 use crate::values::Values;
 
@@ -36,7 +36,7 @@ pub enum Needed {
 
 /// A follower's read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct FollowerQuery {
     /// The follower.
     pub by: NodeId,
     /// The request ID.
@@ -52,7 +52,7 @@ struct Held {
     replies: Vec<(Reply, Instant)>,
     /// The bytes that the replies refer to.
     values: Values,
-    asked: Vec<Asked>,
+    queries: Vec<FollowerQuery>,
     /// The earliest deadline of the replies.
     earliest: Instant,
 }
@@ -84,7 +84,7 @@ impl Rounds {
                 condition,
                 replies: Vec::new(),
                 values: Values::default(),
-                asked: Vec::new(),
+                queries: Vec::new(),
                 earliest: Instant::NEVER,
             });
             held.condition = condition;
@@ -115,8 +115,8 @@ impl Rounds {
     }
 
     /// Holds a follower's read index until `condition` is met.
-    pub fn hold_asked(&mut self, condition: Condition, asked: Asked) {
-        self.held(condition).asked.push(asked);
+    pub fn hold_query(&mut self, condition: Condition, queries: FollowerQuery) {
+        self.held(condition).queries.push(queries);
     }
 
     /// Starts a round and returns its number, if any reply is waiting for a new one.
@@ -140,7 +140,7 @@ impl Rounds {
         out: &mut Output,
         value_bytes_max: usize,
         is_confirmed: impl Fn(Condition) -> bool,
-        mut answer_asked: impl FnMut(Asked),
+        mut answer_query: impl FnMut(FollowerQuery),
     ) -> bool {
         let mut at = 0;
         while at < self.held.len() {
@@ -157,7 +157,7 @@ impl Rounds {
             let moved = out.values.append(&mut held.values);
             let replies = held.replies.drain(..).map(|(reply, _)| reply);
             out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
-            held.asked.drain(..).for_each(&mut answer_asked);
+            held.queries.drain(..).for_each(&mut answer_query);
             self.spare = Some(held);
         }
         false
@@ -193,14 +193,14 @@ impl Rounds {
                     self.replies -= 1;
                     return false;
                 }
-                held.earliest = held.earliest.min((*deadline).max(now.after(LOOK_INTERVAL)));
+                held.earliest = held.earliest.min((*deadline).max(now.after(SCAN_INTERVAL)));
                 true
             });
         }
     }
 
     /// Fails all held reads after leadership is lost.
-    pub fn void(self, mut refuse: impl FnMut(ReplyTo, Refusal)) {
+    pub fn fail_all(self, mut refuse: impl FnMut(ReplyTo, Refusal)) {
         for held in self.held {
             for (reply, _) in held.replies {
                 refuse(reply.to, Refusal::NoLeader);

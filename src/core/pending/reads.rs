@@ -13,7 +13,7 @@ use crate::output::{Answer, Output, Refusal, Reply};
 use crate::pending::lookup::{look_up, look_up_into, value_bytes};
 use crate::pending::read_index::Kind;
 use crate::pending::read_queue::{OwnedRead, PendingRead};
-use crate::pending::read_rounds::{Asked, Condition, Needed};
+use crate::pending::read_rounds::{Condition, FollowerQuery, Needed};
 use crate::raft::RaftRole;
 use crate::raft::log::EntryId;
 use crate::raft::progress::Progress;
@@ -61,7 +61,7 @@ impl Node {
     /// Whether a read is a GET that need not wait. The fast path around [`defer`](Node::defer).
     #[inline]
     fn is_plain_get(&self, asker: &Asker, read: &Read<'_>) -> bool {
-        let needs_nobody = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
+        let is_local = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
             Quorum::Count(1) => !self.raft.voters().is_empty(),
             Quorum::Majority => {
                 self.is_lone_voter() && self.is_ready() && !self.state.store.has_deadlines()
@@ -70,7 +70,7 @@ impl Node {
         };
         let is_applied = asker.after.max(self.first_readable()) <= self.log.applied()
             && !self.applying.is_paused();
-        matches!(read, Read::Get(_)) && needs_nobody && is_applied && !self.is_loading()
+        matches!(read, Read::Get(_)) && is_local && is_applied && !self.is_loading()
     }
 
     /// Defers or rejects a read. Returns `None` if it can be answered now.
@@ -100,7 +100,7 @@ impl Node {
             let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
             let deadline = now.monotonic.after(timeout);
             let RaftRole::Leader { first_index } = self.raft.role() else {
-                return Some(self.ask_and_wait(quorum, voters, asker, read, deadline));
+                return Some(self.queue_on_follower(quorum, voters, asker, read, deadline));
             };
             inject_bug!(self, ReadsBeforeNoop, first_index = LogIndex(0));
             after = after.max(first_index);
@@ -147,7 +147,7 @@ impl Node {
 
     fn has_order_of(&mut self, call: Call<'_>) -> bool {
         let State { store, metadata, .. } = &mut self.state;
-        !lists_keys(call) || store.order(metadata.place(call.database()))
+        !lists_keys(call) || store.order(metadata.db_index(call.database()))
     }
 
     fn wait_for(
@@ -198,7 +198,7 @@ impl Node {
     }
 
     /// Queues a read on a follower until the leader, or R voters, report the index to wait for.
-    fn ask_and_wait(
+    fn queue_on_follower(
         &mut self,
         quorum: Quorum,
         voters: usize,
@@ -217,7 +217,7 @@ impl Node {
         if self.is_full_of_reads(asker.after) {
             return Ok(ReadOutcome::Later);
         }
-        self.pending.asks.push(kind, asker.to, read, (asker.after, deadline));
+        self.pending.queries.push(kind, asker.to, read, (asker.after, deadline));
         Ok(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
     }
 
@@ -233,8 +233,8 @@ impl Node {
             return false;
         }
         let (mut len, mut bytes) = (
-            self.pending.reads.len() + self.pending.asks.len(),
-            self.pending.reads.key_bytes() + self.pending.asks.key_bytes(),
+            self.pending.reads.len() + self.pending.queries.len(),
+            self.pending.reads.key_bytes() + self.pending.queries.key_bytes(),
         );
         if let Some(leading) = &self.leading {
             len += leading.rounds.len();
@@ -270,21 +270,21 @@ impl Node {
             return false;
         };
         let (begun, electorate) = (leading.rounds.begun(), self.electorate());
-        let mut answers: Vec<Asked> = Vec::new();
+        let mut answers: Vec<FollowerQuery> = Vec::new();
         let more = leading.rounds.release(
             out,
             POLL_VALUES_BYTES_SOFT,
             |condition| electorate.confirms(&leading.members, begun, condition),
-            |asked| answers.push(asked),
+            |query| answers.push(query),
         );
-        let is_news = leading.told_commit < self.log.committed();
+        let is_news = leading.sent_commit < self.log.committed();
         self.leading = Some(leading);
         if !answers.is_empty() && is_news {
             // The follower cannot apply the read index until it learns that it is committed.
             self.send_heartbeats();
         }
         let term = self.raft.term();
-        for Asked { by, id, index } in answers {
+        for FollowerQuery { by, id, index } in answers {
             self.send(by, Message::ReadIndexReply { term, id, index });
         }
         more
@@ -300,7 +300,7 @@ impl Node {
         let index = index.max(time);
         let leading = self.leading.as_mut().expect("a leader leads");
         let condition = leading.rounds.condition(Needed::Majority);
-        leading.rounds.hold_asked(condition, Asked { by: from, id, index });
+        leading.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
     }
 
     /// Answers the reads that have waited for the applied index; true when `out` is full first, or
@@ -331,15 +331,15 @@ impl Node {
     // Read index queries on followers
 
     /// Returns the initial retry timeout of a query.
-    pub(crate) fn ask_patience(&self) -> Duration {
+    pub(crate) fn query_timeout(&self) -> Duration {
         self.config.heartbeat * 3
     }
 
     /// Sends the queries of this turn.
-    pub(crate) fn ask(&mut self) {
-        let (patience, term, leader) = (self.ask_patience(), self.raft.term(), self.raft.leader());
+    pub(crate) fn send_queries(&mut self) {
+        let (timeout, term, leader) = (self.query_timeout(), self.raft.term(), self.raft.leader());
         let mut sent = Vec::new();
-        self.pending.asks.send(self.now, patience, |kind, id| {
+        self.pending.queries.send(self.now, timeout, |kind, id| {
             let can_send = kind != Kind::Leader || leader.is_some();
             if can_send {
                 sent.push((kind, id));
@@ -355,7 +355,7 @@ impl Node {
             for voter in self.raft.voters().to_vec() {
                 if voter == self.config.id {
                     let EntryId { term: last_term, index: last } = self.log.durable_claim();
-                    self.pending.asks.answer(id, voter, last_term, last);
+                    self.pending.queries.answer(id, voter, last_term, last);
                 } else {
                     self.send(voter, Message::DurableRequest { term, id });
                 }
@@ -364,7 +364,7 @@ impl Node {
     }
 
     /// Moves the reads of completed queries to the queue of reads that wait for an index.
-    pub(crate) fn settle_asks(&mut self) {
+    pub(crate) fn settle_queries(&mut self) {
         loop {
             let applied = self.log.applied();
             let applied_term = self.log.terms().term_at(applied).expect("it is in the log");
@@ -374,7 +374,9 @@ impl Node {
                 Kind::Leader => true,
                 Kind::Voters(_) => applied >= index || applied_term > term,
             };
-            let Some((kind, reads, index)) = self.pending.asks.take_ready(is_here) else { return };
+            let Some((kind, reads, index)) = self.pending.queries.take_ready(is_here) else {
+                return;
+            };
             let index = if kind == Kind::Leader { index } else { applied };
             inject_bug!(self, FollowerReadsAtOnce, index = applied);
             for read in reads {

@@ -124,13 +124,18 @@ mod tests {
     }
 
     /// What is told when this node and two others are so far.
-    fn told(waits: &mut Waits, now: Option<Instant>, own: u64, others: [u64; 2]) -> Vec<Copies> {
-        let mut told = Vec::new();
+    fn answered(
+        waits: &mut Waits,
+        now: Option<Instant>,
+        own: u64,
+        others: [u64; 2],
+    ) -> Vec<Copies> {
+        let mut answered = Vec::new();
         waits.answer(now, LogIndex(own), &others.map(LogIndex), |to, copies| {
             assert_eq!(to, TO);
-            told.push(copies);
+            answered.push(copies);
         });
-        told
+        answered
     }
 
     #[test]
@@ -143,11 +148,11 @@ mod tests {
         assert_eq!(admit(wait(true, 1, None), 6), None);
         assert_eq!(admit(wait(false, 2, None), 9), None);
         assert_eq!((waits.count(), waits.deadline()), (2, Instant::NEVER));
-        assert_eq!(told(&mut waits, None, 6, [7, 6]), []);
+        assert_eq!(answered(&mut waits, None, 6, [7, 6]), []);
         let copies = [Copies { here: true, elsewhere: 1 }];
-        assert_eq!(told(&mut waits, None, 7, [7, 6]), copies);
+        assert_eq!(answered(&mut waits, None, 7, [7, 6]), copies);
         let copies = [Copies { here: true, elsewhere: 2 }];
-        assert_eq!(told(&mut waits, None, 7, [7, 8]), copies);
+        assert_eq!(answered(&mut waits, None, 7, [7, 8]), copies);
         assert_eq!(waits.count(), 0);
     }
 
@@ -158,11 +163,11 @@ mod tests {
             assert_eq!(waits.admit(at(10), TO, wait(false, 2, timeout_ms), LogIndex(9), &[]), None);
         }
         assert_eq!(waits.deadline(), at(30));
-        assert_eq!(told(&mut waits, Some(at(29)), 9, [9, 0]), []);
+        assert_eq!(answered(&mut waits, Some(at(29)), 9, [9, 0]), []);
         let copies = Copies { here: true, elsewhere: 1 };
-        assert_eq!(told(&mut waits, Some(at(30)), 9, [9, 0]), [copies]);
+        assert_eq!(answered(&mut waits, Some(at(30)), 9, [9, 0]), [copies]);
         assert_eq!(waits.deadline(), at(60));
-        assert_eq!(told(&mut waits, Some(at(60)), 9, [9, 0]), [copies]);
+        assert_eq!(answered(&mut waits, Some(at(60)), 9, [9, 0]), [copies]);
         assert_eq!((waits.count(), waits.deadline()), (1, Instant::NEVER));
         assert_eq!(waits.take_all().collect::<Vec<_>>(), [TO]);
     }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use kvorum_protocol::LogIndex;
 
 use crate::output::{Answer, ReplyTo};
-use crate::pending::read_queue::Look;
+use crate::pending::read_queue::TimeoutScan;
 use crate::pending::read_rounds::Needed;
 use crate::time::Instant;
 
@@ -51,7 +51,7 @@ pub struct PendingWrites {
     common: VecDeque<PendingWrite>,
     /// The others, by their W.
     others: Vec<OtherQueue>,
-    look: Look,
+    scan: TimeoutScan,
 }
 
 impl PendingWrites {
@@ -61,7 +61,7 @@ impl PendingWrites {
             majority,
             common: VecDeque::new(),
             others: Vec::new(),
-            look: Look::default(),
+            scan: TimeoutScan::default(),
         }
     }
 
@@ -90,7 +90,7 @@ impl PendingWrites {
     /// Queues the write at `index` until it has the `needed` durable copies.
     #[inline]
     pub fn push(&mut self, index: LogIndex, needed: Needed, to: ReplyTo, deadline: Instant) {
-        self.look.note(deadline);
+        self.scan.note(deadline);
         let voters = match needed {
             Needed::Majority => None,
             Needed::Count(voters) => Some(voters),
@@ -188,7 +188,7 @@ impl PendingWrites {
 
     /// Returns when [`time_out`](PendingWrites::time_out) is next due.
     pub fn deadline(&self) -> Instant {
-        self.look.deadline()
+        self.scan.deadline()
     }
 
     /// Fails the writes that have timed out. Their entries stay in the log.
@@ -217,7 +217,7 @@ impl PendingWrites {
             });
             queue.applied = applied;
         }
-        self.look.again(earliest, now);
+        self.scan.again(earliest, now);
     }
 
     /// Removes all pending writes after leadership is lost, because their entries may be replaced.

@@ -22,7 +22,7 @@ use crate::time::{Instant, Now};
 const LOG_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum bytes of uncommitted writes, which stops a leader that has lost its followers.
-const UNDECIDED_BYTES_MAX: usize = 64 << 20;
+const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum number of pending `WAIT` and `WAITAOF` requests across all connections.
 const PENDING_WAITS_MAX: usize = 1 << 16;
@@ -33,11 +33,11 @@ impl Node {
     /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
     #[must_use]
     pub fn write_room_bytes(&self) -> usize {
-        let (staged, undecided) = (self.log.staged_bytes(), self.log.undecided_bytes());
-        let room = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
-        let room = room.min(UNDECIDED_BYTES_MAX.saturating_sub(undecided));
-        let memory = self.config.memory_max.map_or(u64::MAX, |max| self.memory_room(max));
-        room.saturating_sub(self.log.open_bytes()).min(memory.try_into().unwrap_or(usize::MAX))
+        let (staged, uncommitted) = (self.log.staged_bytes(), self.log.uncommitted_bytes());
+        let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
+        let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));
+        let memory = self.config.memory_max.map_or(u64::MAX, |max| self.memory_headroom(max));
+        capacity.saturating_sub(self.log.open_bytes()).min(memory.try_into().unwrap_or(usize::MAX))
     }
 
     /// Admits a write into the log, or returns why it was not admitted.
@@ -64,14 +64,14 @@ impl Node {
             self.seal_open(self.raft.term(), now);
         }
         let open_bytes = self.log.open_bytes();
-        if !self.capacity.ask(open_bytes + command.encoded_len()) {
+        if !self.capacity.request(open_bytes + command.encoded_len()) {
             return match self.capacity.is_last() {
                 true => WriteOutcome::Refused(Refusal::DiskFull),
                 false => WriteOutcome::Later,
             };
         }
         if self.log.staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
-            || self.log.undecided_bytes() + open_bytes > UNDECIDED_BYTES_MAX
+            || self.log.uncommitted_bytes() + open_bytes > UNCOMMITTED_BYTES_MAX
         {
             return WriteOutcome::Later;
         }

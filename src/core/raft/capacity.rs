@@ -52,7 +52,7 @@ impl LogCapacity {
     /// Like [`holds`](LogCapacity::holds), but records the size of a batch that does not fit. The
     /// batch may be larger than the next segment, and would otherwise wait forever.
     #[inline]
-    pub fn ask(&mut self, batch_bytes: usize) -> bool {
+    pub fn request(&mut self, batch_bytes: usize) -> bool {
         let holds = self.holds(batch_bytes);
         if !holds && self.next == NextSegment::Ready {
             self.wanted_bytes = self.wanted_bytes.max(Some(batch_bytes));

@@ -110,19 +110,19 @@ pub struct Clocks {
     /// The last readings of the other voters.
     others: Vec<(NodeId, Reading)>,
     /// The log time that this leader gave when it last followed the clocks.
-    given: Option<Reading>,
+    assigned: Option<Reading>,
     /// The latest time observed by a read that waits for the next batch. That batch must not be
     /// earlier.
     promised: LogTimeMs,
     /// When this node last sent its clock.
-    told_at: Option<Instant>,
+    sent_at: Option<Instant>,
     jump: Option<ClockJump>,
 }
 
 impl Clocks {
     /// Reads the local clock and returns the jump since the last reading, if any. The first reading
     /// is expected to be no earlier than `last`, the time of the log's end.
-    fn look(&mut self, now: &Now, last: LogTimeMs) -> Option<ClockJump> {
+    fn read_own(&mut self, now: &Now, last: LogTimeMs) -> Option<ClockJump> {
         let expected =
             self.own.map_or(last.0.max(now.wall_ms), |own| own.carried_to(now.monotonic));
         self.own = Some(Reading { ms: now.wall_ms, at: now.monotonic });
@@ -130,7 +130,7 @@ impl Clocks {
     }
 
     /// Records another node's clock reading.
-    fn hear(&mut self, from: NodeId, wall_ms: u64, now: Instant) {
+    fn record(&mut self, from: NodeId, wall_ms: u64, now: Instant) {
         let reading = Reading { ms: wall_ms, at: now };
         match self.others.iter_mut().find(|(id, _)| *id == from) {
             Some((_, before)) => *before = reading,
@@ -148,8 +148,8 @@ impl Clocks {
         now: &Now,
     ) -> LogTimeMs {
         let reached = self.reached(own, (count, voters), now).unwrap_or_default();
-        let course = self.given.map_or(0, |given| given.slowly_to(now.monotonic));
-        last.max(LogTimeMs(reached.max(course)))
+        let extrapolated = self.assigned.map_or(0, |assigned| assigned.slowly_to(now.monotonic));
+        last.max(LogTimeMs(reached.max(extrapolated)))
     }
 
     /// Returns the time that `count` voters' clocks have reached, or `None` with too few readings.
@@ -169,8 +169,8 @@ impl Clocks {
 
     /// Resets the extrapolation, so that a new leader starts from its log and not from an earlier
     /// leadership.
-    pub fn begin_course(&mut self) {
-        (self.given, self.promised) = (None, LogTimeMs(0));
+    pub fn reset_extrapolation(&mut self) {
+        (self.assigned, self.promised) = (None, LogTimeMs(0));
     }
 
     /// Guarantees that the next batch has at least this log time, whatever clock readings arrive.
@@ -179,20 +179,20 @@ impl Clocks {
     }
 
     /// Records the log time assigned to a batch.
-    fn give(&mut self, time: LogTimeMs, now: Instant) {
+    fn assign(&mut self, time: LogTimeMs, now: Instant) {
         // Keep the reference point while extrapolating, so that fractions of a millisecond are not
         // lost with each batch.
-        if self.given.is_none_or(|given| given.slowly_to(now) < time.0) {
-            self.given = Some(Reading { ms: time.0, at: now });
+        if self.assigned.is_none_or(|assigned| assigned.slowly_to(now) < time.0) {
+            self.assigned = Some(Reading { ms: time.0, at: now });
         }
     }
 
     /// Whether it is time to send this node's clock. If so, records it as sent.
-    fn begin_telling(&mut self, now: Instant, heartbeat: Duration) -> bool {
+    fn begin_sending(&mut self, now: Instant, heartbeat: Duration) -> bool {
         // Heartbeats can also be sent early.
-        let is_due = self.told_at.is_none_or(|at| now.since(at) >= heartbeat / 2);
+        let is_due = self.sent_at.is_none_or(|at| now.since(at) >= heartbeat / 2);
         if is_due {
-            self.told_at = Some(now);
+            self.sent_at = Some(now);
         }
         is_due
     }
@@ -216,12 +216,12 @@ impl Node {
     pub(crate) fn take_log_time(&mut self, now: &Now) -> LogTimeMs {
         let promised = std::mem::take(&mut self.clocks.promised);
         let time = self.log_time_now(now).max(promised);
-        self.clocks.give(time, now.monotonic);
+        self.clocks.assign(time, now.monotonic);
         time
     }
 
     /// Updates the time that reads observe.
-    pub(crate) fn look_at_log_time(&mut self, now: &Now) {
+    pub(crate) fn update_read_time(&mut self, now: &Now) {
         self.state.read_time = self.log_time_now(now);
     }
 
@@ -241,8 +241,8 @@ impl Node {
     }
 
     /// Checks whether the local wall clock has jumped.
-    pub(crate) fn look_at_clock(&mut self, now: &Now) {
-        let jump = self.clocks.look(now, self.log.end().time);
+    pub(crate) fn check_clock_jump(&mut self, now: &Now) {
+        let jump = self.clocks.read_own(now, self.log.end().time);
         if self.raft.is_voter() && self.raft.voters().len() <= OWN_CLOCK_VOTERS_MAX {
             self.clocks.jump = jump.or(self.clocks.jump);
         }
@@ -262,21 +262,21 @@ impl Node {
     }
 
     /// Sends this node's clock to `to`, unless it was sent recently.
-    pub(crate) fn tell_clock(&mut self, to: &[NodeId]) {
-        if self.clocks.begin_telling(self.now, self.config.heartbeat) {
-            to.iter().for_each(|member| self.tell_clock_now(*member));
+    pub(crate) fn send_clock(&mut self, to: &[NodeId]) {
+        if self.clocks.begin_sending(self.now, self.config.heartbeat) {
+            to.iter().for_each(|member| self.send_clock_now(*member));
         }
     }
 
     /// Sends this node's clock to a member whose version supports it.
-    pub(crate) fn tell_clock_now(&mut self, to: NodeId) {
+    pub(crate) fn send_clock_now(&mut self, to: NodeId) {
         let Some(own) = self.clocks.own.filter(|_| self.wants_clocks(to)) else { return };
         let (term, wall_ms) = (self.raft.term(), own.carried_to(self.now));
         self.send(to, Message::Clock { term, wall_ms });
     }
 
     pub(crate) fn on_clock(&mut self, from: NodeId, wall_ms: u64) {
-        self.clocks.hear(from, wall_ms, self.now);
+        self.clocks.record(from, wall_ms, self.now);
         if self.clocks.others.len() > usize::from(VOTERS_MAX) {
             let voters = self.raft.voters();
             self.clocks.others.retain(|(id, _)| voters.contains(id));

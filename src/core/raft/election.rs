@@ -25,7 +25,7 @@ impl Node {
         }
         self.become_leaderless(EventReason::LeaderDisconnected);
         self.following.lost_at = Some(self.now);
-        self.pending.asks.repeat();
+        self.pending.queries.repeat();
         self.election_timer.expire_soon(self.now, &mut self.rng);
     }
 
@@ -38,7 +38,7 @@ impl Node {
     }
 
     pub(crate) fn on_leader_contact(&mut self) {
-        self.following.heard_at = Some(self.now);
+        self.following.last_contact = Some(self.now);
         self.postpone_election();
     }
 
@@ -57,11 +57,11 @@ impl Node {
         match self.election_timer.deadline() {
             None if !self.is_lone_voter() => self.postpone_election(),
             Some(deadline) if self.now < deadline => {}
-            _ if self.may_stand() => self.ask_for_pre_votes(),
+            _ if self.may_campaign() => self.start_pre_vote(),
             _ => {
                 // A node that cannot campaign must still stop redirecting clients to a dead leader.
                 self.become_leaderless(EventReason::ElectionTimeout);
-                self.pending.asks.repeat();
+                self.pending.queries.repeat();
                 self.postpone_election();
             }
         }
@@ -79,12 +79,16 @@ impl Node {
 
     /// Whether this node may campaign. A repaired node must first recover the entries that it lost,
     /// which may be committed. A node that is loading a snapshot has no state to serve.
-    fn may_stand(&self) -> bool {
-        inject_bug!(self, RepairedNodeStands, return self.raft.may_stand() && !self.is_loading());
-        self.raft.may_stand() && !self.log.lacks_former_end() && !self.is_loading()
+    fn may_campaign(&self) -> bool {
+        inject_bug!(
+            self,
+            RepairedNodeStands,
+            return self.raft.may_campaign() && !self.is_loading()
+        );
+        self.raft.may_campaign() && !self.log.lacks_former_end() && !self.is_loading()
     }
 
-    fn ask_for_pre_votes(&mut self) {
+    fn start_pre_vote(&mut self) {
         self.postpone_election();
         let lost_at = self.following.lost_at;
         let is_leader_dead = lost_at.is_some_and(|at| self.is_within_election_timeout(at));
@@ -95,7 +99,7 @@ impl Node {
         }
         self.record_pre_vote(is_leader_dead);
         self.raft.become_pre_candidate();
-        self.pending.asks.repeat();
+        self.pending.queries.repeat();
         let (end, term) = (*self.log.end(), Term(self.raft.term().0 + 1));
         let (last, last_term) = (end.index, end.term);
         self.send_to_voters(&Message::PreVoteRequest { term, last, last_term });
@@ -121,7 +125,7 @@ impl Node {
     }
 
     /// Enters the next term as a candidate.
-    fn stand(&mut self, reason: EventReason) {
+    fn start_election(&mut self, reason: EventReason) {
         self.postpone_election();
         let vote_lsn = self.log.take_lsn();
         self.raft.become_candidate(vote_lsn);
@@ -140,7 +144,7 @@ impl Node {
         self.write_vote();
         self.outbox.drop_gated();
         self.following = Following { matched: self.log.committed(), ..Following::default() };
-        self.pending.asks.repeat();
+        self.pending.queries.repeat();
     }
 
     pub(crate) fn write_vote(&mut self) {
@@ -161,7 +165,7 @@ impl Node {
     /// agrees.
     pub(crate) fn win_election(&mut self) {
         if self.raft.role() == RaftRole::PreCandidate && self.raft.is_granted() {
-            self.stand(self.events.pre_vote_reason());
+            self.start_election(self.events.pre_vote_reason());
         }
         let own_vote_is_durable = self.raft.vote_lsn() <= self.log.durable_lsn();
         inject_bug!(self, OwnVoteBeforeDurable, own_vote_is_durable = true);
@@ -173,7 +177,7 @@ impl Node {
 
     fn become_leader(&mut self) {
         let next = self.log.end().index.next();
-        self.clocks.begin_course();
+        self.clocks.reset_extrapolation();
         let first_index = self.push_first_entry();
         self.raft.become_leader(first_index);
         let reason = match self.is_lone_voter() {
@@ -183,7 +187,7 @@ impl Node {
         self.events.on_elected(self.raft.term(), self.config.id, reason);
         // A read still waiting for the previous leader's read index could observe this leader's
         // writes.
-        self.pending.asks.void(|to| self.outbox.refuse(to, Refusal::NoLeader));
+        self.pending.queries.fail_all(|to| self.outbox.refuse(to, Refusal::NoLeader));
         let others = self.membership.list().members().iter().filter(|m| m.id != self.config.id);
         let leading = Leading::new(others, next, self.now, self.config.election_timeout);
         inject_bug!(self, ReadsSurviveLeadership, leading = self.with_kept_rounds(leading));
@@ -218,8 +222,8 @@ impl Node {
             self.raft.set_successor(leading.transfer.map(|transfer| transfer.to));
         }
         self.refuse_writes();
-        leading.rounds.void(|to, refusal| self.outbox.refuse(to, refusal));
-        self.pending.reads.void_conditional(|to| self.outbox.refuse(to, Refusal::NoLeader));
+        leading.rounds.fail_all(|to, refusal| self.outbox.refuse(to, refusal));
+        self.pending.reads.fail_conditional(|to| self.outbox.refuse(to, Refusal::NoLeader));
         // The open batch has been neither replicated nor written to the local log.
         self.log.discard_open();
         self.following.matched = self.log.committed();
@@ -239,9 +243,9 @@ impl Node {
         if self.raft.is_leader() {
             return true;
         }
-        let heard_at = self.following.heard_at;
+        let last_contact = self.following.last_contact;
         self.raft.leader().is_some()
-            && heard_at.is_some_and(|at| self.is_within_election_timeout(at))
+            && last_contact.is_some_and(|at| self.is_within_election_timeout(at))
     }
 
     fn is_within_election_timeout(&self, of: Instant) -> bool {
@@ -272,8 +276,8 @@ impl Node {
     }
 
     pub(crate) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term) {
-        let is_asked = self.raft.role() == RaftRole::PreCandidate;
-        if is_asked && term == Term(self.raft.term().0 + 1) {
+        let is_pre_candidate = self.raft.role() == RaftRole::PreCandidate;
+        if is_pre_candidate && term == Term(self.raft.term().0 + 1) {
             self.raft.grant(from);
         }
     }
@@ -294,7 +298,7 @@ impl Node {
         if granted {
             self.postpone_election();
             // A new leader needs the voters' clocks before it seals its first batch.
-            self.tell_clock_now(from);
+            self.send_clock_now(from);
         }
         let term = self.raft.term();
         self.send(from, Message::VoteReply { term, granted });
@@ -320,8 +324,8 @@ impl Node {
     /// Starts an election for a leadership transfer. It skips the pre-vote, and voters take part
     /// even though they have a live leader.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
-        if self.raft.leader() == Some(from) && self.raft.is_voter() && self.may_stand() {
-            self.stand(EventReason::TransferFrom(from));
+        if self.raft.leader() == Some(from) && self.raft.is_voter() && self.may_campaign() {
+            self.start_election(EventReason::TransferFrom(from));
         }
     }
 
@@ -336,7 +340,7 @@ impl Node {
                 self.events.on_role_ending(&self.raft, EventReason::LeaderIs(leader));
                 self.raft.become_follower(Some(leader));
                 self.events.on_leader(self.raft.term(), leader);
-                self.pending.asks.repeat();
+                self.pending.queries.repeat();
             }
         }
         self.on_leader_contact();

@@ -60,7 +60,7 @@ pub struct Following {
     /// The highest round that the leader has asked for.
     pub round: u64,
     /// When the leader's last message arrived.
-    pub heard_at: Option<Instant>,
+    pub last_contact: Option<Instant>,
     /// When the leader's process was found to be gone.
     pub lost_at: Option<Instant>,
     /// The leader is waiting for an acknowledgement.
@@ -68,9 +68,9 @@ pub struct Following {
     /// Batches waiting for log capacity.
     pub parked: Parked,
     /// The checkpoint whose hash the leader has requested, until it is applied.
-    pub asked_hash_at: Option<LogIndex>,
+    pub requested_hash_at: Option<LogIndex>,
     /// The last checkpoint and hash sent to the leader.
-    pub told_hash: Option<(LogIndex, u64)>,
+    pub sent_hash: Option<(LogIndex, u64)>,
     /// The durable index in the last acknowledgement.
     pub acked_durable: LogIndex,
 }
@@ -94,7 +94,7 @@ impl Node {
             self.send(from, Message::AppendReject { term, prev, hint, hint_term, is_repaired });
             return Ok(());
         };
-        inject_bug!(self, TruncatesBehindAppend, self.cut_behind(matched, &batches));
+        inject_bug!(self, TruncatesBehindAppend, self.truncate_after(matched, &batches));
         self.following.matched = self.following.matched.max(matched);
         for batch in batches {
             self.take_batch(batch)?;
@@ -133,7 +133,7 @@ impl Node {
             }
             self.replace_from(header.first_index, header.term)?;
         }
-        if self.following.parked.first().is_some() || !self.has_room_for(batch.bytes().len()) {
+        if self.following.parked.first().is_some() || !self.has_capacity_for(batch.bytes().len()) {
             self.following.parked.push(batch);
             return Ok(());
         }
@@ -142,9 +142,9 @@ impl Node {
 
     /// Whether the log can take a batch without blocking. A segment still being created does not
     /// count: if its creation failed, vote records would be stuck after the batch.
-    fn has_room_for(&mut self, batch_bytes: usize) -> bool {
+    fn has_capacity_for(&mut self, batch_bytes: usize) -> bool {
         inject_bug!(self, TakesBeyondRoom && !self.capacity.is_last(), return true);
-        self.capacity.ask(batch_bytes) && !self.is_backlogged()
+        self.capacity.request(batch_bytes) && !self.is_backlogged()
     }
 
     fn append(&mut self, batch: Batch) -> Result<(), Violation> {
@@ -163,7 +163,7 @@ impl Node {
     /// Appends parked batches while the log has capacity.
     pub(crate) fn take_parked(&mut self) {
         while let Some(bytes) = self.following.parked.first().map(|batch| batch.bytes().len())
-            && self.has_room_for(bytes)
+            && self.has_capacity_for(bytes)
         {
             let batch = self.following.parked.pop().expect("there is a first one");
             if self.append(batch).is_err() {
@@ -185,7 +185,7 @@ impl Node {
         }
         let truncated = self.log.truncate(first);
         self.keep_record(truncated);
-        self.take_back_members();
+        self.revert_members();
         Ok(())
     }
 
@@ -200,9 +200,9 @@ impl Node {
         let matched = self.following.matched;
         inject_bug!(self, CommitsUnmatched, matched = self.log.end().index);
         // `matched` is the end of a batch, and so is what a leader commits.
-        let decided = commit.min(matched);
-        if decided > self.log.committed() {
-            self.log.commit(decided);
+        let committed = commit.min(matched);
+        if committed > self.log.committed() {
+            self.log.commit(committed);
             self.settle_members();
         }
     }
@@ -220,6 +220,6 @@ impl Node {
         self.following.acked_durable = durable;
         let (term, round) = (self.raft.term(), self.following.round);
         self.send(leader, Message::Ack { term, round, matched, durable });
-        self.tell_clock(&[leader]);
+        self.send_clock(&[leader]);
     }
 }

@@ -23,10 +23,10 @@ use crate::time::Instant;
 const CHECKPOINTS_KEPT: usize = 16;
 
 /// Minimum interval between hash requests.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of hash checks that a leader keeps open, for members that lag by as many intervals.
-const QUESTIONS_KEPT: usize = 16;
+const CHECKS_KEPT: usize = 16;
 
 /// The state hash at the last checkpoints.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Checkpoints {
     pub fn new(interval: u64, applied: LogIndex) -> Checkpoints {
         let kept = VecDeque::with_capacity(CHECKPOINTS_KEPT);
         let mut checkpoints = Checkpoints { interval, next: applied, kept };
-        checkpoints.move_behind(applied);
+        checkpoints.advance_past(applied);
         checkpoints
     }
 
@@ -66,10 +66,10 @@ impl Checkpoints {
             }
             self.kept.push_back((index, hash()));
         }
-        self.move_behind(index);
+        self.advance_past(index);
     }
 
-    fn move_behind(&mut self, index: LogIndex) {
+    fn advance_past(&mut self, index: LogIndex) {
         self.next = LogIndex((index.0 / self.interval + 1) * self.interval);
     }
 
@@ -97,7 +97,7 @@ pub enum Verdict {
 
 /// One hash check: a checkpoint and the hashes reported for it.
 #[derive(Debug)]
-pub struct Question {
+pub struct Check {
     /// The checkpoint index.
     pub index: LogIndex,
     /// The leader's own hash there.
@@ -105,10 +105,10 @@ pub struct Question {
     /// The hash of each member that has replied, including the leader.
     pub answers: Vec<(NodeId, u64)>,
     /// The members have been notified of a split.
-    is_split_told: bool,
+    is_split_announced: bool,
 }
 
-impl Question {
+impl Check {
     fn note(&mut self, from: NodeId, hash: u64) {
         match self.answers.iter_mut().find(|(id, _)| *id == from) {
             Some((_, known)) => *known = hash,
@@ -118,12 +118,12 @@ impl Question {
 
     /// Evaluates the voters' replies so far.
     pub fn verdict(&self, voters: &[NodeId]) -> Verdict {
-        let said: Vec<u64> = self.answers_of(voters).collect();
-        let count_of = |hash: u64| said.iter().filter(|other| **other == hash).count();
-        let most = said.iter().map(|hash| (count_of(*hash), *hash)).max();
+        let hashes: Vec<u64> = self.answers_of(voters).collect();
+        let count_of = |hash: u64| hashes.iter().filter(|other| **other == hash).count();
+        let most = hashes.iter().map(|hash| (count_of(*hash), *hash)).max();
         let Some((count, hash)) = most else { return Verdict::Open };
         let needed = majority(voters.len());
-        match count + (voters.len() - said.len()) {
+        match count + (voters.len() - hashes.len()) {
             _ if count >= needed => Verdict::Majority(hash),
             reachable if reachable >= needed => Verdict::Open,
             _ => Verdict::Split,
@@ -153,46 +153,46 @@ impl Question {
 #[derive(Debug, Default)]
 pub struct HashCheck {
     /// The most recent checks, in index order.
-    questions: VecDeque<Question>,
+    checks: VecDeque<Check>,
     /// The earliest time for the next check.
-    ask_at: Instant,
+    next_at: Instant,
 }
 
 impl HashCheck {
     /// Whether a check of this checkpoint is due.
     pub fn is_due(&self, index: LogIndex, now: Instant) -> bool {
         let is_new = self.last().is_none_or(|last| last.index < index);
-        is_new && now >= self.ask_at
+        is_new && now >= self.next_at
     }
 
     /// Returns the most recent check.
-    pub fn last(&self) -> Option<&Question> {
-        self.questions.back()
+    pub fn last(&self) -> Option<&Check> {
+        self.checks.back()
     }
 
     /// Starts a check of a checkpoint at which the leader, `own`, has `hash`.
-    pub fn ask(&mut self, index: LogIndex, own: NodeId, hash: u64, now: Instant) {
-        if self.questions.len() == QUESTIONS_KEPT {
-            self.questions.pop_front();
+    pub fn start(&mut self, index: LogIndex, own: NodeId, hash: u64, now: Instant) {
+        if self.checks.len() == CHECKS_KEPT {
+            self.checks.pop_front();
         }
         let answers = vec![(own, hash)];
-        let question = Question { index, own: hash, answers, is_split_told: false };
-        self.questions.push_back(question);
-        self.ask_at = now.after(ASK_INTERVAL);
+        let check = Check { index, own: hash, answers, is_split_announced: false };
+        self.checks.push_back(check);
+        self.next_at = now.after(CHECK_INTERVAL);
     }
 
     /// Marks the check at `index` as an announced split. Returns it only the first time, and only
     /// if it is still kept.
-    pub fn tell_split(&mut self, index: LogIndex) -> Option<&Question> {
-        let question = self.questions.iter_mut().find(|question| question.index == index)?;
-        (!std::mem::replace(&mut question.is_split_told, true)).then_some(question)
+    pub fn mark_split(&mut self, index: LogIndex) -> Option<&Check> {
+        let check = self.checks.iter_mut().find(|check| check.index == index)?;
+        (!std::mem::replace(&mut check.is_split_announced, true)).then_some(check)
     }
 
     /// Records a member's reply. Returns the check if it is still kept.
-    pub fn answer(&mut self, from: NodeId, index: LogIndex, hash: u64) -> Option<&mut Question> {
-        let question = self.questions.iter_mut().find(|question| question.index == index)?;
-        question.note(from, hash);
-        Some(question)
+    pub fn answer(&mut self, from: NodeId, index: LogIndex, hash: u64) -> Option<&mut Check> {
+        let check = self.checks.iter_mut().find(|check| check.index == index)?;
+        check.note(from, hash);
+        Some(check)
     }
 }
 
@@ -282,7 +282,7 @@ impl Node {
     // The leader
 
     /// Periodically requests all members' hashes at the last checkpoint.
-    pub(crate) fn ask_for_hashes(&mut self) {
+    pub(crate) fn request_hashes(&mut self) {
         let Some((index, own_hash)) = self.hashes.checkpoints.last() else { return };
         let (now, own) = (self.now, self.config.id);
         let Some(leading) = &mut self.leading else { return };
@@ -293,8 +293,8 @@ impl Node {
         let unsettled = leading.hash_check.last().filter(|last| {
             last.is_disputed(voters) && !matches!(last.verdict(voters), Verdict::Majority(_))
         });
-        let unsettled = unsettled.map(|question| question.index);
-        leading.hash_check.ask(index, own, own_hash, now);
+        let unsettled = unsettled.map(|check| check.index);
+        leading.hash_check.start(index, own, own_hash, now);
         self.send_to_others(&Message::StateHashRequest { term: self.raft.term(), index });
         if let Some(index) = unsettled {
             self.announce_split(index);
@@ -303,10 +303,10 @@ impl Node {
 
     pub(crate) fn on_state_hash_reply(&mut self, from: NodeId, index: LogIndex, hash: u64) {
         let Some(leading) = &mut self.leading else { return };
-        let Some(question) = leading.hash_check.answer(from, index, hash) else { return };
-        match question.verdict(self.raft.voters()) {
+        let Some(check) = leading.hash_check.answer(from, index, hash) else { return };
+        match check.verdict(self.raft.voters()) {
             Verdict::Majority(majority) => {
-                let (own, outvoted) = (question.own, question.take_outvoted(majority));
+                let (own, outvoted) = (check.own, check.take_outvoted(majority));
                 outvoted.into_iter().for_each(|id| self.outvote(id, index, own, majority));
             }
             Verdict::Split => self.announce_split(index),
@@ -327,9 +327,9 @@ impl Node {
     /// Notifies all members that no hash has a majority, so that each reports it.
     fn announce_split(&mut self, index: LogIndex) {
         let leading = self.leading.as_mut().expect("a leader announces");
-        let Some(question) = leading.hash_check.tell_split(index) else { return };
-        let own = question.own;
-        let other = question.answers.iter().map(|(_, hash)| *hash).find(|hash| *hash != own);
+        let Some(check) = leading.hash_check.mark_split(index) else { return };
+        let own = check.own;
+        let other = check.answers.iter().map(|(_, hash)| *hash).find(|hash| *hash != own);
         let other = other.expect("not all of them agree");
         let term = self.raft.term();
         self.send_to_others(&Message::StateDiffers { term, index, hash: own, is_majority: false });
@@ -347,20 +347,21 @@ impl Node {
     /// A lagging member keeps the first request and ignores later ones. Otherwise it would never
     /// reply until it had caught up.
     pub(crate) fn on_state_hash_request(&mut self, index: LogIndex) {
-        self.following.asked_hash_at.get_or_insert(index);
+        self.following.requested_hash_at.get_or_insert(index);
     }
 
     /// Replies to the leader's hash request once the checkpoint has been applied.
-    pub(crate) fn tell_hash(&mut self) {
+    pub(crate) fn send_state_hash(&mut self) {
         let applied = self.log.applied();
-        let Some(index) = self.following.asked_hash_at.take_if(|index| *index <= applied) else {
+        let Some(index) = self.following.requested_hash_at.take_if(|index| *index <= applied)
+        else {
             return;
         };
         let (Some(leader), Some(hash)) = (self.raft.leader(), self.hashes.checkpoints.at(index))
         else {
             return;
         };
-        self.following.told_hash = Some((index, hash));
+        self.following.sent_hash = Some((index, hash));
         let term = self.raft.term();
         self.send(leader, Message::StateHashReply { term, index, hash });
     }
@@ -385,8 +386,8 @@ impl Node {
 
     /// Returns the hash that this node has reported, or would report, for `index`.
     fn own_hash_at(&self, index: LogIndex) -> Option<u64> {
-        let told = self.following.told_hash.filter(|(at, _)| *at == index);
-        told.map(|(_, hash)| hash).or_else(|| self.hashes.checkpoints.at(index))
+        let sent = self.following.sent_hash.filter(|(at, _)| *at == index);
+        sent.map(|(_, hash)| hash).or_else(|| self.hashes.checkpoints.at(index))
     }
 }
 
@@ -400,7 +401,7 @@ mod tests {
         let mut hash_check = HashCheck::default();
         let index = LogIndex(4096);
         let (own, own_hash) = answers[0];
-        hash_check.ask(index, NodeId(own), own_hash, Instant(0));
+        hash_check.start(index, NodeId(own), own_hash, Instant(0));
         for (id, hash) in answers {
             hash_check.answer(NodeId(*id), index, *hash);
         }

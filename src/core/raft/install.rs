@@ -62,17 +62,17 @@ impl Node {
         })
     }
 
-    /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `places_max`
+    /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `slots_max`
     /// table slots. Must be called until all sessions are written.
     pub fn walk_snapshot_sessions(
         &mut self,
-        places_max: usize,
+        slots_max: usize,
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> SessionSlice {
         inject_bug!(self, SnapshotLosesSessions, return self.state.sessions.skip_walk());
         inject_bug!(self, SnapshotOfUsedSessions, self.state.sessions.forget_cut());
-        self.state.sessions.walk(places_max, bytes_max, out)
+        self.state.sessions.walk(slots_max, bytes_max, out)
     }
 
     /// Appends about `bytes_max` bytes of the snapshot's items, visiting at most `buckets_max`
@@ -115,7 +115,8 @@ impl Node {
         let mut upto = snapshot.min(self.log.committed());
         if let Some(leading) = self.leading.as_ref().filter(|_| spares_members) {
             for member in &leading.members {
-                let is_within_reach = member.heard_at.is_some_and(|at| self.now.since(at) < reach);
+                let is_within_reach =
+                    member.last_contact.is_some_and(|at| self.now.since(at) < reach);
                 if is_within_reach {
                     upto = upto.min(member.spares());
                 }
@@ -175,7 +176,7 @@ impl Node {
         let now = self.now;
         let Some(leading) = &mut self.leading else { return };
         let Some(member) = leading.member_mut(from) else { return };
-        member.heard_at = Some(now);
+        member.last_contact = Some(now);
         member.snapshot_acknowledged(index, file, offset, now);
     }
 
@@ -281,7 +282,7 @@ impl Node {
     }
 
     /// Continues the log after the startup snapshot, which the log does not reach.
-    pub(crate) fn go_on_behind_snapshot(&mut self, end: LogEnd) {
+    pub(crate) fn continue_after_snapshot(&mut self, end: LogEnd) {
         if self.raft.term() < end.term {
             // The term was entered before the crash but not yet durable, so no vote was sent in it.
             let vote_lsn = self.log.take_lsn();

@@ -37,11 +37,11 @@ pub struct Leading {
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
     /// When to send an early heartbeat to announce a commit. Never, if all members are up to date.
-    notice_at: Instant,
+    commit_notice_at: Instant,
     /// When to run the next check-quorum (Raft thesis, section 6.2).
-    count_at: Instant,
+    check_quorum_at: Instant,
     /// The commit index in the last message to all.
-    pub told_commit: LogIndex,
+    pub sent_commit: LogIndex,
     /// The last durable record, and when it became the last.
     pub durable_since: (Lsn, Instant),
 }
@@ -62,9 +62,9 @@ impl Leading {
             hash_check: HashCheck::default(),
             transfer: None,
             heartbeat_at: now,
-            notice_at: Instant::NEVER,
-            count_at: now.after(election_timeout),
-            told_commit: LogIndex(0),
+            commit_notice_at: Instant::NEVER,
+            check_quorum_at: now.after(election_timeout),
+            sent_commit: LogIndex(0),
             durable_since: (Lsn(0), now),
         }
     }
@@ -90,7 +90,7 @@ impl Leading {
         }
         if was_alone {
             // A single node runs neither the heartbeat nor the check-quorum timer, so start them.
-            (self.heartbeat_at, self.count_at) = (now, now.after(election_timeout));
+            (self.heartbeat_at, self.check_quorum_at) = (now, now.after(election_timeout));
         }
     }
 
@@ -100,11 +100,11 @@ impl Leading {
             return Instant::NEVER;
         }
         let transfer = self.transfer.as_ref().map_or(Instant::NEVER, |transfer| transfer.deadline);
-        self.next_heartbeat().min(self.count_at).min(transfer)
+        self.next_heartbeat().min(self.check_quorum_at).min(transfer)
     }
 
     fn next_heartbeat(&self) -> Instant {
-        self.heartbeat_at.min(self.notice_at)
+        self.heartbeat_at.min(self.commit_notice_at)
     }
 
     /// Returns the progress of another member.
@@ -122,8 +122,8 @@ impl Node {
             return;
         }
         leading.members.iter_mut().for_each(|member| member.check(now, timeout, resend_timeout));
-        if now >= leading.count_at {
-            leading.count_at = now.after(timeout);
+        if now >= leading.check_quorum_at {
+            leading.check_quorum_at = now.after(timeout);
             if !self.check_responses() {
                 return;
             }
@@ -141,7 +141,10 @@ impl Node {
         let (term, voters) = (self.raft.term(), self.raft.voters().len());
         let mut reachable = self.own_votes();
         for member in &leading.members {
-            if member.heard_at.is_some_and(|at| self.now.since(at) < self.config.election_timeout) {
+            if member
+                .last_contact
+                .is_some_and(|at| self.now.since(at) < self.config.election_timeout)
+            {
                 reachable += usize::from(member.is_voter);
             } else {
                 self.events.on_silence(term, member.id);
@@ -168,13 +171,13 @@ impl Node {
         let (term, commit) = (self.raft.term(), self.log.committed());
         let leading = self.leading.as_mut().expect("a leader leads");
         leading.heartbeat_at = self.now.after(self.config.heartbeat);
-        (leading.told_commit, leading.notice_at) = (commit, Instant::NEVER);
+        (leading.sent_commit, leading.commit_notice_at) = (commit, Instant::NEVER);
         let round = leading.rounds.begun();
         let members: Vec<NodeId> = leading.members.iter().map(|member| member.id).collect();
         for member in &members {
             self.send(*member, Message::Heartbeat { term, commit, round });
         }
-        self.tell_clock(&members);
+        self.send_clock(&members);
     }
 
     /// Reports a new connection to `member`. Messages sent earlier may have been lost.
@@ -183,11 +186,11 @@ impl Node {
         self.raft.find(member);
         self.events.on_connected(self.raft.term(), member);
         let Some(leading) = &mut self.leading else {
-            self.pending.asks.repeat();
+            self.pending.queries.repeat();
             return;
         };
         let Some(progress) = leading.member_mut(member) else { return };
-        progress.is_parted = false;
+        progress.is_disconnected = false;
         progress.probe(self.now);
         let (term, commit) = (self.raft.term(), self.log.committed());
         let round = leading.rounds.begun();
@@ -200,7 +203,7 @@ impl Node {
         self.events.on_disconnected(self.raft.term(), member);
         if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.member_mut(member))
         {
-            progress.is_parted = true;
+            progress.is_disconnected = true;
         }
     }
 
@@ -217,7 +220,7 @@ impl Node {
             return Err(Violation("it acknowledges what this leader has never sent"));
         }
         let Some(member) = leading.member_mut(from) else { return Ok(()) };
-        member.heard_at = Some(now);
+        member.last_contact = Some(now);
         member.round = member.round.max(round);
         member.acknowledge(matched, durable, now);
         Ok(())
@@ -242,7 +245,7 @@ impl Node {
         let (hint, _) = self.log.terms().last_up_to(hint, hint_term);
         let Some(leading) = &mut self.leading else { return };
         let Some(member) = leading.member_mut(from) else { return };
-        member.heard_at = Some(now);
+        member.last_contact = Some(now);
         if prev > LogIndex(0) {
             member.reject(prev, hint, now);
         }
@@ -286,7 +289,7 @@ impl Node {
             let leading = self.leading.as_mut().expect("a leader sends");
             let member = leading.member_mut(to).expect("to a member");
             member.sent(last, bytes, self.now);
-            member.told_commit = self.log.committed();
+            member.sent_commit = self.log.committed();
             self.send_append(to, prev, sent);
         }
     }
@@ -303,7 +306,7 @@ impl Node {
         for at in 0..leading.members.len() {
             self.replicate_to(at);
         }
-        self.notice_commit();
+        self.schedule_commit_notice();
     }
 
     fn replicate_to(&mut self, at: usize) {
@@ -348,12 +351,12 @@ impl Node {
 
     /// Schedules an early heartbeat to announce the commit index. Under continuous writes, the
     /// Appends carry it instead.
-    fn notice_commit(&mut self) {
+    fn schedule_commit_notice(&mut self) {
         let (now, committed) = (self.now, self.log.committed());
         let Some(leading) = &mut self.leading else { return };
-        let is_news = |member: &Progress| member.told_commit.max(leading.told_commit) < committed;
-        leading.notice_at = match leading.members.iter().any(is_news) {
-            true => leading.notice_at.min(now.after(COMMIT_NOTICE_DELAY)),
+        let is_news = |member: &Progress| member.sent_commit.max(leading.sent_commit) < committed;
+        leading.commit_notice_at = match leading.members.iter().any(is_news) {
+            true => leading.commit_notice_at.min(now.after(COMMIT_NOTICE_DELAY)),
             false => Instant::NEVER,
         };
     }

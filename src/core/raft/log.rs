@@ -88,7 +88,7 @@ pub struct LogStart {
     /// The last batch that is known to be committed. It has been applied.
     pub committed: LogEnd,
     /// The later batches, which another leader may replace.
-    pub undecided: VecDeque<Batch>,
+    pub uncommitted: VecDeque<Batch>,
     /// The terms of all entries.
     pub terms: Terms,
     /// Entries up to here have been compacted into a snapshot.
@@ -127,7 +127,7 @@ pub struct Log {
     kept_bytes: usize,
     kept_bytes_max: usize,
     /// Bytes of the batches after `committed`.
-    undecided_bytes: usize,
+    uncommitted_bytes: usize,
     /// Bytes of the committed batches that are not applied as a whole.
     unapplied_bytes: usize,
     /// Position of the first entry of `tail[tail_applied]` that is not applied.
@@ -149,7 +149,7 @@ impl Log {
     /// Creates the log from its recovered, durable contents. Up to `kept_bytes_max` bytes of
     /// applied batches stay in memory.
     pub fn new(start: LogStart, kept_bytes_max: usize) -> Log {
-        let LogStart { end, last_lsn, committed, undecided, terms, floor, former_end } = start;
+        let LogStart { end, last_lsn, committed, uncommitted, terms, floor, former_end } = start;
         Log {
             open: BatchBuilder::new(end.index.next()),
             end,
@@ -160,8 +160,8 @@ impl Log {
             durable: end.index,
             applied: committed.index,
             committed,
-            undecided_bytes: undecided.iter().map(|batch| batch.bytes().len()).sum(),
-            tail: undecided,
+            uncommitted_bytes: uncommitted.iter().map(|batch| batch.bytes().len()).sum(),
+            tail: uncommitted,
             tail_applied: 0,
             kept_bytes: 0,
             unapplied_bytes: 0,
@@ -231,7 +231,7 @@ impl Log {
         let bytes = batch.bytes().len();
         self.staged.push_back(Staged { lsn, last_index: self.end.index, bytes });
         self.staged_bytes += bytes;
-        self.undecided_bytes += bytes;
+        self.uncommitted_bytes += bytes;
         self.tail.push_back(batch.clone());
         (lsn, Record::Batch(batch))
     }
@@ -247,7 +247,7 @@ impl Log {
         let before = at.checked_sub(1).map(|before| LogEnd::of(self.tail[before].header()));
         self.end = before.unwrap_or(self.committed);
         for batch in self.tail.drain(at..) {
-            self.undecided_bytes -= batch.bytes().len();
+            self.uncommitted_bytes -= batch.bytes().len();
         }
         while let Some(staged) = self.staged.pop_back_if(|last| last.last_index > self.end.index) {
             self.staged_bytes -= staged.bytes;
@@ -271,7 +271,7 @@ impl Log {
         self.staged.clear();
         self.tail.clear();
         self.unapplied_bytes = 0;
-        (self.staged_bytes, self.undecided_bytes, self.kept_bytes) = (0, 0, 0);
+        (self.staged_bytes, self.uncommitted_bytes, self.kept_bytes) = (0, 0, 0);
         (self.tail_applied, self.apply_offset) = (0, BATCH_HEADER_BYTES);
         (self.end, self.committed, self.terms) = (end, end, terms);
         self.end.reach(&mut self.former_end);
@@ -327,7 +327,7 @@ impl Log {
             }
             self.committed = LogEnd::of(batch.header());
             self.unapplied_bytes += batch.bytes().len();
-            self.undecided_bytes -= batch.bytes().len();
+            self.uncommitted_bytes -= batch.bytes().len();
         }
     }
 
@@ -375,8 +375,8 @@ impl Log {
 
     /// Returns the position in `tail` of the batch that contains `index`.
     fn position(&self, index: LogIndex) -> Option<usize> {
-        let behind = self.tail.partition_point(|batch| batch.header().first_index <= index);
-        let at = behind.checked_sub(1)?;
+        let after = self.tail.partition_point(|batch| batch.header().first_index <= index);
+        let at = after.checked_sub(1)?;
         (self.tail[at].header().last_index() >= index).then_some(at)
     }
 
@@ -468,8 +468,8 @@ impl Log {
 
     /// Bytes sealed but not committed.
     #[inline]
-    pub fn undecided_bytes(&self) -> usize {
-        self.undecided_bytes
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted_bytes
     }
 
     /// Bytes committed but not applied.
@@ -480,13 +480,13 @@ impl Log {
 
     /// Bytes of all entries that are kept in memory.
     pub fn memory_bytes(&self) -> usize {
-        self.open.len() + self.kept_bytes + self.unapplied_bytes + self.undecided_bytes
+        self.open.len() + self.kept_bytes + self.unapplied_bytes + self.uncommitted_bytes
     }
 
     /// Returns the size of the non-durable batches after `lsn`, adding `overhead` for each.
-    pub fn staged_bytes_behind(&self, lsn: Lsn, overhead: u64) -> u64 {
-        let behind = self.staged.iter().rev().take_while(|staged| staged.lsn > lsn);
-        behind.map(|staged| staged.bytes as u64 + overhead).sum()
+    pub fn staged_bytes_after(&self, lsn: Lsn, overhead: u64) -> u64 {
+        let after = self.staged.iter().rev().take_while(|staged| staged.lsn > lsn);
+        after.map(|staged| staged.bytes as u64 + overhead).sum()
     }
 
     /// Position of the last record that is durable.

@@ -179,8 +179,8 @@ impl Node {
         let mut bytes = Vec::new();
         list.encode(&mut bytes);
         let command = Command::new(Op::Membership(&bytes));
-        let has_room = self.capacity.holds_both(self.log.open_bytes(), command.encoded_len());
-        if !is_ready || !has_room || self.is_transferring() {
+        let has_capacity = self.capacity.holds_both(self.log.open_bytes(), command.encoded_len());
+        if !is_ready || !has_capacity || self.is_transferring() {
             return false;
         }
         self.append_members(now, &command, list.clone());
@@ -228,8 +228,10 @@ impl Node {
 
     fn is_recent(&self, member: &Progress) -> bool {
         let timeout = self.config.election_timeout;
-        let is_heard = |heard_at| self.now.since(heard_at) < timeout;
-        member.heard_at.is_some_and(is_heard) && !member.is_parted && !self.raft.is_lost(member.id)
+        let is_heard = |last_contact| self.now.since(last_contact) < timeout;
+        member.last_contact.is_some_and(is_heard)
+            && !member.is_disconnected
+            && !self.raft.is_lost(member.id)
     }
 
     /// Checks that a learner has caught up. A lagging voter would stall every commit that needs it.
@@ -306,7 +308,7 @@ impl Node {
     }
 
     /// Reverts the member list if a truncation removed its entry.
-    pub(crate) fn take_back_members(&mut self) {
+    pub(crate) fn revert_members(&mut self) {
         if self.membership.truncate(self.log.end().index) {
             self.follow_members();
         }
@@ -350,7 +352,7 @@ impl Node {
         self.raft.retire();
         self.become_leaderless(EventReason::NotVoter);
         let refusal = self.not_leader();
-        self.pending.asks.void(|to| self.outbox.refuse(to, refusal));
+        self.pending.queries.fail_all(|to| self.outbox.refuse(to, refusal));
     }
 
     // Getters

@@ -125,12 +125,12 @@ impl Raft {
     }
 
     fn idle_role(&self) -> RaftRole {
-        if self.may_stand() { RaftRole::Follower } else { RaftRole::Learner }
+        if self.may_campaign() { RaftRole::Follower } else { RaftRole::Learner }
     }
 
     /// Starts a pre-vote.
     pub fn become_pre_candidate(&mut self) {
-        assert!(self.may_stand() && !self.is_leader());
+        assert!(self.may_campaign() && !self.is_leader());
         self.role = RaftRole::PreCandidate;
         self.leader = None;
         self.granted.clear();
@@ -141,7 +141,7 @@ impl Raft {
     /// Starts an election: the next term, with its vote for itself. The caller writes both as the
     /// record at `vote_lsn`.
     pub fn become_candidate(&mut self, vote_lsn: Lsn) {
-        assert!(self.may_stand() && !self.is_leader());
+        assert!(self.may_campaign() && !self.is_leader());
         self.term = Term(self.term.0 + 1);
         self.voted_for = Some(self.id);
         self.vote_lsn = vote_lsn;
@@ -315,7 +315,7 @@ impl Raft {
 
     /// Whether this node may stand for election.
     #[must_use]
-    pub fn may_stand(&self) -> bool {
+    pub fn may_campaign(&self) -> bool {
         self.is_voter() || self.was_voter
     }
 

@@ -29,7 +29,7 @@ const SNAPSHOT_WINDOW_BYTES: u64 = 2 << 20;
 /// Maximum backoff multiplier. Sent data counts as lost after one timeout without progress, then
 /// after two, and so on. This is only a safety net: connections lose data only by breaking, which
 /// is reported immediately.
-const PATIENCE_MAX: u32 = 8;
+const BACKOFF_MAX: u32 = 8;
 
 /// The replication state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,11 +82,11 @@ pub struct Progress {
     /// The highest round that it has confirmed.
     pub round: u64,
     /// When its last message of this term arrived.
-    pub heard_at: Option<Instant>,
+    pub last_contact: Option<Instant>,
     /// Its connection broke and has not been re-established.
-    pub is_parted: bool,
+    pub is_disconnected: bool,
     /// The commit index in the last Append sent to it.
-    pub told_commit: LogIndex,
+    pub sent_commit: LogIndex,
     /// The next entry to send.
     next: LogIndex,
     mode: Mode,
@@ -98,7 +98,7 @@ pub struct Progress {
     /// When something was sent or acknowledged last.
     moved_at: Instant,
     /// Backoff multiplier for timeouts. Above 1, only one Append is in flight at a time.
-    patience: u32,
+    backoff: u32,
 }
 
 impl Progress {
@@ -111,16 +111,16 @@ impl Progress {
             matched: LogIndex(0),
             durable: LogIndex(0),
             round: 0,
-            heard_at: None,
-            is_parted: false,
-            told_commit: LogIndex(0),
+            last_contact: None,
+            is_disconnected: false,
+            sent_commit: LogIndex(0),
             next,
             mode: Mode::Probe { asked: None },
             begun: None,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             moved_at: now,
-            patience: 1,
+            backoff: 1,
         }
     }
 
@@ -155,7 +155,7 @@ impl Progress {
 
     /// Where the next entries start, if more may be sent.
     pub fn next_to_send(&self) -> Option<LogIndex> {
-        let window_bytes = if self.patience > 1 { 1 } else { WINDOW_BYTES };
+        let window_bytes = if self.backoff > 1 { 1 } else { WINDOW_BYTES };
         let may_send = self.mode == Mode::Stream && self.in_flight_bytes < window_bytes;
         may_send.then_some(self.next)
     }
@@ -189,7 +189,7 @@ impl Progress {
     pub fn stall(&mut self, now: Instant) {
         self.probe(now);
         self.mode = Mode::Wait;
-        self.patience = (self.patience * 2).min(PATIENCE_MAX);
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 
     /// Switches to sending a snapshot. Resumes a partly sent one as long as it is readable.
@@ -251,7 +251,7 @@ impl Progress {
             return;
         }
         if offset != sending.acked {
-            (self.moved_at, self.patience) = (now, 1);
+            (self.moved_at, self.backoff) = (now, 1);
         }
         sending.acked = offset;
         sending.sent = sending.sent.max(offset);
@@ -268,7 +268,7 @@ impl Progress {
     /// Records an acknowledgement. Reordered ones never move the progress back.
     pub fn acknowledge(&mut self, matched: LogIndex, durable: LogIndex, now: Instant) {
         if matched > self.matched || durable > self.durable {
-            (self.moved_at, self.patience) = (now, 1);
+            (self.moved_at, self.backoff) = (now, 1);
         }
         self.matched = self.matched.max(matched);
         self.durable = self.durable.max(durable);
@@ -323,9 +323,9 @@ impl Progress {
             Mode::Install(sending) if !sending.reads => resend_timeout,
             Mode::Probe { asked: None } | Mode::Stream | Mode::Fetch | Mode::Install(_) => return,
         };
-        if now.since(self.moved_at) >= wait * self.patience {
+        if now.since(self.moved_at) >= wait * self.backoff {
             self.probe(now);
-            self.patience = (self.patience * 2).min(PATIENCE_MAX);
+            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }
     }
 }

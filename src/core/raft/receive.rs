@@ -56,7 +56,7 @@ impl Node {
         }
         if let Message::ReadIndexRequest { .. } = message {
             // The read index depends on the current log time, and the last tick may be long ago.
-            self.look_at_log_time(now);
+            self.update_read_time(now);
         }
         if let Message::PublishRequest { id, call, .. } = &message {
             return self.on_publish_request(now, from, *id, call);
@@ -109,11 +109,11 @@ impl Node {
             Message::TimeoutNow { .. } => self.on_timeout_now(from),
             Message::ReadIndexRequest { id, .. } => self.on_read_index_request(from, id),
             Message::ReadIndexReply { term, id, index } => {
-                self.pending.asks.answer(id, from, term, index)
+                self.pending.queries.answer(id, from, term, index)
             }
             Message::DurableRequest { id, .. } => self.on_durable_request(from, id),
             Message::DurableReply { id, last, last_term, .. } => {
-                self.pending.asks.answer(id, from, last_term, last);
+                self.pending.queries.answer(id, from, last_term, last);
             }
             Message::SnapshotChunk(chunk) => {
                 self.follow(from)?;

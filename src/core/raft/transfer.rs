@@ -21,7 +21,7 @@ pub struct Transfer {
     /// When the transfer is aborted.
     pub deadline: Instant,
     /// `TimeoutNow` has been sent to the target.
-    is_told: bool,
+    is_timeout_now_sent: bool,
 }
 
 impl Node {
@@ -63,16 +63,16 @@ impl Node {
     /// Returns the other voters that have responded within an election timeout.
     fn live_voters(&self) -> impl Iterator<Item = &Progress> {
         let (now, timeout) = (self.now, self.config.election_timeout);
-        let is_recent = move |heard_at: Instant| now.since(heard_at) < timeout;
+        let is_recent = move |last_contact: Instant| now.since(last_contact) < timeout;
         let members = self.leading.iter().flat_map(|leading| &leading.members);
-        members.filter(move |member| member.is_voter && member.heard_at.is_some_and(is_recent))
+        members.filter(move |member| member.is_voter && member.last_contact.is_some_and(is_recent))
     }
 
     fn begin_transfer(&mut self, to: NodeId, reason: EventReason) {
         self.events.record(self.raft.term(), EventKind::TransferStarted(to), reason);
         let deadline = self.now.after(self.config.election_timeout);
         let leading = self.leading.as_mut().expect("a leader leads");
-        leading.transfer = Some(Transfer { to, deadline, is_told: false });
+        leading.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
     }
 
     /// Whether a transfer is in progress, so that writes must wait.
@@ -82,7 +82,7 @@ impl Node {
     }
 
     /// Sends `TimeoutNow` to the target once it has the whole log.
-    pub(crate) fn go_on_transferring(&mut self) {
+    pub(crate) fn continue_transfer(&mut self) {
         let last = self.log.end().index;
         // A leader that is no longer a voter first commits its remaining writes.
         let may_wait = !self.raft.is_voter() && self.log.committed() < last;
@@ -90,10 +90,13 @@ impl Node {
             return;
         }
         let leading = self.leading.as_mut().expect("a leader leads");
-        let Some(transfer) = leading.transfer.filter(|transfer| !transfer.is_told) else { return };
+        let Some(transfer) = leading.transfer.filter(|transfer| !transfer.is_timeout_now_sent)
+        else {
+            return;
+        };
         let has_all = leading.member_mut(transfer.to).is_some_and(|member| member.matched == last);
         if has_all {
-            leading.transfer = Some(Transfer { is_told: true, ..transfer });
+            leading.transfer = Some(Transfer { is_timeout_now_sent: true, ..transfer });
             let term = self.raft.term();
             self.send(transfer.to, Message::TimeoutNow { term });
         }

@@ -151,7 +151,7 @@ impl<'a> Parts<'a> {
 /// Applies an entry's changes, then passes freed locks to their waiters.
 #[inline]
 fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
-    let applied = change_alone(parts, entry);
+    let applied = change_without_handoff(parts, entry);
     if parts.store.has_vacated() && !parts.slice.is_midway() {
         parts.writer(entry.index).hand_over();
     }
@@ -160,15 +160,15 @@ fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 
 /// Like `change`, but does not pass freed locks to their waiters.
 #[inline]
-fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
+fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let index = entry.index;
     match entry.command.op {
         Op::Set { key, value } => {
             // Watchers get the set event from the entry itself.
-            parts.writer(index).write(key, |store, version, place| {
-                match entry.announced.filter(|_| place == 0) {
+            parts.writer(index).write(key, |store, version, db_index| {
+                match entry.announced.filter(|_| db_index == 0) {
                     Some((_, hash)) => store.set_hashed(hash, version, key, value),
-                    None => store.put(version, place, key, None, value),
+                    None => store.put(version, db_index, key, None, value),
                 }
             });
             Applied::Written
@@ -187,8 +187,8 @@ fn change_alone(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
                 return Applied::Written;
             }
             for (key, value) in pairs.iter() {
-                writer.write(key, |store, version, place| {
-                    store.put(version, place, key, None, value);
+                writer.write(key, |store, version, db_index| {
+                    store.put(version, db_index, key, None, value);
                 });
             }
             Applied::Written
@@ -262,13 +262,13 @@ fn change_slice(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> App
 
 /// Removes a key that the leader has selected, unless it has been rewritten since.
 fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Removed<'_>) {
-    let &Removed { database: place, version, key } = removed;
-    if place == LEASES {
-        *parts.ended += parts.writer(index).end_due_lease(removed) as u64;
+    let &Removed { database: db_index, version, key } = removed;
+    if db_index == LEASES {
+        *parts.ended += parts.writer(index).expire_lease(removed) as u64;
         return;
     }
     let evicts_any = parts.metadata.version < HARDENED;
-    let has_gone = parts.store.remove_if(place, key, |store, item| {
+    let has_gone = parts.store.remove_if(db_index, key, |store, item| {
         item.version() == version
             && match reason {
                 Reason::Ended => store.is_due(item),
@@ -283,5 +283,5 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
         Reason::Evicted => (&mut parts.evicted, What::Evicted(key)),
     };
     **counter += 1;
-    parts.writer(index).note_at(place, what);
+    parts.writer(index).note_at(db_index, what);
 }

@@ -186,13 +186,13 @@ mod tests {
     #[test]
     fn the_numbers_never_change() {
         let name = SessionSequence { session: 5, sequence: 9 };
-        let told = |applied| outcome(name, &Outcome { version: LogIndex(12), applied });
+        let hash_of = |applied| outcome(name, &Outcome { version: LogIndex(12), applied });
         let numbers = [
             term(b"key", 7, b"value"),
             term(b"", 1, b""),
             term(&[9; 300], 1 << 40, &[3; 100]),
-            told(Applied::Written),
-            told(Applied::Deleted(2)),
+            hash_of(Applied::Written),
+            hash_of(Applied::Deleted(2)),
             state(Sum(3), Sum(4)),
             state(Sum::default(), Sum::default()),
         ];

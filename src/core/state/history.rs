@@ -328,8 +328,8 @@ impl History {
     /// `applied` is the last applied index.
     #[must_use]
     pub fn position(&self, told: LogIndex, applied: LogIndex) -> Option<Position> {
-        let behind = self.segments.partition_point(|segment| segment.first <= told.next());
-        let at = match behind.checked_sub(1) {
+        let following = self.segments.partition_point(|segment| segment.first <= told.next());
+        let at = match following.checked_sub(1) {
             // After its last entry, continue with the next segment.
             Some(at) if self.segments[at].batch.header().last_index() <= told => at + 1,
             Some(at) => at,
@@ -359,10 +359,10 @@ impl History {
         let (bytes, mut next, mut offset) =
             (&**segment.batch.bytes(), position.next, position.offset);
         while next < end
-            && let Some((key, behind)) = batch::set_key_at(bytes, offset)
+            && let Some((key, following)) = batch::set_key_at(bytes, offset)
             && !is_watched(key)
         {
-            (next, offset) = (next.next(), behind);
+            (next, offset) = (next.next(), following);
         }
         (position.next, position.offset) = (next, offset);
         position.told = position.told.max(LogIndex(next.0 - 1));
@@ -413,7 +413,7 @@ impl History {
             }
             position.told = version;
             if !did_nothing {
-                tell_plainly(&command, |key, value| {
+                for_each_plain_set(&command, |key, value| {
                     let what = What::Set { key, value };
                     each(&Told::Event(Event { version, database: 0, what }));
                     if self.names(Class::String) {
@@ -468,7 +468,7 @@ impl History {
 
 /// Calls `set` for the writes that are evident from the entry itself.
 #[inline]
-fn tell_plainly<'a>(command: &Command<'a>, mut set: impl FnMut(&'a [u8], &'a [u8])) {
+fn for_each_plain_set<'a>(command: &Command<'a>, mut set: impl FnMut(&'a [u8], &'a [u8])) {
     match command.op {
         Op::Set { key, value } => set(key, value),
         Op::SetMany(pairs) => pairs.iter().for_each(|(key, value)| set(key, value)),

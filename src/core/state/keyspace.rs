@@ -41,8 +41,8 @@ impl<'a> KeyspaceReader<'a> {
         KeyspaceReader { store, metadata, scripts, database, time, random }
     }
 
-    fn place(&self) -> u8 {
-        self.metadata.place(self.database)
+    fn db_index(&self) -> u8 {
+        self.metadata.db_index(self.database)
     }
 }
 
@@ -73,11 +73,11 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.store.read(self.store.hash_in(self.place(), key), self.place(), key).map(found)
+        self.store.read(self.store.hash_in(self.db_index(), key), self.db_index(), key).map(found)
     }
 
     fn count(&self, database: u8) -> KeyCount {
-        let (keys, with_deadline) = self.store.count(self.metadata.place(database));
+        let (keys, with_deadline) = self.store.count(self.metadata.db_index(database));
         KeyCount { keys, with_deadline }
     }
 
@@ -87,7 +87,7 @@ impl Keyspace for KeyspaceReader<'_> {
         count: usize,
         each: &mut dyn FnMut(&[u8], &Found<'_>),
     ) -> Option<u64> {
-        self.store.scan(self.place(), cursor, count, |item| each(item.key(), &found(item)))
+        self.store.scan(self.db_index(), cursor, count, |item| each(item.key(), &found(item)))
     }
 
     fn range(
@@ -96,15 +96,15 @@ impl Keyspace for KeyspaceReader<'_> {
         after: Option<&[u8]>,
         each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
     ) {
-        self.store.range(self.place(), prefix, after, |item| each(item.key(), &found(item)));
+        self.store.range(self.db_index(), prefix, after, |item| each(item.key(), &found(item)));
     }
 
     fn each(&self, each: &mut dyn FnMut(&[u8])) {
-        self.store.each(self.place(), |item| each(item.key()));
+        self.store.each(self.db_index(), |item| each(item.key()));
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.store.any(self.place(), self.random).map(|item| item.key().into())
+        self.store.any(self.db_index(), self.random).map(|item| item.key().into())
     }
 
     fn random(&self) -> u64 {
@@ -124,7 +124,7 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn key_set(&self) -> u8 {
-        self.place()
+        self.db_index()
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
@@ -182,7 +182,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// further one, such as every SETBIT on a large bitmap.
     pub(super) fn note_item(&mut self, key: &[u8], may_share: bool) {
         // A TTL in the past has already hidden the key; its expiry is recorded later.
-        if let Some(item) = self.store.item(self.place(), key) {
+        if let Some(item) = self.store.item(self.db_index(), key) {
             let shared = || may_share.then_some(item);
             self.history.note_set(self.version, self.database, key, item.value(), shared);
         }
@@ -196,17 +196,17 @@ impl<'a> KeyspaceWriter<'a> {
     }
 
     /// Records a keyspace event for a key at a store index, if its class is enabled.
-    pub(super) fn notify_at(&mut self, place: u8, class: Class, name: &str, key: &[u8]) {
+    pub(super) fn notify_at(&mut self, db_index: u8, class: Class, name: &str, key: &[u8]) {
         if self.names(class)
-            && let Some(database) = self.metadata.database_at(place)
+            && let Some(database) = self.metadata.database_at(db_index)
         {
             self.history.note_name(self.version, database, key, name);
         }
     }
 
     /// Records an event for the database that is currently mapped to a store index.
-    pub(super) fn note_at(&mut self, place: u8, what: What<'_>) {
-        if let Some(database) = self.metadata.database_at(place) {
+    pub(super) fn note_at(&mut self, db_index: u8, what: What<'_>) {
+        if let Some(database) = self.metadata.database_at(db_index) {
             self.note(database, what);
         }
     }
@@ -230,28 +230,28 @@ impl<'a> KeyspaceWriter<'a> {
     /// Modifies a key with `change`, and records the `expired` and `new` events that this implies.
     #[inline]
     pub(super) fn write(&mut self, key: &[u8], change: impl FnOnce(&mut Store, LogIndex, u8)) {
-        let place = self.place();
-        let is_new = self.names(Class::New) && self.store.item(place, key).is_none();
+        let db_index = self.db_index();
+        let is_new = self.names(Class::New) && self.store.item(db_index, key).is_none();
         self.has_written = true;
-        change(self.store, self.version, place);
+        change(self.store, self.version, db_index);
         self.note_lapse(key);
         if is_new {
             self.note_name("new", key);
         }
     }
 
-    pub(super) fn place(&self) -> u8 {
-        self.metadata.place(self.database)
+    pub(super) fn db_index(&self) -> u8 {
+        self.metadata.db_index(self.database)
     }
 
     /// Returns the hash of a key in the selected database.
     #[inline]
     fn hash(&self, key: &[u8]) -> KeyHash {
-        match (self.announced, self.place()) {
+        match (self.announced, self.db_index()) {
             (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => {
                 hash
             }
-            (_, place) => self.store.hash_in(place, key),
+            (_, db_index) => self.store.hash_in(db_index, key),
         }
     }
 
@@ -285,7 +285,7 @@ impl Keyspace for KeyspaceWriter<'_> {
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         let hash = self.hash(key);
-        let item = self.store.item_hashed(hash, self.place(), key)?;
+        let item = self.store.item_hashed(hash, self.db_index(), key)?;
         self.store.note_use(hash);
         Some(found(item))
     }
@@ -301,7 +301,7 @@ impl Keyspace for KeyspaceWriter<'_> {
         each: &mut dyn FnMut(&[u8], &Found<'_>),
     ) -> Option<u64> {
         let mut items = Vec::new();
-        let next = self.store.scan(self.place(), cursor, count, |item| items.push(item));
+        let next = self.store.scan(self.db_index(), cursor, count, |item| items.push(item));
         items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
         items.iter().for_each(|item| each(item.key(), &found(item)));
         next
@@ -318,14 +318,14 @@ impl Keyspace for KeyspaceWriter<'_> {
 
     fn each(&self, each: &mut dyn FnMut(&[u8])) {
         let mut keys = Vec::new();
-        self.store.each(self.place(), |item| keys.push(item.key()));
+        self.store.each(self.db_index(), |item| keys.push(item.key()));
         keys.sort_unstable();
         keys.into_iter().for_each(each);
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
         let mut first: Option<&[u8]> = None;
-        self.store.each(self.place(), |item| {
+        self.store.each(self.db_index(), |item| {
             if first.is_none_or(|first| item.key() < first) {
                 first = Some(item.key());
             }
@@ -350,7 +350,7 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn key_set(&self) -> u8 {
-        self.place()
+        self.db_index()
     }
 
     fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
@@ -371,27 +371,27 @@ impl Keyspace for KeyspaceWriter<'_> {
 impl KeyspaceMut for KeyspaceWriter<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
         let hash = self.hash(key);
-        self.write(key, |store, version, place| {
-            store.put_hashed(hash, version, (place, key), deadline, value);
+        self.write(key, |store, version, db_index| {
+            store.put_hashed(hash, version, (db_index, key), deadline, value);
         });
         if self.database < DATABASES {
-            let place = self.place();
-            let item = || self.store.item_hashed(hash, place, key);
+            let db_index = self.db_index();
+            let item = || self.store.item_hashed(hash, db_index, key);
             self.history.note_set(self.version, self.database, key, value, item);
         }
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
         let mut has_grown = false;
-        self.write(key, |store, version, place| {
-            has_grown = store.patch(version, place, key, at, bytes);
+        self.write(key, |store, version, db_index| {
+            has_grown = store.patch(version, db_index, key, at, bytes);
         });
         self.note_item(key, has_grown);
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
         self.has_written = true;
-        let exists = self.store.set_deadline(self.version, self.place(), key, deadline);
+        let exists = self.store.set_deadline(self.version, self.db_index(), key, deadline);
         self.note_lapse(key);
         if exists {
             self.note_item(key, true);
@@ -400,7 +400,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let existed = self.store.take(self.hash(key), self.place(), key).is_some();
+        let existed = self.store.take(self.hash(key), self.db_index(), key).is_some();
         if !self.note_lapse(key) && existed {
             self.note(self.database, What::Deleted(key));
         }
@@ -408,8 +408,8 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn flush(&mut self, database: u8) {
-        let place = self.metadata.place(database);
-        self.store.flush(self.version, place, self.has_written);
+        let db_index = self.metadata.db_index(database);
+        self.store.flush(self.version, db_index, self.has_written);
         self.note(database, What::Replaced);
     }
 
@@ -418,14 +418,14 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn swap(&mut self, one: u8, other: u8) {
-        self.keep_locks([one, other].map(|database| self.metadata.place(database)));
+        self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
         self.metadata.places.swap(usize::from(one), usize::from(other));
         self.note(one, What::Replaced);
         self.note(other, What::Replaced);
     }
 
     fn has_locks(&self, database: u8) -> bool {
-        self.store.locks_at(self.metadata.place(database)).next().is_some()
+        self.store.locks_at(self.metadata.db_index(database)).next().is_some()
     }
 
     fn is_notified(&self, class: Class) -> bool {

@@ -101,7 +101,7 @@ impl KeyspaceWriter<'_> {
 
     /// Applies what the leader has named in the lease database: a pause, or a lease whose deadline
     /// has passed. Returns the number of keys that expired.
-    pub fn end_due_lease(&mut self, named: &Removed<'_>) -> usize {
+    pub fn expire_lease(&mut self, named: &Removed<'_>) -> usize {
         if let Some(since) = named.paused_since()
             && self.cluster_version() >= HARDENED
         {
@@ -123,13 +123,13 @@ impl KeyspaceWriter<'_> {
     fn end_lease(&mut self, id: LogIndex, has_expired: bool) -> usize {
         self.store.remove(LEASES, &id.0.to_be_bytes());
         let keys = self.store.lease_keys(id);
-        for (place, key) in &keys {
-            self.store.remove(*place, key);
+        for (db_index, key) in &keys {
+            self.store.remove(*db_index, key);
             if self.store.take_lapse() || has_expired {
-                self.note_at(*place, What::Expired(key));
+                self.note_at(*db_index, What::Expired(key));
             } else {
-                self.note_at(*place, What::Deleted(key));
-                self.notify_at(*place, Class::Generic, "del", key);
+                self.note_at(*db_index, What::Deleted(key));
+                self.notify_at(*db_index, Class::Generic, "del", key);
             }
         }
         keys.len()
@@ -186,20 +186,20 @@ impl Leases for KeyspaceWriter<'_> {
     }
 
     fn has_capacity(&self, id: LogIndex, keys: usize) -> bool {
-        self.store.lease_has_room(id, keys)
+        self.store.lease_has_capacity(id, keys)
     }
 
     fn holder(&self, key: &[u8]) -> Option<LogIndex> {
-        self.store.holder_of(self.store.item(self.place(), key)?)
+        self.store.holder_of(self.store.item(self.db_index(), key)?)
     }
 
     fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool {
-        let place = self.place();
+        let db_index = self.db_index();
         // The history already has a key that this entry has written.
         let is_noted =
-            self.store.item(place, key).is_some_and(|item| item.version() == self.version);
+            self.store.item(db_index, key).is_some_and(|item| item.version() == self.version);
         self.has_written = true;
-        let exists = self.store.attach(self.version, place, key, id);
+        let exists = self.store.attach(self.version, db_index, key, id);
         self.note_lapse(key);
         if exists && !is_noted {
             self.note_item(key, true);

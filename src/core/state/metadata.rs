@@ -19,26 +19,26 @@ pub struct StateMetadata {
 
 impl Default for StateMetadata {
     fn default() -> StateMetadata {
-        StateMetadata { version: cluster_version::OLDEST, places: std::array::from_fn(place) }
+        StateMetadata { version: cluster_version::OLDEST, places: std::array::from_fn(db_index) }
     }
 }
 
-fn place(number: usize) -> u8 {
+fn db_index(number: usize) -> u8 {
     u8::try_from(number).expect("below DATABASES")
 }
 
 impl StateMetadata {
     /// Returns the store index of a database. Internal databases map to themselves.
     #[must_use]
-    pub fn place(&self, database: u8) -> u8 {
+    pub fn db_index(&self, database: u8) -> u8 {
         self.places.get(usize::from(database)).copied().unwrap_or(database)
     }
 
     /// Returns the client-visible number of the database at a store index, or `None` for an
     /// internal one.
     #[must_use]
-    pub fn database_at(&self, place: u8) -> Option<u8> {
-        (0..).zip(self.places).find_map(|(number, at)| (at == place).then_some(number))
+    pub fn database_at(&self, db_index: u8) -> Option<u8> {
+        (0..).zip(self.places).find_map(|(number, at)| (at == db_index).then_some(number))
     }
 
     /// Returns the state hash, given the hash of the keys and sessions. The metadata is included
@@ -48,7 +48,7 @@ impl StateMetadata {
         if self.version == cluster_version::OLDEST {
             return contents;
         }
-        let order = self.places.iter().fold(0, |order, place| order << 4 | u64::from(*place));
+        let order = self.places.iter().fold(0, |order, db_index| order << 4 | u64::from(*db_index));
         mix(contents ^ order, u64::from(self.version) << 32 | 1)
     }
 

@@ -156,8 +156,12 @@ impl State {
     #[must_use]
     pub fn found(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
         inject_bug!(self, EndsWithoutEntry && self.is_due(key), return None);
-        let place = self.metadata.places[0];
-        self.store.read(if place == 0 { hash } else { self.store.hash_in(place, key) }, place, key)
+        let db_index = self.metadata.places[0];
+        self.store.read(
+            if db_index == 0 { hash } else { self.store.hash_in(db_index, key) },
+            db_index,
+            key,
+        )
     }
 
     /// Returns the item of a key in database 0, given the key's [`Store::hash`].
@@ -166,7 +170,7 @@ impl State {
     pub fn item_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {
         match self.metadata.places[0] {
             0 => self.store.item_hashed(hash, 0, key),
-            place => self.store.item(place, key),
+            db_index => self.store.item(db_index, key),
         }
     }
 
@@ -192,7 +196,7 @@ impl State {
         each: impl FnMut(&Told<'a>),
     ) -> Step {
         let find = |database, key: &[u8]| {
-            let item = self.store.item(self.metadata.place(database), key)?;
+            let item = self.store.item(self.metadata.db_index(database), key)?;
             Some((item.version(), item.value()))
         };
         self.history.read(position, applied, find, each)

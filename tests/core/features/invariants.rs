@@ -33,7 +33,7 @@ fn key_of(item: &Item) -> Key {
 pub fn keys_are_those_of_the_model(state: &State, model: &Model) {
     let mut keys = BTreeMap::new();
     for database in 0..DATABASES {
-        state.store.each(state.metadata.place(database), |item| {
+        state.store.each(state.metadata.db_index(database), |item| {
             keys.insert((database, text(item.key())), key_of(item));
         });
     }
@@ -59,7 +59,7 @@ pub fn each_lock_has_one_holder(state: &State, model: &Model) {
         let token = |id| look(&state.store, LogIndex(id), state.store.time()).unwrap().token;
         let leases = model.queue(&name).map(|(id, _)| (Some(LogIndex(id)), token(id)));
         let holders: Vec<_> = leases.filter(|(_, token)| *token > LogIndex(0)).collect();
-        let item = state.store.item(state.metadata.place(name.0), name.1.as_bytes());
+        let item = state.store.item(state.metadata.db_index(name.0), name.1.as_bytes());
         let item = item.expect("no lease holds or waits for a lock without a key");
         assert!(holders.is_empty() || holders == [(item.lease(), item.created())], "{name:?}");
     }

@@ -259,7 +259,7 @@ impl World {
         let Some((name, key)) = self.model.keys.iter().choose(&mut self.rng) else { return };
         let (name, version) = (name.clone(), LogIndex(key.version));
         self.story.push(format!("  evict {name:?}"));
-        let place = self.replica.state.metadata.place(name.0);
+        let place = self.replica.state.metadata.db_index(name.0);
         self.remove(Reason::Evicted, &[(place, version, name.1.clone().into_bytes())]);
         if !self.model.is_protected(&name) {
             self.model.keys.remove(&name);

@@ -26,7 +26,7 @@ pub struct Mirror {
 /// Those that exist.
 fn keys_of(state: &State, database: u8) -> Keys {
     let mut keys = Keys::new();
-    state.store.each(state.metadata.place(database), |item| {
+    state.store.each(state.metadata.db_index(database), |item| {
         keys.insert(item.key().to_vec(), (item.version(), item.value().to_vec()));
     });
     keys
@@ -85,7 +85,7 @@ impl Mirror {
             let mut there = keys.clone();
             // Nobody was told yet that these have ended.
             for item in state.store.due_items(state.store.time()) {
-                if item.database() == state.metadata.place(number) {
+                if item.database() == state.metadata.db_index(number) {
                     there.remove(item.key());
                 }
             }

@@ -22,11 +22,11 @@ use crate::state::store::leases::{Lock, Terms, id_of};
 impl KeyspaceWriter<'_> {
     /// Gives a lock to a new lease, or queues the lease. Returns whether it holds the lock.
     pub(super) fn request_lock(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool {
-        let lock = Lock { place: self.place(), key, value };
-        self.revoke_stale_holder(lock.place, key);
+        let lock = Lock { db_index: self.db_index(), key, value };
+        self.revoke_stale_holder(lock.db_index, key);
         self.has_written = true;
-        let is_free = self.store.item(lock.place, key).is_none()
-            && self.store.next_waiting(lock.place, key).is_none();
+        let is_free = self.store.item(lock.db_index, key).is_none()
+            && self.store.next_waiting(lock.db_index, key).is_none();
         if is_free {
             self.acquire(id, lock);
         } else {
@@ -39,42 +39,43 @@ impl KeyspaceWriter<'_> {
     pub fn hand_over(&mut self) {
         while self.store.has_vacated() {
             for name in self.store.take_vacated() {
-                let (place, key) = (name[0], &name[1..]);
-                self.revoke_stale_holder(place, key);
-                if self.store.item(place, key).is_none()
-                    && let Some(id) = self.store.next_waiting(place, key)
+                let (db_index, key) = (name[0], &name[1..]);
+                self.revoke_stale_holder(db_index, key);
+                if self.store.item(db_index, key).is_none()
+                    && let Some(id) = self.store.next_waiting(db_index, key)
                 {
                     let lock = self.store.lease(id).and_then(|item| terms(item).lock);
                     let value = lock.expect("a waiter names its lock").value.to_vec();
-                    self.acquire(id, Lock { place, key, value: &value });
+                    self.acquire(id, Lock { db_index, key, value: &value });
                 }
             }
         }
     }
 
     /// Revokes the lease that holds a lock if the key it created no longer exists.
-    fn revoke_stale_holder(&mut self, place: u8, key: &[u8]) {
-        let Some(id) = self.store.holder(place, key) else { return };
+    fn revoke_stale_holder(&mut self, db_index: u8, key: &[u8]) {
+        let Some(id) = self.store.holder(db_index, key) else { return };
         let token = self.store.lease(id).map(|lease| terms(lease).token);
-        let item = self.store.item(place, key).filter(|item| item.lease() == Some(id));
+        let item = self.store.item(db_index, key).filter(|item| item.lease() == Some(id));
         if item.map(|item| item.created()) != token {
             self.end_lease(id, false);
         }
     }
 
     /// Makes a lease the holder of a free lock, and creates the key.
-    fn acquire(&mut self, id: LogIndex, Lock { place, key, value }: Lock<'_>) {
+    fn acquire(&mut self, id: LogIndex, Lock { db_index, key, value }: Lock<'_>) {
         let token = self.version;
-        let lock = (self.cluster_version() >= HARDENED).then_some(Lock { place, key, value: b"" });
+        let lock =
+            (self.cluster_version() >= HARDENED).then_some(Lock { db_index, key, value: b"" });
         self.amend(id, |terms| Terms { token, lock, ..terms }.encode());
-        self.store.put(self.version, place, key, None, value);
+        self.store.put(self.version, db_index, key, None, value);
         if self.store.take_lapse() {
-            self.note_at(place, What::Expired(key));
+            self.note_at(db_index, What::Expired(key));
         }
-        self.store.attach(self.version, place, key, id);
-        self.note_at(place, What::Set { key, value });
-        self.notify_at(place, Class::New, "new", key);
-        self.notify_at(place, Class::String, "set", key);
+        self.store.attach(self.version, db_index, key, id);
+        self.note_at(db_index, What::Set { key, value });
+        self.notify_at(db_index, Class::New, "new", key);
+        self.notify_at(db_index, Class::String, "set", key);
     }
 
     /// Exchanges the locks of two places that `SWAPDB` exchanges, so that each lock stays under its
@@ -83,13 +84,13 @@ impl KeyspaceWriter<'_> {
         if self.cluster_version() < HARDENED || places[0] == places[1] {
             return;
         }
-        let locks = places.into_iter().flat_map(|place| self.store.locks_at(place));
+        let locks = places.into_iter().flat_map(|db_index| self.store.locks_at(db_index));
         let (keys, ids): (BTreeSet<Box<[u8]>>, Vec<LogIndex>) =
             locks.map(|(key, id)| (key.into(), id)).unzip();
-        let other = |place| if place == places[0] { places[1] } else { places[0] };
+        let other = |db_index| if db_index == places[0] { places[1] } else { places[0] };
         for id in ids {
             self.amend(id, |terms| {
-                let lock = terms.lock.map(|lock| Lock { place: other(lock.place), ..lock });
+                let lock = terms.lock.map(|lock| Lock { db_index: other(lock.db_index), ..lock });
                 Terms { lock, ..terms }.encode()
             });
         }
@@ -106,13 +107,13 @@ impl KeyspaceWriter<'_> {
         let holders = leases.filter(|lease| terms(lease).is_holder());
         let locks = holders.filter_map(|lease| {
             let (id, token) = (id_of(lease.key())?, terms(lease).token);
-            let is_lock = |(place, key): &(u8, Box<[u8]>)| {
-                self.store.item(*place, key).is_some_and(|item| item.created() == token)
+            let is_lock = |(db_index, key): &(u8, Box<[u8]>)| {
+                self.store.item(*db_index, key).is_some_and(|item| item.created() == token)
             };
             Some((id, self.store.lease_keys(id).into_iter().find(is_lock)?))
         });
-        for (id, (place, key)) in locks.collect::<Vec<_>>() {
-            let lock = Some(Lock { place, key: &key, value: b"" });
+        for (id, (db_index, key)) in locks.collect::<Vec<_>>() {
+            let lock = Some(Lock { db_index, key: &key, value: b"" });
             self.amend(id, |terms| Terms { lock, ..terms }.encode());
         }
     }

@@ -131,8 +131,8 @@ fn decode_outcome(rest: &mut &[u8]) -> Result<Option<Outcome>, DecodeError> {
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], DecodeError> {
-    let (taken, behind) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
-    *rest = behind;
+    let (taken, following) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
+    *rest = following;
     Ok(*taken)
 }
 

@@ -23,7 +23,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs, SessionSequence};
 use crate::state::digest::{self, Sum};
 use crate::state::outcome::{Applied, Outcome};
 
-use table::{Place, Table};
+use table::{Slot, Table};
 use walk::{AtCut, Walk};
 
 pub use encoded::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
@@ -81,7 +81,7 @@ impl Session {
     /// Returns the position of a sequence number's outcome, sliding the window forward if
     /// necessary, or `None` if it is below the window. `at_cut` receives the outcomes that slide
     /// out.
-    fn place(
+    fn slot(
         &mut self,
         name: SessionSequence,
         digest: &mut Sum,
@@ -98,11 +98,11 @@ impl Session {
             }
             self.first += moves;
         }
-        let place = usize::try_from(ahead - moves).expect("within a window");
-        if place >= self.outcomes.len() {
-            self.grow(place + 1);
+        let slot = usize::try_from(ahead - moves).expect("within a window");
+        if slot >= self.outcomes.len() {
+            self.grow(slot + 1);
         }
-        Some(place)
+        Some(slot)
     }
 
     /// Returns the state hash terms of the first `count` outcomes.
@@ -162,7 +162,7 @@ struct Sums {
     /// Sum of the windows.
     slots: usize,
     /// Allocated capacity for outcomes.
-    room: usize,
+    outcome_capacity: usize,
     /// The part of all sessions in the state hash.
     digest: Sum,
 }
@@ -170,13 +170,13 @@ struct Sums {
 impl Sums {
     fn add(&mut self, id: LogIndex, session: &Session) {
         self.slots += session.window as usize;
-        self.room += session.outcomes.capacity();
+        self.outcome_capacity += session.outcomes.capacity();
         self.digest = self.digest.and(session.digest(id));
     }
 
     fn subtract(&mut self, id: LogIndex, session: &Session) {
         self.slots -= session.window as usize;
-        self.room -= session.outcomes.capacity();
+        self.outcome_capacity -= session.outcomes.capacity();
         self.digest = self.digest.without(session.digest(id));
     }
 }
@@ -235,7 +235,7 @@ impl Sessions {
     pub fn bytes(&self) -> usize {
         self.table.bytes()
             + self.by_use.capacity() * size_of::<Use>()
-            + self.sums.room * size_of::<Option<Outcome>>()
+            + self.sums.outcome_capacity * size_of::<Option<Outcome>>()
             + self.walk.as_ref().map_or(0, Walk::bytes)
     }
 
@@ -255,7 +255,7 @@ impl Sessions {
     /// Opens a session whose ID is `index`. Removes expired sessions, and evicts others if
     /// necessary.
     pub fn open(&mut self, index: LogIndex, time: LogTimeMs, window: u32) {
-        self.make_room(time, window as usize);
+        self.free_capacity(time, window as usize);
         self.load(index, Session::new(window, index, time));
     }
 
@@ -288,21 +288,21 @@ impl Sessions {
         time: LogTimeMs,
     ) -> Result<Known<'_>, Applied> {
         let id = LogIndex(name.session);
-        let place = self.table.place_of(id).ok_or(Applied::SessionExpired)?;
-        if self.bounds.is_over(self.table.at(place).last_time, time) {
-            self.end(place);
+        let slot = self.table.slot_of(id).ok_or(Applied::SessionExpired)?;
+        if self.bounds.is_over(self.table.at(slot).last_time, time) {
+            self.end(slot);
             return Err(Applied::SessionExpired);
         }
-        let session = self.table.at_mut(place);
+        let session = self.table.at_mut(slot);
         let at_cut = match &mut self.walk {
             None => None,
-            Some(walk) => walk.before_use(place, id, session),
+            Some(walk) => walk.before_use(slot, id, session),
         };
-        let room = session.outcomes.capacity();
+        let outcome_capacity = session.outcomes.capacity();
         let before = digest::session(id, session);
         let sums = &mut self.sums;
-        let at = session.place(name, &mut sums.digest, at_cut).ok_or(Applied::SequenceTooOld)?;
-        sums.room += session.outcomes.capacity() - room;
+        let at = session.slot(name, &mut sums.digest, at_cut).ok_or(Applied::SequenceTooOld)?;
+        sums.outcome_capacity += session.outcomes.capacity() - outcome_capacity;
         (session.last_used, session.last_time) = (index, time);
         sums.digest.subtract(before);
         sums.digest.add(digest::session(id, session));
@@ -310,36 +310,36 @@ impl Sessions {
     }
 
     /// Removes a session.
-    fn end(&mut self, place: Place) {
-        let (id, session) = self.table.remove(place);
+    fn end(&mut self, slot: Slot) {
+        let (id, session) = self.table.remove(slot);
         self.sums.subtract(id, &session);
         if let Some(walk) = &mut self.walk {
-            walk.take_ended(place, id, session);
+            walk.take_ended(slot, id, session);
         }
     }
 
     /// Removes the sessions that have expired at `time`, and evicts others until a new one with
     /// this window fits.
-    fn make_room(&mut self, time: LogTimeMs, window: usize) {
+    fn free_capacity(&mut self, time: LogTimeMs, window: usize) {
         loop {
             let Some(mut front) = self.by_use.peek_mut() else { return };
-            let Reverse(told) = *front;
+            let Reverse(queued) = *front;
             let is_full = self.table.len() >= self.bounds.sessions
                 || self.sums.slots + window > self.bounds.slots;
-            if !is_full && !self.bounds.is_over(told.time, time) {
+            if !is_full && !self.bounds.is_over(queued.time, time) {
                 return;
             }
-            let Some(place) = self.table.place_of(told.session) else {
+            let Some(slot) = self.table.slot_of(queued.session) else {
                 PeekMut::pop(front);
                 continue;
             };
-            let &Session { last_used: index, last_time: time, .. } = self.table.at(place);
-            if index > told.index {
-                *front = Reverse(Use { index, time, session: told.session });
+            let &Session { last_used: index, last_time: time, .. } = self.table.at(slot);
+            if index > queued.index {
+                *front = Reverse(Use { index, time, session: queued.session });
                 continue;
             }
             PeekMut::pop(front);
-            self.end(place);
+            self.end(slot);
         }
     }
 }

@@ -14,9 +14,9 @@ impl Sessions {
 
     /// Forgets that a write was applied.
     pub(crate) fn forget(&mut self, name: SessionSequence) {
-        let Some(place) = self.table.place_of(LogIndex(name.session)) else { return };
-        let session = self.table.at_mut(place);
-        if let Some(at) = session.place(name, &mut self.sums.digest, None)
+        let Some(slot) = self.table.slot_of(LogIndex(name.session)) else { return };
+        let session = self.table.at_mut(slot);
+        if let Some(at) = session.slot(name, &mut self.sums.digest, None)
             && let Some(outcome) = session.outcomes[at].take()
         {
             self.sums.digest.subtract(digest::outcome(name, &outcome));

@@ -23,7 +23,7 @@ use foldhash::quality::FixedState;
 use hashbrown::HashMap;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::state::sessions::table::{Place, Table};
+use crate::state::sessions::table::{Slot, Table};
 use crate::state::sessions::{Outcome, Session, Sessions};
 
 /// A walk in progress.
@@ -31,7 +31,7 @@ pub(super) struct Walk {
     /// The snapshot index. Higher session IDs and versions are newer than the snapshot.
     pub(super) cut: LogIndex,
     /// The next slot to visit.
-    next: Place,
+    next: Slot,
     /// Pre-images of the unvisited sessions that have been used. The map grows on demand:
     /// preallocating would waste memory when few sessions are used, and rehashing even
     /// [`SESSIONS_MAX`](kvorum_protocol::limits::SESSIONS_MAX) entries takes only a few
@@ -40,7 +40,7 @@ pub(super) struct Walk {
     /// The sessions that ended before the walk reached them.
     ended: VecDeque<Ended>,
     /// Allocated capacity for outcomes in `used` and `ended`.
-    room: usize,
+    outcome_capacity: usize,
 }
 
 type Ended = (LogIndex, Session, Option<Before>);
@@ -60,7 +60,7 @@ pub(super) struct Before {
 pub(super) struct AtCut<'a> {
     before: &'a mut Before,
     /// The walk's allocated capacity for outcomes.
-    room: &'a mut usize,
+    outcome_capacity: &'a mut usize,
 }
 
 /// The result of one slice of a walk.
@@ -81,21 +81,21 @@ impl Sessions {
         assert!(self.walk.is_none(), "one walk at a time");
         self.walk = Some(Walk {
             cut,
-            next: Place::FIRST,
+            next: Slot::FIRST,
             used: HashMap::with_hasher(FixedState::default()),
             ended: VecDeque::new(),
-            room: 0,
+            outcome_capacity: 0,
         });
     }
 
     /// Appends the next sessions to `out` with [`Session::encode`], in no particular order. Visits
-    /// at most `places_max` slots, and stops once `bytes_max` bytes are reached.
+    /// at most `slots_max` slots, and stops once `bytes_max` bytes are reached.
     ///
     /// # Panics
     /// When no walk is in progress.
-    pub fn walk(&mut self, places_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> SessionSlice {
+    pub fn walk(&mut self, slots_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> SessionSlice {
         let walk = self.walk.as_mut().expect("a walk goes on");
-        let (mut sessions, mut left) = (0, places_max);
+        let (mut sessions, mut left) = (0, slots_max);
         let out_end = out.len().saturating_add(bytes_max);
         while left > 0 && out.len() < out_end && !walk.is_through(&self.table) {
             sessions += walk.step(&self.table, out);
@@ -119,35 +119,30 @@ impl Walk {
     pub fn bytes(&self) -> usize {
         self.used.allocation_size()
             + self.ended.capacity() * size_of::<Ended>()
-            + self.room * size_of::<Option<Outcome>>()
+            + self.outcome_capacity * size_of::<Option<Outcome>>()
     }
 
     /// Whether the walk has yet to write this session.
-    fn awaits(&self, place: Place, id: LogIndex) -> bool {
-        place >= self.next && id <= self.cut
+    fn awaits(&self, slot: Slot, id: LogIndex) -> bool {
+        slot >= self.next && id <= self.cut
     }
 
     /// Saves the pre-image of a session before it is used, if the walk still needs it.
     #[inline(never)]
-    pub fn before_use(
-        &mut self,
-        place: Place,
-        id: LogIndex,
-        session: &Session,
-    ) -> Option<AtCut<'_>> {
-        if !self.awaits(place, id) {
+    pub fn before_use(&mut self, slot: Slot, id: LogIndex, session: &Session) -> Option<AtCut<'_>> {
+        if !self.awaits(slot, id) {
             return None;
         }
         let before = self.used.entry(id).or_insert_with(|| Before::of(session));
-        Some(AtCut { before, room: &mut self.room })
+        Some(AtCut { before, outcome_capacity: &mut self.outcome_capacity })
     }
 
-    /// Keeps a session that has ended at `place`, if the walk still needs it.
+    /// Keeps a session that has ended at `slot`, if the walk still needs it.
     #[inline(never)]
-    pub fn take_ended(&mut self, place: Place, id: LogIndex, session: Session) {
-        if self.awaits(place, id) {
+    pub fn take_ended(&mut self, slot: Slot, id: LogIndex, session: Session) {
+        if self.awaits(slot, id) {
             let before = self.used.remove(&id);
-            self.room += session.outcomes.capacity();
+            self.outcome_capacity += session.outcomes.capacity();
             self.ended.push_back((id, session, before));
         }
     }
@@ -159,7 +154,7 @@ impl Walk {
     /// Writes one ended session, or visits one slot. Returns the number of sessions appended.
     fn step(&mut self, table: &Table, out: &mut Vec<u8>) -> u32 {
         if let Some((id, session, before)) = self.ended.pop_front() {
-            self.room -= session.outcomes.capacity();
+            self.outcome_capacity -= session.outcomes.capacity();
             self.hand_out(id, &session, before, out);
             return 1;
         }
@@ -185,7 +180,7 @@ impl Walk {
         match before {
             None => session.encode(id, out),
             Some(before) => {
-                self.room -= before.left.capacity();
+                self.outcome_capacity -= before.left.capacity();
                 before.restore(session, self.cut).encode(id, out);
             }
         }
@@ -197,11 +192,11 @@ impl AtCut<'_> {
     pub fn keep(self, left: impl ExactSizeIterator<Item = Option<Outcome>>) {
         let Before { len, left: kept, .. } = self.before;
         let count = left.len().min(*len - kept.len());
-        let (room, wanted) = (kept.capacity(), kept.len() + count);
-        if wanted > room {
+        let (outcome_capacity, wanted) = (kept.capacity(), kept.len() + count);
+        if wanted > outcome_capacity {
             // Double the capacity to amortize growth, but never beyond the length at the cut.
-            kept.reserve_exact(wanted.max(2 * room).min(*len) - kept.len());
-            *self.room += kept.capacity() - room;
+            kept.reserve_exact(wanted.max(2 * outcome_capacity).min(*len) - kept.len());
+            *self.outcome_capacity += kept.capacity() - outcome_capacity;
         }
         kept.extend(left.take(count));
     }

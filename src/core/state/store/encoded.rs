@@ -149,7 +149,7 @@ mod tests {
             database in 0u8..LEASES,
             key in proptest::collection::vec(any::<u8>(), 0..300),
             value in proptest::collection::vec(any::<u8>(), 0..300),
-            behind in proptest::collection::vec(any::<u8>(), 0..20),
+            following in proptest::collection::vec(any::<u8>(), 0..20),
         ) {
             let (created, version) = (LogIndex(created.min(version)), LogIndex(version));
             let (deadline, lease) = (deadline.map(LogTimeMs), lease.map(LogIndex));
@@ -162,10 +162,10 @@ mod tests {
                     Err(DecodeError::Truncated)
                 );
             }
-            bytes.extend_from_slice(&behind);
+            bytes.extend_from_slice(&following);
             let (item, rest) = EncodedItem::decode(&bytes).unwrap();
             prop_assert_eq!(item, EncodedItem { version, fields, key: &key, value: &value });
-            prop_assert_eq!(rest, &behind);
+            prop_assert_eq!(rest, &following);
         }
 
         #[test]

@@ -78,8 +78,8 @@ impl KeySet {
     /// The keys in order, from `start` on.
     pub(super) fn from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let first = self.leaves.range::<[u8], _>((Unbounded, Included(start))).next_back();
-        let behind = self.leaves.range::<[u8], _>((Excluded(start), Unbounded));
-        let leaves = first.into_iter().chain(behind).map(|(_, leaf)| leaf);
+        let following = self.leaves.range::<[u8], _>((Excluded(start), Unbounded));
+        let leaves = first.into_iter().chain(following).map(|(_, leaf)| leaf);
         leaves.flat_map(Leaf::keys).skip_while(move |key| *key < start)
     }
 

@@ -24,18 +24,18 @@ const LOCK_BYTES: usize = 64;
 /// The place of a lock's database, followed by its key.
 type Name = Box<[u8]>;
 
-fn name_of(place: u8, key: &[u8]) -> Name {
-    [&[place], key].concat().into()
+fn name_of(db_index: u8, key: &[u8]) -> Name {
+    [&[db_index], key].concat().into()
 }
 
 /// Leases by the name of their lock, each in the order of the log.
 type ByLock = BTreeMap<Name, BTreeSet<LogIndex>>;
 
-fn first(leases: &ByLock, place: u8, key: &[u8]) -> Option<LogIndex> {
+fn first(leases: &ByLock, db_index: u8, key: &[u8]) -> Option<LogIndex> {
     if leases.is_empty() {
         return None;
     }
-    leases.get(&name_of(place, key))?.first().copied()
+    leases.get(&name_of(db_index, key))?.first().copied()
 }
 
 /// The indexes. Keys are named by their hash, as in [`Deadlines`].
@@ -109,8 +109,8 @@ impl Leases {
     }
 
     #[cold]
-    fn vacate(&mut self, place: u8, key: &[u8]) {
-        let name = name_of(place, key);
+    fn vacate(&mut self, db_index: u8, key: &[u8]) {
+        let name = name_of(db_index, key);
         let is_lock = self.waiters.contains_key(&name) || self.holders.contains_key(&name);
         if is_lock && self.vacated.last() != Some(&name) {
             self.vacated.push(name);
@@ -118,13 +118,13 @@ impl Leases {
     }
 
     /// Notes that all keys of a database were removed.
-    pub(super) fn note_flushed(&mut self, place: u8) {
-        let names: Vec<Name> = self.locks_at(place).map(|(name, _)| name.clone()).collect();
+    pub(super) fn note_flushed(&mut self, db_index: u8) {
+        let names: Vec<Name> = self.locks_at(db_index).map(|(name, _)| name.clone()).collect();
         self.vacated.extend(names);
     }
 
-    fn locks_at(&self, place: u8) -> impl Iterator<Item = (&Name, &BTreeSet<LogIndex>)> {
-        let names = move || name_of(place, b"")..name_of(place + 1, b"");
+    fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&Name, &BTreeSet<LogIndex>)> {
+        let names = move || name_of(db_index, b"")..name_of(db_index + 1, b"");
         self.holders.range(names()).chain(self.waiters.range(names()))
     }
 
@@ -150,7 +150,7 @@ fn merge<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, others: BTreeMap<K
 /// Returns the id of a lease that names a lock, the lock, and whether the lease holds it.
 fn lock_of(item: &Item) -> Option<(LogIndex, Name, bool)> {
     let (id, terms) = (id_of(item.key())?, Terms::decode(item.value())?);
-    terms.lock.map(|lock| (id, name_of(lock.place, lock.key), terms.is_holder()))
+    terms.lock.map(|lock| (id, name_of(lock.db_index, lock.key), terms.is_holder()))
 }
 
 impl Item {
@@ -230,15 +230,15 @@ impl Store {
 
     /// Whether `more` keys can be added to a lease.
     #[must_use]
-    pub fn lease_has_room(&self, id: LogIndex, more: usize) -> bool {
+    pub fn lease_has_capacity(&self, id: LogIndex, more: usize) -> bool {
         self.lease_keys_max(id) + more <= KEYS_PER_LEASE_MAX
             || self.lease_key_count(id) + more <= KEYS_PER_LEASE_MAX
     }
 
     /// Returns the lease that holds a lock. Within an entry its key may be gone already.
     #[must_use]
-    pub fn holder(&self, place: u8, key: &[u8]) -> Option<LogIndex> {
-        first(&self.leases.holders, place, key)
+    pub fn holder(&self, db_index: u8, key: &[u8]) -> Option<LogIndex> {
+        first(&self.leases.holders, db_index, key)
     }
 
     /// Returns the lease of an item if the item is the key of that lease's lock.
@@ -250,19 +250,19 @@ impl Store {
 
     /// Returns the lease that has waited longest for a lock.
     #[must_use]
-    pub fn next_waiting(&self, place: u8, key: &[u8]) -> Option<LogIndex> {
-        first(&self.leases.waiters, place, key)
+    pub fn next_waiting(&self, db_index: u8, key: &[u8]) -> Option<LogIndex> {
+        first(&self.leases.waiters, db_index, key)
     }
 
     /// Returns the keys of the locks in a place, once for each lease that holds or waits for them.
-    pub fn locks_at(&self, place: u8) -> impl Iterator<Item = (&[u8], LogIndex)> {
-        let locks = self.leases.locks_at(place);
+    pub fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&[u8], LogIndex)> {
+        let locks = self.leases.locks_at(db_index);
         locks.flat_map(|(name, ids)| ids.iter().map(|id| (&name[1..], *id)))
     }
 
     /// Exchanges the items that one key has in two places. They keep all fields but their version.
     pub fn exchange(&mut self, version: LogIndex, places: [u8; 2], key: &[u8]) {
-        let [one, other] = places.map(|place| self.remove(place, key));
+        let [one, other] = places.map(|db_index| self.remove(db_index, key));
         self.has_lapsed = false;
         for (database, item) in places.into_iter().zip([other, one]) {
             self.leases.vacate(database, key);

@@ -448,12 +448,12 @@ impl Store {
         self.item_bytes += item.bytes();
         self.databases[usize::from(item.database())].add(&item);
         self.orders.insert(&item);
-        self.place(hash, item);
+        self.insert_new(hash, item);
     }
 
     /// Puts an already counted item into the table.
     #[inline]
-    fn place(&mut self, hash: KeyHash, item: Item) {
+    fn insert_new(&mut self, hash: KeyHash, item: Item) {
         if let Some(deadline) = item.own_deadline() {
             self.deadlines.insert(deadline, hash);
         }

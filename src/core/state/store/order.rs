@@ -156,11 +156,11 @@ impl Store {
         after: Option<&[u8]>,
         mut each: impl FnMut(&'a Item) -> ControlFlow<()>,
     ) {
-        let is_behind = |key: &[u8]| after.is_none_or(|after| key > after);
+        let is_after = |key: &[u8]| after.is_none_or(|after| key > after);
         if let Some(keys) = self.orders.complete(database) {
             let start = after.map_or(prefix, |after| after.max(prefix));
             let keys = keys.from(start).take_while(|key| key.starts_with(prefix));
-            let keys = keys.filter(|key| is_behind(key));
+            let keys = keys.filter(|key| is_after(key));
             let mut keys = keys.map(|key| (self.hasher.hash_in(database, key), key));
             let mut ahead = Vec::with_capacity(LOOKAHEAD);
             loop {
@@ -180,7 +180,7 @@ impl Store {
         }
         let mut items = Vec::new();
         self.each(database, |item| {
-            if item.key().starts_with(prefix) && is_behind(item.key()) {
+            if item.key().starts_with(prefix) && is_after(item.key()) {
                 items.push(item);
             }
         });

@@ -98,6 +98,6 @@ impl Store {
     fn move_item(&mut self, from: &KeyHasher, item: Item) {
         let (before, hash) = (from.hash_of(&item), self.hasher.hash_of(&item));
         self.leave_indexes(before, &item);
-        self.place(hash, item);
+        self.insert_new(hash, item);
     }
 }

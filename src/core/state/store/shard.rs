@@ -201,11 +201,11 @@ impl Shard {
         if self.len == self.capacity() {
             self.resize(self.len + 1, hash_of);
         }
-        self.place(hash, item);
+        self.insert_new(hash, item);
     }
 
     #[inline]
-    fn place(&mut self, hash: KeyHash, item: Item) {
+    fn insert_new(&mut self, hash: KeyHash, item: Item) {
         for number in self.probe(hash) {
             let group = &mut self.groups[number];
             if let Some(bucket) = group.tagged(EMPTY).next() {
@@ -230,7 +230,7 @@ impl Shard {
         self.iter().for_each(Item::prefetch_key);
         let groups = (0..count).map(|_| Group::default()).collect();
         let former = std::mem::replace(self, Shard { groups, len: 0 });
-        former.into_items().for_each(|item| self.place(hash_of(&item), item));
+        former.into_items().for_each(|item| self.insert_new(hash_of(&item), item));
     }
 }
 

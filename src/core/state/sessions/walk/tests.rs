@@ -63,12 +63,12 @@ impl Walked {
         (self.found, self.is_through) = (Contents::new(), false);
     }
 
-    fn slice(&mut self, places_max: usize, bytes_max: usize) {
+    fn slice(&mut self, slots_max: usize, bytes_max: usize) {
         if self.is_through {
             return;
         }
         let mut out = b"what was there".to_vec();
-        let slice = self.sessions.walk(places_max, bytes_max, &mut out);
+        let slice = self.sessions.walk(slots_max, bytes_max, &mut out);
         self.is_through = slice.is_last;
         let mut rest = out.strip_prefix(b"what was there").unwrap();
         let (mut count, bytes, mut before_last) = (0, rest.len(), 0);
@@ -80,7 +80,7 @@ impl Walked {
             assert_eq!(self.found.insert(id, session), None, "handed out twice: {id}");
         }
         assert_eq!(count, slice.sessions as usize);
-        assert!(count <= places_max && (count == 0 || before_last < bytes_max));
+        assert!(count <= slots_max && (count == 0 || before_last < bytes_max));
     }
 
     fn end(&mut self) {
@@ -93,10 +93,11 @@ impl Walked {
 }
 
 fn bytes_without_walk(sessions: &Sessions) -> usize {
-    let room: usize = sessions.table.iter().map(|(_, one)| one.outcomes.capacity()).sum();
+    let outcome_capacity: usize =
+        sessions.table.iter().map(|(_, one)| one.outcomes.capacity()).sum();
     sessions.table.bytes()
         + sessions.by_use.capacity() * size_of::<crate::state::sessions::Use>()
-        + room * size_of::<Option<Outcome>>()
+        + outcome_capacity * size_of::<Option<Outcome>>()
 }
 
 /// What a walk keeps, counted one by one.
@@ -107,7 +108,7 @@ fn check_bytes(sessions: &Sessions) {
         session.outcomes.capacity() + left
     });
     let used = walk.used.values().map(|before| before.left.capacity());
-    assert_eq!(walk.room, ended.sum::<usize>() + used.sum::<usize>());
+    assert_eq!(walk.outcome_capacity, ended.sum::<usize>() + used.sum::<usize>());
     assert_eq!(sessions.bytes(), bytes_without_walk(sessions) + walk.bytes());
 }
 
@@ -130,7 +131,7 @@ enum Step {
         ms: u64,
     },
     Slice {
-        places_max: usize,
+        slots_max: usize,
         bytes_max: usize,
     },
     Begin,
@@ -145,7 +146,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..12usize, sequence(), 1..20u64)
             .prop_map(|(back, sequence, count)| Step::WriteRun { back, sequence, count }),
         2 => prop_oneof![4 => 0..30u64, 1 => 90..120u64].prop_map(|ms| Step::Later { ms }),
-        5 => slice.prop_map(|(places_max, bytes_max)| Step::Slice { places_max, bytes_max }),
+        5 => slice.prop_map(|(slots_max, bytes_max)| Step::Slice { slots_max, bytes_max }),
         1 => Just(Step::Begin),
     ]
 }
@@ -168,7 +169,7 @@ proptest! {
                     run.for_each(|sequence| walked.write(back, sequence));
                 }
                 Step::Later { ms } => walked.time.0 += ms,
-                Step::Slice { places_max, bytes_max } => walked.slice(places_max, bytes_max),
+                Step::Slice { slots_max, bytes_max } => walked.slice(slots_max, bytes_max),
                 Step::Begin => {
                     walked.end();
                     walked.begin();
@@ -224,10 +225,10 @@ fn what_is_kept_is_what_was_left_behind() {
     walked.begin();
     walked.write(0, 1000);
     let walk = walked.sessions.walk.as_ref().unwrap();
-    assert_eq!((walk.used.len(), walk.room), (1, 0));
+    assert_eq!((walk.used.len(), walk.outcome_capacity), (1, 0));
     (1001..=1010).for_each(|sequence| walked.write(0, sequence));
-    let room = walked.sessions.walk.as_ref().unwrap().room;
-    assert!((10..=20).contains(&room), "room for {room}");
+    let outcome_capacity = walked.sessions.walk.as_ref().unwrap().outcome_capacity;
+    assert!((10..=20).contains(&outcome_capacity), "capacity {outcome_capacity}");
     walked.end();
 }
 

@@ -42,7 +42,7 @@ pub struct Terms<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock<'a> {
     /// The place of its database in the store.
-    pub place: u8,
+    pub db_index: u8,
     /// The key.
     pub key: &'a [u8],
     /// The value to store when a waiting lease acquires the lock; empty afterwards.
@@ -64,11 +64,11 @@ impl<'a> Terms<'a> {
             terms.user = Some(user).filter(|user| !user.is_empty());
         }
         if !value.is_empty() {
-            let (&[place @ ..DATABASES, low, high], rest) = value.split_first_chunk()? else {
+            let (&[db_index @ ..DATABASES, low, high], rest) = value.split_first_chunk()? else {
                 return None;
             };
             let (key, value) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
-            terms.lock = Some(Lock { place, key, value });
+            terms.lock = Some(Lock { db_index, key, value });
         }
         Some(terms)
     }
@@ -89,9 +89,9 @@ impl<'a> Terms<'a> {
             out.push(u8::try_from(user.len()).expect("bounded by USER_BYTES_MAX"));
             out.extend_from_slice(user);
         }
-        if let Some(Lock { place, key, value }) = self.lock {
+        if let Some(Lock { db_index, key, value }) = self.lock {
             let key_len = u16::try_from(key.len()).expect("bounded by KEY_BYTES_MAX");
-            out.push(place);
+            out.push(db_index);
             out.extend_from_slice(&key_len.to_le_bytes());
             out.extend_from_slice(key);
             out.extend_from_slice(value);
@@ -163,7 +163,7 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const LOCK: Option<Lock<'_>> = Some(Lock { place: 3, key: b"key", value: b"value" });
+    const LOCK: Option<Lock<'_>> = Some(Lock { db_index: 3, key: b"key", value: b"value" });
 
     #[test]
     fn terms_survive_encoding_and_nothing_else_passes() {
