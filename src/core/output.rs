@@ -263,27 +263,27 @@ impl Refusal {
     pub fn message(self) -> &'static str {
         match self {
             Refusal::NoLeader => "no leader is known, not applied; try again soon",
-            Refusal::NotLeader { .. } => "another node leads, not applied",
+            Refusal::NotLeader { .. } => "this node is not the leader, not applied",
             Refusal::LeaderChanged => {
-                "the leader lost its office before the answer; the write may still be applied"
+                "the leader changed before the reply; the write may still be applied"
             }
             Refusal::QuorumTimeout => {
                 "the write did not reach its quorum in time; it may still be applied"
             }
             Refusal::ReadTimeout => "the read did not reach its quorum in time",
-            Refusal::QuorumTooLarge { .. } => "more voters were asked for than the cluster has",
+            Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
             Refusal::MemoryLimit => {
-                "the memory limit (--memory-max) is reached, not applied; DELETE frees room"
+                "the memory limit (--memory-max) is reached, not applied; delete keys or raise it"
             }
             Refusal::DiskFull => {
-                "the log's disk is full, not applied; reads go on; free space and try again"
+                "the log's disk is full, not applied; reads still work; free space and try again"
             }
-            Refusal::Busy => "too much is on its way to the disk, not applied; try again later",
+            Refusal::Busy => "too many writes are pending, not applied; try again later",
             Refusal::SessionExpired => {
-                "the session is over or never was; this sending of the write is not applied"
+                "the session has expired or is unknown; this attempt of the write is not applied"
             }
             Refusal::SequenceTooOld => {
-                "the window of the session is past this sequence; this sending is not applied"
+                "the sequence number is below the session's window; this attempt is not applied"
             }
             Refusal::OldMembers => {
                 "not all members are known to run a release that has this command, not applied"
@@ -291,7 +291,7 @@ impl Refusal {
             Refusal::ReplyTooLarge => "the values together are too large for one reply",
             Refusal::RequestTooLarge => "the request is too large for one log entry",
             Refusal::SnapshotFailed => {
-                "no snapshot was written, the node's own log says why; try again later"
+                "no snapshot was written; see the node's log for the cause, and try again later"
             }
         }
     }
@@ -356,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_sent_to_the_leader_gets_its_client_address() {
+    fn a_redirect_has_the_client_address_of_the_leader() {
         let members = MemberList::lone(NodeId(2), "10.0.0.2:6379").unwrap();
         let refusal = Refusal::NotLeader { leader: NodeId(2) };
         let leader = "10.0.0.2:6379";
@@ -364,7 +364,7 @@ mod tests {
         let output = Output::default();
         let answer = output.response(&Answer::Refused(refusal), &members);
         assert_eq!(answer, Response::NotLeader { leader });
-        // A leader that is no member here can not be found, which is as good as none.
+        // A leader that is missing from the member list has no address, so it counts as none.
         let stranger = Refusal::NotLeader { leader: NodeId(3) }.response(&members);
         assert!(matches!(stranger, Response::Error { code: ErrorCode::NoLeader, .. }));
     }

@@ -69,9 +69,9 @@ impl fmt::Display for ReplayError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReplayError::Members(error) => write!(f, "the member list: {error}"),
-            ReplayError::Truncation => f.write_str("it takes back entries that were decided"),
+            ReplayError::Truncation => f.write_str("it truncates committed entries"),
             ReplayError::SnapshotMissing(index) => {
-                write!(f, "it goes on behind a snapshot of index {index}, which is not there")
+                write!(f, "it continues after the snapshot at index {index}, which is missing")
             }
         }
     }
@@ -423,7 +423,7 @@ mod tests {
     use super::*;
     use crate::state::metadata::StateMetadata;
 
-    /// A log of one SET a batch, all of the term that `term_of` tells.
+    /// Builds a log with one SET per batch, in the terms that `term_of` returns.
     fn log(length: u64, term_of: impl Fn(u64) -> u64) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         for index in 1..=length {
@@ -437,7 +437,7 @@ mod tests {
         batches
     }
 
-    /// What a node knows that has loaded a snapshot of the first `covered` entries.
+    /// Returns the recovery of a node that has loaded a snapshot of the first `covered` entries.
     fn loaded(log: &[Batch], covered: usize) -> Recovery {
         let mut recovery = Recovery::new(1);
         recovery.committed(LogIndex(covered as u64));
@@ -535,7 +535,7 @@ mod tests {
         let mut recovery = loaded(&log, 7);
         recovery.start(Lsn(0), Term(1), None, LogEnd::default());
         read(&mut recovery, 1, &log[..2]);
-        // An older one, which the newer one has taken the place of.
+        // An older snapshot, which the loaded one replaces.
         recovery.install(Lsn(3), end_of(&log[3])).unwrap();
         read(&mut recovery, 4, &log[4..5]);
         recovery.install(Lsn(5), end_of(&log[6])).unwrap();

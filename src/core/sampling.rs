@@ -87,7 +87,7 @@ impl Stopwatch {
 mod tests {
     use super::*;
 
-    /// How many of `count` things are timed that come so far apart, by their place in a pattern.
+    /// Counts the sampled ones of `count` operations, by their position in a periodic pattern.
     fn timed(count: u64, apart: Duration, pattern: u64) -> Vec<u64> {
         let (mut sampling, mut now) = (Sampling::default(), Instant::default());
         let mut timed = vec![0; usize::try_from(pattern).unwrap()];

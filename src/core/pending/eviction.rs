@@ -153,7 +153,7 @@ impl Node {
     }
 }
 
-/// Returns the idlest evictable items of consecutive samples, starting at a random place.
+/// Returns the idlest evictable items of consecutive samples, starting at a random position.
 fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
     let mut items = store.some(random).filter(|item| store.is_evictable(item));
     let mut is_first = true;

@@ -201,14 +201,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longer_keys_are_due_the_more_of_them_go_at_once() {
+    fn an_entry_removes_more_keys_the_longer_they_are_overdue() {
         let late = |ms| removed_max(false, 0, ms);
         assert_eq!([0, 999, 2000].map(late), [384, 415, 448]);
         assert_eq!([3_600_000, u64::MAX].map(late), [REMOVED_MAX; 2]);
     }
 
     #[test]
-    fn beside_writes_fewer_go_but_more_than_come() {
+    fn during_writes_fewer_keys_are_removed_but_more_than_get_a_ttl() {
         assert_eq!([0, 800].map(|new| removed_max(true, new, 0)), [96, 896]);
     }
 }

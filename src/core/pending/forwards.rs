@@ -90,9 +90,10 @@ impl Node {
         id: u64,
         call: &[u8],
     ) -> Result<(), Violation> {
-        let call = Call::decode(call).map_err(|_| Violation("what it publishes is no call"))?;
+        let call =
+            Call::decode(call).map_err(|_| Violation("the forwarded command is malformed"))?;
         if !is_forwardable(call) || check_call(call, &Limits::MAX).is_err() {
-            return Err(Violation("what it publishes is no message"));
+            return Err(Violation("the command may not be forwarded"));
         }
         let command = Command::new(Op::Call(call));
         let index = match self.write(now, NOBODY, &command, &Options::default()) {

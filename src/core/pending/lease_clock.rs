@@ -57,7 +57,7 @@ impl Node {
         }
         let time = self.state.read_time;
         let since = *self.expiry.lease_clock.served_until.get_or_insert(self.log.end().time);
-        // A renewal, or a new lease, may be waiting behind long entries.
+        // A renewal, or a new lease, may be queued after long entries.
         let lag_ms = time.0.saturating_sub(self.state.store.time().0);
         let lags = !self.is_ready() || self.is_between_slices() && lag_ms > PAUSE_MS;
         if !self.state.store.counts_leases() {

@@ -24,7 +24,7 @@ pub struct Condition {
     pub voters: Needed,
 }
 
-/// How many voters have to confirm something, the leader included.
+/// The number of voters that must confirm, including the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
     /// A majority of the voters at the time of confirmation. A majority of an earlier list could

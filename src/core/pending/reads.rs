@@ -177,7 +177,7 @@ impl Node {
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        let leading = self.leading.as_ref().expect("a leader leads");
+        let leading = self.leading.as_ref().expect("this node is the leader");
         let condition = leading.rounds.condition(needed);
         if after > self.log.applied() {
             return self.wait_for(after, asker, read, deadline, Some(condition));
@@ -185,7 +185,7 @@ impl Node {
         if self.is_full_of_reads(after) {
             return Ok(ReadOutcome::Later);
         }
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         let before = leading.rounds.value_bytes();
         let state = &self.state;
         let take = |values: &mut _| look_up_into(state, read, asker.hash, values);
@@ -247,7 +247,7 @@ impl Node {
 
     /// Starts a heartbeat round if reads are waiting for one.
     pub(crate) fn begin_round(&mut self) {
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         if leading.rounds.begin().is_some() {
             self.send_heartbeats();
         }
@@ -298,7 +298,7 @@ impl Node {
         // The follower retries if it gets no reply.
         let Some(time) = self.time_for_any() else { return };
         let index = index.max(time);
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         let condition = leading.rounds.condition(Needed::Majority);
         leading.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
     }

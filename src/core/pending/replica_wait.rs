@@ -123,7 +123,7 @@ mod tests {
         Instant::default().after(Duration::from_millis(ms))
     }
 
-    /// What is told when this node and two others are so far.
+    /// Returns the replies, given the durable indexes of this node and two others.
     fn answered(
         waits: &mut Waits,
         now: Option<Instant>,

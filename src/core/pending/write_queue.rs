@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(pending.take_other(held), None);
     }
 
-    /// Its answer may depend on the state: it was admitted as one that a commit comes before.
+    /// A write admitted with W >= majority waits for the commit: its reply may depend on the state.
     #[test]
     fn a_write_is_not_answered_earlier_because_voters_come() {
         let mut pending = pending();

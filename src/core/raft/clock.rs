@@ -87,16 +87,16 @@ impl fmt::Display for ClockJump {
                 let seconds = by / 1000;
                 write!(
                     f,
-                    "the clock of this machine was set forward by {seconds} s: whatever ends by \
-                     time ends that much earlier"
+                    "the clock of this machine was set forward by {seconds} s: keys and leases \
+                     expire that much earlier"
                 )
             }
             ClockJump::Back(by) => {
                 let seconds = by / 1000;
                 write!(
                     f,
-                    "the clock of this machine was set back by {seconds} s: whatever ends by time \
-                     may end later"
+                    "the clock of this machine was set back by {seconds} s: keys and leases may \
+                     expire later"
                 )
             }
         }

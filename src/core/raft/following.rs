@@ -79,7 +79,7 @@ impl Node {
     pub(crate) fn on_append(&mut self, from: NodeId, append: Append) -> Result<(), Violation> {
         let Append { prev, prev_term, commit, batches, term } = append;
         if batches.iter().any(|batch| batch.header().term > term) {
-            return Err(Violation("it brings entries of a later term"));
+            return Err(Violation("it contains entries of a later term"));
         }
         // New entries are acknowledged once they are durable, everything else immediately.
         let end_before = self.log.end().index;
@@ -107,7 +107,7 @@ impl Node {
     /// Runs the log consistency check for `prev`. Returns the last index known to match the
     /// leader's log: the end of the batch that contains `prev`, because batches are atomic.
     fn matched_by(&self, prev: LogIndex, prev_term: Term) -> Option<LogIndex> {
-        // What is committed is in the log of every later leader (leader completeness).
+        // Committed entries are in the log of every later leader (leader completeness).
         if prev <= self.log.committed() {
             return Some(self.log.committed());
         }
@@ -116,7 +116,7 @@ impl Node {
         if own != prev_term {
             return None;
         }
-        let batch = self.log.batch_with(prev).expect("what is not committed is in memory");
+        let batch = self.log.batch_with(prev).expect("uncommitted entries are in memory");
         Some(batch.header().last_index())
     }
 
@@ -181,7 +181,7 @@ impl Node {
             return Err(Violation("it contradicts committed entries"));
         }
         if first <= self.following.matched || own.first_index != first || own.term == term {
-            return Err(Violation("it contradicts what its term has said before"));
+            return Err(Violation("it contradicts earlier entries of its term"));
         }
         let truncated = self.log.truncate(first);
         self.keep_record(truncated);

@@ -326,7 +326,7 @@ impl Node {
 
     /// Notifies all members that no hash has a majority, so that each reports it.
     fn announce_split(&mut self, index: LogIndex) {
-        let leading = self.leading.as_mut().expect("a leader announces");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         let Some(check) = leading.hash_check.mark_split(index) else { return };
         let own = check.own;
         let other = check.answers.iter().map(|(_, hash)| *hash).find(|hash| *hash != own);
@@ -337,7 +337,7 @@ impl Node {
     }
 
     fn send_to_others(&mut self, message: &Message) {
-        let leading = self.leading.as_ref().expect("a leader sends");
+        let leading = self.leading.as_ref().expect("this node is the leader");
         let others: Vec<NodeId> = leading.members.iter().map(|member| member.id).collect();
         others.into_iter().for_each(|id| self.send(id, message.clone()));
     }
@@ -376,7 +376,7 @@ impl Node {
         let Some(own) = self.own_hash_at(index) else { return Ok(()) };
         match is_majority {
             true if own == hash => {
-                return Err(Violation("it calls a state wrong that is that of the majority"));
+                return Err(Violation("it reports a mismatch although the hashes are equal"));
             }
             true => self.hashes.report_outvoted(index, own, hash),
             false => self.hashes.report_split(index, own, hash),

@@ -136,7 +136,7 @@ impl Node {
 
     /// Requests the next snapshot chunk for a member, if one is due.
     pub(crate) fn fetch_snapshot_for(&mut self, at: usize) {
-        let member = &mut self.leading.as_mut().expect("a leader sends").members[at];
+        let member = &mut self.leading.as_mut().expect("this node is the leader").members[at];
         let id = member.id;
         if self.outbox.snapshot_fetches.is_outstanding(id) {
             return;
@@ -219,7 +219,7 @@ impl Node {
         if index > self.log.committed() {
             // A snapshot contains only committed entries, so every leader's log matches up to
             // there.
-            let batch = self.log.batch_with(index).expect("what is not committed is in memory");
+            let batch = self.log.batch_with(index).expect("uncommitted entries are in memory");
             let end = batch.header().last_index();
             self.following.matched = self.following.matched.max(end);
         }

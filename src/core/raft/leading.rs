@@ -117,7 +117,7 @@ impl Node {
     pub(crate) fn tick_leader(&mut self) {
         let (now, timeout) = (self.now, self.config.election_timeout);
         let resend_timeout = self.config.resend_timeout;
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         if leading.members.is_empty() {
             return;
         }
@@ -137,7 +137,7 @@ impl Node {
     /// Runs check-quorum: steps down and returns false unless a majority of the voters has
     /// responded within an election timeout.
     fn check_responses(&mut self) -> bool {
-        let leading = self.leading.as_ref().expect("a leader leads");
+        let leading = self.leading.as_ref().expect("this node is the leader");
         let (term, voters) = (self.raft.term(), self.raft.voters().len());
         let mut reachable = self.own_votes();
         for member in &leading.members {
@@ -169,7 +169,7 @@ impl Node {
     /// Sends a heartbeat with the commit index and the current read round to all members.
     pub(crate) fn send_heartbeats(&mut self) {
         let (term, commit) = (self.raft.term(), self.log.committed());
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         leading.heartbeat_at = self.now.after(self.config.heartbeat);
         (leading.sent_commit, leading.commit_notice_at) = (commit, Instant::NEVER);
         let round = leading.rounds.begun();
@@ -217,7 +217,7 @@ impl Node {
         let (now, last) = (self.now, self.log.end().index);
         let Some(leading) = &mut self.leading else { return Ok(()) };
         if matched > last || durable > matched || round > leading.rounds.begun() {
-            return Err(Violation("it acknowledges what this leader has never sent"));
+            return Err(Violation("it acknowledges entries that this leader never sent"));
         }
         let Some(member) = leading.member_mut(from) else { return Ok(()) };
         member.last_contact = Some(now);
@@ -286,8 +286,8 @@ impl Node {
                 sent.push(batch);
             }
             let last = sent.last().expect("at least the first").header().last_index();
-            let leading = self.leading.as_mut().expect("a leader sends");
-            let member = leading.member_mut(to).expect("to a member");
+            let leading = self.leading.as_mut().expect("this node is the leader");
+            let member = leading.member_mut(to).expect("the recipient is a member");
             member.sent(last, bytes, self.now);
             member.sent_commit = self.log.committed();
             self.send_append(to, prev, sent);
@@ -310,7 +310,7 @@ impl Node {
     }
 
     fn replicate_to(&mut self, at: usize) {
-        let member = &mut self.leading.as_mut().expect("a leader sends").members[at];
+        let member = &mut self.leading.as_mut().expect("this node is the leader").members[at];
         let id = member.id;
         if let Some(prev) = member.probe_due() {
             self.send_append(id, prev, Vec::new());
@@ -318,7 +318,7 @@ impl Node {
         }
         let end = self.log.end().index;
         loop {
-            let member = &mut self.leading.as_mut().expect("a leader sends").members[at];
+            let member = &mut self.leading.as_mut().expect("this node is the leader").members[at];
             let Some(next) = member.next_to_send().filter(|next| *next <= end) else { break };
             let first_in_memory = self.log.first_in_memory();
             if next < first_in_memory && next <= self.log.floor() {

@@ -208,10 +208,10 @@ impl Log {
     pub fn append(&mut self, batch: Batch) -> Result<(Lsn, Record), &'static str> {
         let header = batch.header();
         if header.first_index != self.end.index.next() {
-            return Err("a batch does not start behind the last one");
+            return Err("a batch does not start at the end of the log");
         }
         if header.prev_crc != self.end.crc {
-            return Err("a batch follows another one than the last one here");
+            return Err("a batch does not follow this log's last batch");
         }
         if header.term < self.end.term || header.log_time < self.end.time {
             return Err("a batch is older than the one before it");
@@ -242,7 +242,7 @@ impl Log {
     /// When it is committed, or no batch starts there.
     pub fn truncate(&mut self, first: LogIndex) -> (Lsn, Record) {
         assert!(first > self.committed.index, "what is committed is never taken back");
-        let at = self.position(first).expect("what is not committed is in memory");
+        let at = self.position(first).expect("uncommitted entries are in memory");
         assert_eq!(self.tail[at].header().first_index, first, "a log is cut between batches");
         let before = at.checked_sub(1).map(|before| LogEnd::of(self.tail[before].header()));
         self.end = before.unwrap_or(self.committed);
@@ -336,7 +336,7 @@ impl Log {
         if self.applied == self.committed.index {
             return None;
         }
-        let batch = self.tail.get(self.tail_applied).expect("what is not applied is kept");
+        let batch = self.tail.get(self.tail_applied).expect("unapplied entries are in memory");
         Some((batch.clone(), self.apply_offset))
     }
 
@@ -424,7 +424,7 @@ impl Log {
     /// Returns the last entry that was ever durable here and on which other members may rely.
     #[must_use]
     pub fn durable_claim(&self) -> EntryId {
-        let term = self.terms.term_at(self.durable).expect("what is durable is in the log");
+        let term = self.terms.term_at(self.durable).expect("durable entries are in the log");
         EntryId { term, index: self.durable }.max(self.former_end)
     }
 

@@ -93,13 +93,13 @@ impl fmt::Display for ChangeRefusal {
             ),
             ChangeRefusal::Base { index } => write!(
                 f,
-                "the members have changed meanwhile (at index {index}), nothing changed; look at \
-                 the list again"
+                "the members have changed meanwhile (at index {index}), nothing changed; read the \
+                 member list again"
             ),
             ChangeRefusal::Invalid(error) => write!(f, "{error}; nothing changed"),
             ChangeRefusal::Silent(member) => write!(
                 f,
-                "member {member} has not been heard of, nothing changed; start it, then try again"
+                "member {member} is not responding, nothing changed; start it, then try again"
             ),
             ChangeRefusal::Behind { member, has, last } => write!(
                 f,
@@ -110,7 +110,7 @@ impl fmt::Display for ChangeRefusal {
                 let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
                 write!(
                     f,
-                    "the voters that would be left have no majority while {} can not be reached, \
+                    "the voters that would be left have no majority while {} cannot be reached, \
                      nothing changed; start or remove those first",
                     silent.join(", ")
                 )
@@ -260,7 +260,7 @@ impl Node {
         if quorums.iter().any(|quorum| quorum.size(voters).is_none()) {
             return Err(ChangeRefusal::Quorum { voters });
         }
-        let leading = self.leading.as_ref().expect("a leader leads");
+        let leading = self.leading.as_ref().expect("this node is the leader");
         let is_heard = |id: NodeId| {
             let mut others = leading.members.iter();
             id == self.config.id || others.any(|member| member.id == id && self.is_recent(member))

@@ -134,7 +134,7 @@ pub fn list_in(batch: &Batch) -> Result<Option<MemberList>, &'static str> {
     }
     match batch.entries().next().map(|(_, command)| command.op) {
         Some(Op::Membership(bytes)) => {
-            MemberList::decode(bytes).map(Some).map_err(|_| "it brings a member list that is none")
+            MemberList::decode(bytes).map(Some).map_err(|_| "it contains a malformed member list")
         }
         _ => Ok(None),
     }

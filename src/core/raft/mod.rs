@@ -240,7 +240,7 @@ impl Raft {
     /// # Panics
     /// On a candidate, whose log must not change.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, was_voter: bool) {
-        assert!(self.role != RaftRole::Candidate, "a log at rest");
+        assert!(self.role != RaftRole::Candidate, "a candidate's log does not change");
         (self.voters, self.was_voter) = (voters, was_voter);
         if !self.is_leader() {
             self.role = self.idle_role();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_gone_will_not_say_yes() {
+    fn a_dead_voter_counts_as_a_rejection() {
         let mut raft = Raft::new(NodeId(1), voters(3), Term(4), None);
         raft.lose(NodeId(3));
         raft.become_candidate(Lsn(1));
@@ -378,7 +378,7 @@ mod tests {
         assert!(raft.is_leader() && !raft.is_voter());
         raft.become_follower(None);
         assert_eq!(raft.role(), RaftRole::Follower);
-        // It may still lead, by the votes of others.
+        // It may still become the leader, with the votes of the others.
         raft.become_candidate(Lsn(2));
         raft.grant(NodeId(1));
         assert!(!raft.is_granted());

@@ -95,7 +95,7 @@ pub struct Progress {
     /// The last index and size of each Append not yet durable on the member, in order.
     in_flight: VecDeque<(LogIndex, usize)>,
     in_flight_bytes: usize,
-    /// When something was sent or acknowledged last.
+    /// The time of the last send or acknowledgement.
     moved_at: Instant,
     /// Backoff multiplier for timeouts. Above 1, only one Append is in flight at a time.
     backoff: u32,
@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     /// A member comes back from a crash with all entries, but without the knowledge that they are
-    /// the leader's. Only the answer to the question can tell it.
+    /// the leader's. Only the reply to a probe establishes that.
     #[test]
     fn a_member_that_has_crashed_is_asked_until_it_has_answered() {
         let (start, timeout) = (Instant(0), Duration::from_millis(300));
@@ -349,7 +349,7 @@ mod tests {
         member.acknowledge(LogIndex(9), LogIndex(9), start);
         member.probe(start);
         assert_eq!(member.probe_due(), Some(LogIndex(9)));
-        // The question is lost, and a heartbeat is answered.
+        // The probe is lost, and a heartbeat is answered.
         member.acknowledge(LogIndex(5), LogIndex(5), start);
         assert_eq!(member.next_to_send(), None);
         member.check(start.after(timeout), timeout, timeout);
@@ -358,8 +358,7 @@ mod tests {
         assert_eq!(member.next_to_send(), Some(LogIndex(10)));
     }
 
-    /// What a member has of the file of an earlier leader is nothing of this one's, unless the two
-    /// are the same.
+    /// A member's part of an earlier leader's snapshot counts only if the files are identical.
     #[test]
     fn an_acknowledgement_of_another_file_of_the_same_index_is_not_believed() {
         let start = Instant(0);
@@ -385,7 +384,7 @@ mod tests {
         assert_eq!(member.snapshot_part_due(), Some((None, 0)));
     }
 
-    /// A member whose disk is full takes nothing of what it is sent, and says only how far it is.
+    /// A member whose disk is full appends nothing, and only acknowledges its position.
     /// It must not be sent the whole window again and again.
     #[test]
     fn a_member_that_takes_nothing_is_left_alone_for_longer_and_longer() {

@@ -29,7 +29,7 @@ impl Node {
         }
         let term = message.term();
         if term.0.saturating_sub(self.raft.term().0) > TERM_JUMP_MAX {
-            return Err(Violation("its term is far beyond every term so far"));
+            return Err(Violation("its term is implausibly high"));
         }
         self.events.on_message(self.raft.term(), from);
         match message {

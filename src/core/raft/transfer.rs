@@ -71,7 +71,7 @@ impl Node {
     fn begin_transfer(&mut self, to: NodeId, reason: EventReason) {
         self.events.record(self.raft.term(), EventKind::TransferStarted(to), reason);
         let deadline = self.now.after(self.config.election_timeout);
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         leading.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
     }
 
@@ -89,7 +89,7 @@ impl Node {
         if self.log.open_bytes() > 0 || may_wait {
             return;
         }
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         let Some(transfer) = leading.transfer.filter(|transfer| !transfer.is_timeout_now_sent)
         else {
             return;
@@ -106,7 +106,7 @@ impl Node {
     pub(crate) fn tick_transfer(&mut self) {
         let (now, durable) = (self.now, self.log.durable_lsn());
         let is_idle = self.log.staged_bytes() == 0;
-        let leading = self.leading.as_mut().expect("a leader leads");
+        let leading = self.leading.as_mut().expect("this node is the leader");
         if let Some(late) = leading.transfer.filter(|transfer| now >= transfer.deadline) {
             let aborted = EventKind::TransferAborted(late.to);
             self.events.record(self.raft.term(), aborted, EventReason::TransferTimeout);
@@ -129,7 +129,7 @@ impl Node {
         let best = better.max_by_key(|member| member.durable).map(|member| member.id);
         if let Some(best) = best {
             // Restart the stall timer to delay the next attempt.
-            let leading = self.leading.as_mut().expect("a leader leads");
+            let leading = self.leading.as_mut().expect("this node is the leader");
             leading.durable_since = (durable, now);
             self.begin_transfer(best, EventReason::DiskStalled);
         }

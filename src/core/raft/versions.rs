@@ -80,7 +80,7 @@ mod tests {
     use crate::{NodeConfig, Recovery};
 
     #[test]
-    fn members_are_old_until_they_are_met_and_say_otherwise() {
+    fn a_member_counts_as_old_until_it_reports_its_version() {
         let member = |id: u16| {
             let role = if id == 4 { Role::Learner } else { Role::Voter };
             Member::parse(&format!("{id}=a:{id}/b:{id}"), role).unwrap()
@@ -100,7 +100,7 @@ mod tests {
         node.met(NodeId(3), 3);
         node.met(NodeId(4), 2);
         assert_eq!(old(&node, 2), []);
-        // Somebody went back to the release before.
+        // A member was downgraded.
         node.met(NodeId(2), 1);
         assert_eq!(old(&node, 2), [(2, Some(1))]);
     }

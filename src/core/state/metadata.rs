@@ -73,7 +73,7 @@ impl StateMetadata {
         let mut sorted = *places;
         sorted.sort_unstable();
         if sorted != StateMetadata::default().places || zeros.iter().any(|byte| *byte != 0) {
-            return Err(DecodeError::Invalid("places of databases"));
+            return Err(DecodeError::Invalid("database mapping"));
         }
         Ok(StateMetadata { version, places: *places })
     }

@@ -7,7 +7,7 @@ use crate::{NextSegment, NodeConfig, Options, Output, Record, Recovery, ReplyTo}
 
 const DAY_MS: i64 = 86_400_000;
 
-/// What right clocks show at the beginning.
+/// The initial time of correct clocks.
 const START_MS: u64 = 1_790_000_000_000;
 
 /// How far log time may be from where it should be: heartbeats take their time.
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// One turn of each node; what they say arrives in the same millisecond.
+    /// Runs one turn of each node. Messages arrive in the same millisecond.
     fn turn(&mut self) {
         for at in 0..self.nodes.len() {
             if !self.is_up[at] {
@@ -94,7 +94,7 @@ impl World {
         (0..self.nodes.len()).find(|at| self.is_up[*at] && self.nodes[*at].is_ready())
     }
 
-    /// Lets the node at this place lead, whatever it takes.
+    /// Makes the node at this position the leader.
     fn elect(&mut self, at: usize) {
         for _ in 0..100 {
             match self.leader() {
@@ -177,7 +177,7 @@ fn the_clock_of_a_voter_that_is_gone_goes_on_to_count() {
         world.pass(1000);
         world.assert_right();
     }
-    // Whoever leads next has heard the one that is gone, too.
+    // The next leader also has a clock reading of the dead node.
     world.is_up[2] = true;
     world.elect(2);
     world.pass(200);
@@ -214,7 +214,7 @@ fn log_time_waits_for_clocks_that_were_all_set_back() {
     world.assert_never_back();
 }
 
-/// Before anybody was met the old rule holds: they may be of a release that tells no clock.
+/// Before any handshake the old rule applies: the others may run a release without clocks.
 #[test]
 fn without_clocks_of_others_log_time_follows_the_leaders() {
     let mut world = World::new(&[DAY_MS, 0, 0]);
@@ -271,7 +271,7 @@ fn a_jump_of_more_than_a_minute_is_told_once() {
     assert_eq!(clocks.look(&now(2000, 1_762_000), log_end), Some(ClockJump::Forward(200_000)));
     assert_eq!(clocks.look(&now(3000, 1_763_000), log_end), None);
     assert_eq!(clocks.look(&now(4000, 1_664_000), log_end), Some(ClockJump::Back(100_000)));
-    // It was set back while nobody looked.
+    // It was set back between two readings.
     let mut clocks = Clocks::default();
     assert_eq!(clocks.look(&now(0, 900_000), log_end), Some(ClockJump::Back(100_000)));
     assert_eq!(clocks.look(&now(1, 900_001), log_end), None);

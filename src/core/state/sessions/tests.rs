@@ -8,7 +8,7 @@ use super::*;
 
 const BOUNDS: SessionBounds = SessionBounds { sessions: 4, slots: 12, idle_ms: 100 };
 
-/// What the model knows of a session: all outcomes ever.
+/// The model of a session, which keeps all outcomes.
 #[derive(Clone)]
 struct Remembered {
     window: u32,
@@ -61,7 +61,7 @@ impl Model {
     }
 }
 
-/// What the next entry does, and how much later it is.
+/// The operation of the next entry, and the time until it.
 #[derive(Clone, Debug)]
 enum Step {
     Open {

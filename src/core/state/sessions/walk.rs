@@ -94,7 +94,7 @@ impl Sessions {
     /// # Panics
     /// When no walk is in progress.
     pub fn walk(&mut self, slots_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> SessionSlice {
-        let walk = self.walk.as_mut().expect("a walk goes on");
+        let walk = self.walk.as_mut().expect("a walk is in progress");
         let (mut sessions, mut left) = (0, slots_max);
         let out_end = out.len().saturating_add(bytes_max);
         while left > 0 && out.len() < out_end && !walk.is_through(&self.table) {

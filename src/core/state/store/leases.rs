@@ -21,7 +21,7 @@ const KEY_BYTES: usize = 24;
 /// The approximate size of a holder or a waiter in the index, without the name of the lock.
 const LOCK_BYTES: usize = 64;
 
-/// The place of a lock's database, followed by its key.
+/// The store index of a lock's database, followed by its key.
 type Name = Box<[u8]>;
 
 fn name_of(db_index: u8, key: &[u8]) -> Name {
@@ -254,7 +254,7 @@ impl Store {
         first(&self.leases.waiters, db_index, key)
     }
 
-    /// Returns the keys of the locks in a place, once for each lease that holds or waits for them.
+    /// Returns the keys of the locks in a database, once per lease that holds or waits for them.
     pub fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&[u8], LogIndex)> {
         let locks = self.leases.locks_at(db_index);
         locks.flat_map(|(name, ids)| ids.iter().map(|id| (&name[1..], *id)))
@@ -281,7 +281,7 @@ impl Store {
         !self.leases.vacated.is_empty()
     }
 
-    /// Takes the names of these locks: each is a place followed by a key.
+    /// Takes the names of these locks: each is a store index followed by a key.
     pub fn take_vacated(&mut self) -> Vec<Box<[u8]>> {
         std::mem::take(&mut self.leases.vacated)
     }

@@ -21,7 +21,7 @@ pub struct ShardLoader<'a> {
 
 /// The counters and index entries of the items that a loader has inserted.
 #[derive(Debug, Default)]
-#[must_use = "the store has to be told"]
+#[must_use = "the result must be passed to the store"]
 pub struct Loaded {
     databases: [Database; DB_SLOTS],
     item_bytes: usize,

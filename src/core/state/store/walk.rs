@@ -66,7 +66,7 @@ impl Store {
     /// # Panics
     /// When no walk is in progress.
     pub fn walk(&mut self, buckets_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
-        let walk = self.walk.as_mut().expect("a walk goes on");
+        let walk = self.walk.as_mut().expect("a walk is in progress");
         let (mut items, mut left) = (0, buckets_max);
         let out_end = out.len().saturating_add(bytes_max);
         while walk.shard < SHARDS && left > 0 && out.len() < out_end {
@@ -98,7 +98,7 @@ impl Store {
     /// # Panics
     /// When no walk is in progress.
     pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
-        let walk = self.walk.as_mut().expect("a walk goes on");
+        let walk = self.walk.as_mut().expect("a walk is in progress");
         let piece = walk.strays.pop_front()?;
         walk.stray_bytes -= piece.1.capacity();
         Some(piece)
@@ -117,7 +117,7 @@ impl Store {
     /// Saves the pre-image of a key that is about to be written, if the walk has not visited it
     /// yet.
     pub(super) fn keep_for_walk(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
-        let walk = self.walk.as_mut().expect("a walk goes on");
+        let walk = self.walk.as_mut().expect("a walk is in progress");
         let number = shard_of(hash);
         if number < walk.shard {
             return;
@@ -161,7 +161,7 @@ impl Walk {
             self.stray_bytes += piece.capacity();
             self.strays.push_back((0, piece));
         }
-        let (items, piece) = self.strays.back_mut().expect("there is one with room");
+        let (items, piece) = self.strays.back_mut().expect("the last piece has capacity");
         item.encoded().encode(piece);
         *items += 1;
     }

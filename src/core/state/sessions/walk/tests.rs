@@ -100,7 +100,7 @@ fn bytes_without_walk(sessions: &Sessions) -> usize {
         + outcome_capacity * size_of::<Option<Outcome>>()
 }
 
-/// What a walk keeps, counted one by one.
+/// Recounts the memory that a walk keeps.
 fn check_bytes(sessions: &Sessions) {
     let Some(walk) = &sessions.walk else { return };
     let ended = walk.ended.iter().map(|(_, session, before)| {
@@ -121,7 +121,7 @@ enum Step {
         back: usize,
         sequence: u64,
     },
-    /// So many sequences one after the other: what moves a window.
+    /// Writes consecutive sequence numbers, which moves the window.
     WriteRun {
         back: usize,
         sequence: u64,
@@ -215,7 +215,7 @@ fn what_is_kept_is_bounded_by_the_cut() {
     walked.end();
 }
 
-/// A window of which nothing is left behind costs nothing, and otherwise what is left behind.
+/// The walk keeps only the outcomes that have left the window.
 #[test]
 fn what_is_kept_is_what_was_left_behind() {
     let bounds = SessionBounds { sessions: 2, slots: 2 * 1000, idle_ms: 100 };
@@ -232,7 +232,7 @@ fn what_is_kept_is_what_was_left_behind() {
     walked.end();
 }
 
-/// A session that came in the place of one that has ended is none of the cut.
+/// A session that reuses the slot of an ended one is not part of the snapshot.
 #[test]
 fn a_place_that_is_taken_again_is_not_handed_out() {
     let mut walked = Walked::new(SessionBounds { sessions: 2, ..BOUNDS });

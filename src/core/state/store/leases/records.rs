@@ -5,7 +5,7 @@
 //! u64 id, big-endian   u64 TTL in ms; bit 63 is set if the extension is present
 //!                      u64 token
 //!                      extension: u64 paused ms, u8 grace used, u8 length of the user, user
-//!                      lock, if any: u8 place, u16 length of the key, key, value
+//!                      lock, if any: u8 db_index, u16 length of the key, key, value
 //! empty                u64 restarted at; from cluster version 4 on: u64 resumed at, u64 paused ms
 //! ```
 //!
@@ -41,7 +41,7 @@ pub struct Terms<'a> {
 /// The key of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock<'a> {
-    /// The place of its database in the store.
+    /// The index of its database in the store.
     pub db_index: u8,
     /// The key.
     pub key: &'a [u8],

@@ -63,7 +63,7 @@ impl Walked {
         self.next = self.next.next();
     }
 
-    /// The same by taking the item out and putting another one in.
+    /// A write that replaces the item with a new one.
     fn put(&mut self, key: &[u8], value_len: usize) {
         let value = vec![self.next.0.to_le_bytes()[0]; value_len];
         self.store.put(self.next, 0, key, None, &value);
@@ -218,14 +218,14 @@ proptest! {
     }
 }
 
-/// Where the item of a key stands.
+/// Returns the position of a key's item.
 fn bucket_of(store: &Store, key: &[u8]) -> (usize, Option<usize>) {
     let hash = store.hash(key);
     let shard = &store.shards[shard_of(hash)];
     (shard.buckets(), shard.find_bucket(hash, |item| item.key() == key))
 }
 
-/// A walk would miss an item that moves behind it, also one that once found its own place taken.
+/// A walk would miss an item that moves to a visited bucket, even a displaced item.
 #[test]
 fn no_item_moves_unless_its_table_grows() {
     const KEPT: usize = 20;
