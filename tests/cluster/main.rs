@@ -11,10 +11,10 @@ mod many_keys;
 mod membership;
 mod messages;
 mod milestones;
+mod monitoring;
 mod peer_port;
 mod peer_tls;
 mod scripts;
 mod settings;
-mod windows;
 
 use kvorum_test_support as support;
