@@ -264,6 +264,7 @@ impl Reactor {
 
     /// Step 5. Sends watch events and `MONITOR` lines, advances snapshots, and checks timeouts.
     fn notify_and_maintain(&mut self, now: &Now, is_idle: bool) {
+        self.admin.report_events(now, &mut self.group.node);
         self.clients.notify_watchers(now, &self.group.node);
         self.clients.notify_observers(now);
         self.group.advance_snapshots(now, is_idle, &mut self.clients);

@@ -1,6 +1,7 @@
 //! Multi-node tests: client and operator behaviour, membership and fault tolerance.
 
 mod clients;
+mod events;
 mod examples;
 mod kills;
 mod large_values;

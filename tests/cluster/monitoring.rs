@@ -1,26 +1,28 @@
 //! The monitoring endpoints of a cluster: how each node reports its peers during leader failures.
 
+use serde_json::json;
+
 use crate::support::browser::Browser;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::http::{get, metric};
 use crate::support::until;
 
-/// Three voters, and where their windows are.
-fn start() -> (Cluster, Vec<String>) {
+/// Starts three voters. Returns the cluster and the addresses of its monitoring endpoints.
+pub fn start(arguments: &[&str]) -> (Cluster, Vec<String>) {
     let mut places: Vec<Place> = (0..3).map(|_| Place::free()).collect();
     let http: Vec<String> = (0..3).map(|_| Place::free().client).collect();
     for (place, http) in places.iter_mut().zip(&http) {
         place.arguments = vec!["--http-listen".to_owned(), http.clone()];
     }
-    let mut cluster = Cluster::prepare_at(places, 3, &[]);
+    let mut cluster = Cluster::prepare_at(places, 3, arguments);
     (1..=3).for_each(|id| cluster.start_node(id));
     cluster.leader();
     (cluster, http)
 }
 
 #[test]
-fn a_node_without_a_majority_lives_and_is_not_ready() {
-    let (mut cluster, http) = start();
+fn a_node_without_a_majority_is_live_but_not_ready() {
+    let (mut cluster, http) = start(&[]);
     let leader = cluster.leader();
     let lag = |member: usize| format!("kvorum_member_lag_entries{{member=\"{member}\"}}");
     let followers = cluster.followers();
@@ -50,7 +52,7 @@ fn a_node_without_a_majority_lives_and_is_not_ready() {
 
 #[test]
 fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
-    let (mut cluster, http) = start();
+    let (mut cluster, http) = start(&[]);
     let leader = cluster.leader();
     let followers = cluster.followers();
     let mut browser = Browser::open(&http[followers[0] - 1]);
@@ -60,12 +62,32 @@ fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
     cluster.kill(leader);
     let next = cluster.leader();
     until("the page names the next one", || (browser.text("leader") == leads(next)).then_some(()));
-    assert!(browser.text("events").contains(&leads(next)));
-    // Its own node goes, too.
-    cluster.kill(followers[0]);
-    until("the page says that nobody answers", || {
+    let (lost, dead) =
+        (format!("lost the leader, node {leader}: "), format!("{leader}Voter, unreachable"));
+    until("the page shows the events", || browser.text("events").contains(&lost).then_some(()));
+    // A follower knows of the dead member, too.
+    let follower = cluster.followers()[0];
+    let url = format!("http://{}/", http[follower - 1]);
+    browser.call("Page.navigate", json!({ "url": url }));
+    until("the follower's page shows one dead member", || {
+        let (identity, members) = (browser.text("identity"), browser.text("members"));
+        let is_shown = members.contains(&dead) && members.matches("unreachable").count() == 1;
+        (identity.contains(&format!("node {follower} · Role: follower")) && is_shown).then_some(())
+    });
+    assert!(browser.text("warnings").contains(&format!("Node {leader} is unreachable")));
+    // The samples are supplied here, so that the test does not depend on how long it has run.
+    for (seconds, title) in [(5, "Last minute"), (200, "Last 4 minutes"), (3600, "Last 60 minutes")]
+    {
+        let script = format!(
+            "rows = [0, {seconds}].map(at => columns.map(() => at)); PLOTS.forEach(show); \
+             document.getElementById('h-history').textContent"
+        );
+        assert_eq!(browser.value(&script), title);
+    }
+    cluster.kill(follower);
+    until("the page reports that its node is down", || {
         (browser.text("lost-what") == "This node is not responding.").then_some(())
     });
-    cluster.start_node(followers[0]);
+    cluster.start_node(follower);
     until("it is live again", || (browser.text("pulse") == "live").then_some(()));
 }

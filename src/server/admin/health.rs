@@ -38,12 +38,12 @@ pub fn ready(view: &View) -> Vec<Check> {
             Err("the node is starting: reading its log or joining a cluster".into()),
         )];
     }
-    let Some(sight) = view.sight() else {
+    let Some(status) = view.status() else {
         let silent_for = seconds(view.silent_for.unwrap_or_default());
         return vec![("loop", Err(format!("the event loop has not responded for {silent_for}")))];
     };
-    let report = &sight.report;
-    let lifecycle = match sight.ending {
+    let report = &status.report;
+    let lifecycle = match status.ending {
         None => Ok("the node is not shutting down".into()),
         Some(Ending::Stopping) => Err("the node is stopping".into()),
         Some(Ending::Removed) => Err("the cluster has removed this node".into()),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::query::Sight;
+use super::query::ReactorStatus;
 use crate::server::stats::histogram::Histogram;
 use crate::server::stats::latencies::Group;
 
@@ -41,7 +41,7 @@ pub struct Reading {
     /// The wall-clock time, in seconds since 1970.
     pub unix_s: u64,
     /// The reactor's status.
-    pub sight: Arc<Sight>,
+    pub status: Arc<ReactorStatus>,
     /// The cumulative sync latencies.
     pub syncs: Histogram,
 }
@@ -67,7 +67,7 @@ impl History {
         if let Some(before) = self.last.back() {
             self.samples.push_back(sample(before, &now));
         }
-        self.lengths.push_back((now.sight.report.last, now.sight.snapshots.appended_bytes));
+        self.lengths.push_back((now.status.report.last, now.status.snapshots.appended_bytes));
         self.last.push_back(now);
         if self.last.len() > 2 {
             self.last.pop_front();
@@ -86,7 +86,7 @@ impl History {
     }
 
     /// Estimates the bytes of log after `index`.
-    pub fn bytes_after(&self, index: u64, now: &Sight) -> u64 {
+    pub fn bytes_after(&self, index: u64, now: &ReactorStatus) -> u64 {
         let (last, written) = (now.report.last, now.snapshots.appended_bytes);
         if index >= last {
             return 0;
@@ -125,13 +125,13 @@ fn row(sample: &Sample) -> Value {
 fn sample(before: &Reading, now: &Reading) -> Sample {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let groups = Group::ALL.map(|group| {
-        let of = |reading: &Reading| reading.sight.report.latencies.groups[group as usize];
+        let of = |reading: &Reading| reading.status.report.latencies.groups[group as usize];
         of(now).since(&of(before))
     });
     let [reads, writes, scripts, others] = groups.map(|group| group.count() as f64 / seconds);
     let [read, write, ..] = groups;
     let quantile = |histogram: &Histogram, part| histogram.quantile_us(part).unwrap_or_default();
-    let report = &now.sight.report;
+    let report = &now.status.report;
     let memory: u64 = report.memory.iter().map(|(_, bytes)| bytes).sum();
     let replicas = report.members.iter().filter_map(|member| member.copy);
     let lag = replicas.map(|replica| report.last.saturating_sub(replica.durable)).max();

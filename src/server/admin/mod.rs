@@ -20,5 +20,5 @@ mod server;
 mod status;
 mod warnings;
 
-pub use query::{News, READ_MAX, Sight, StatusResponder};
+pub use query::{READ_MAX, StatusResponder};
 pub use server::{CONNECTIONS_MAX, open};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::history::{History, Reading};
-use super::query::{Sight, Topic};
+use super::query::{ReactorStatus, Topic};
 use super::request::Request;
 use super::response::Response;
 use super::{health, metrics, status};
@@ -41,9 +41,9 @@ pub struct View {
 
 impl View {
     /// Returns the reactor's status, unless it is stale.
-    pub fn sight(&self) -> Option<&Sight> {
+    pub fn status(&self) -> Option<&ReactorStatus> {
         let is_now = self.has_started && self.silent_for.is_none();
-        self.reading.as_ref().filter(|_| is_now).map(|reading| &*reading.sight)
+        self.reading.as_ref().filter(|_| is_now).map(|reading| &*reading.status)
     }
 }
 

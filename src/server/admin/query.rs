@@ -3,6 +3,7 @@
 //! outstanding at a time, and its answer is cached briefly, so the reactor's load does not depend
 //! on the HTTP request rate.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::NodeId;
 use mio::Waker;
 
-use crate::core::Refusal;
+use crate::core::{ClusterEvent, Refusal};
 use crate::server::reactor::Ending;
 use crate::server::stats::report::Report;
 use crate::server::workers::wal::SyncTimes;
@@ -27,6 +28,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(600);
 /// The timeout of the readiness check's read.
 pub const READ_MAX: Duration = Duration::from_millis(500);
 
+/// Number of cluster events that the status page shows.
+const EVENTS_MAX: usize = 50;
+
 /// The kind of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
@@ -38,22 +42,24 @@ pub enum Topic {
 
 /// The reactor's answer to a query.
 #[derive(Debug)]
-pub enum News {
+enum QueryAnswer {
     /// The status.
-    Report(Box<Sight>),
+    Report(Box<ReactorStatus>),
     /// The result of the read.
     Read(Result<(), Refusal>),
 }
 
 /// The node's status, as the reactor reports it.
 #[derive(Debug)]
-pub struct Sight {
+pub struct ReactorStatus {
     /// The general report.
     pub report: Report,
     /// Snapshot and log statistics.
     pub snapshots: SnapshotCounts,
     /// Leader changes since the process started, including changes to no leader.
     pub leader_changes: u64,
+    /// The latest cluster events, oldest first, each with its time in milliseconds since 1970.
+    pub events: VecDeque<(u64, ClusterEvent)>,
     /// Why the node no longer serves clients, if so.
     pub ending: Option<Ending>,
 }
@@ -75,20 +81,20 @@ struct Shared {
 /// The reactor's side of the channel.
 pub struct StatusResponder {
     shared: Arc<Shared>,
-    answers: Sender<News>,
+    answers: Sender<QueryAnswer>,
     http_waker: Arc<Waker>,
     leader: Option<NodeId>,
-    /// See [`Sight::leader_changes`].
-    pub leader_changes: u64,
+    leader_changes: u64,
+    events: VecDeque<(u64, ClusterEvent)>,
 }
 
 /// The HTTP thread's side of the channel.
 pub struct Querier {
     shared: Arc<Shared>,
-    answers: Receiver<News>,
+    answers: Receiver<QueryAnswer>,
     topics: [QueryState; 2],
     /// The last status, and when it arrived.
-    pub sight: Option<(Instant, Arc<Sight>)>,
+    pub status: Option<(Instant, Arc<ReactorStatus>)>,
     /// The result of the last read.
     pub read: Result<(), Refusal>,
 }
@@ -107,9 +113,15 @@ pub fn query_channel(http_waker: Arc<Waker>) -> (StatusResponder, Querier) {
     let shared = Arc::new(Shared::default());
     let (sender, answers) = channel();
     let (http_side, topics) = (Arc::clone(&shared), [QueryState::default(); 2]);
-    let responder =
-        StatusResponder { shared, answers: sender, http_waker, leader: None, leader_changes: 0 };
-    (responder, Querier { shared: http_side, answers, topics, sight: None, read: Ok(()) })
+    let responder = StatusResponder {
+        shared,
+        answers: sender,
+        http_waker,
+        leader: None,
+        leader_changes: 0,
+        events: VecDeque::new(),
+    };
+    (responder, Querier { shared: http_side, answers, topics, status: None, read: Ok(()) })
 }
 
 impl StatusResponder {
@@ -128,9 +140,17 @@ impl StatusResponder {
         }
     }
 
+    /// Keeps a cluster event for the status page. `at_ms` is in milliseconds since 1970.
+    pub fn note_event(&mut self, at_ms: u64, event: ClusterEvent) {
+        if self.events.len() == EVENTS_MAX {
+            self.events.pop_front();
+        }
+        self.events.push_back((at_ms, event));
+    }
+
     /// Whether a query is pending.
     #[inline]
-    pub fn is_asked(&self) -> bool {
+    pub fn has_query(&self) -> bool {
         self.shared.pending.load(Ordering::Relaxed) != 0
     }
 
@@ -140,10 +160,21 @@ impl StatusResponder {
         [Topic::Report, Topic::Read].map(|topic| pending & 1 << topic as u8 != 0)
     }
 
-    /// Sends an answer.
-    pub fn tell(&self, answers: News) {
+    /// Answers the query for the status.
+    pub fn send_status(&self, report: Report, snapshots: SnapshotCounts, ending: Option<Ending>) {
+        let (leader_changes, events) = (self.leader_changes, self.events.clone());
+        let status = ReactorStatus { report, snapshots, leader_changes, events, ending };
+        self.send(QueryAnswer::Report(Box::new(status)));
+    }
+
+    /// Answers the query for a linearizable read.
+    pub fn send_read(&self, result: Result<(), Refusal>) {
+        self.send(QueryAnswer::Read(result));
+    }
+
+    fn send(&self, answer: QueryAnswer) {
         // The HTTP thread may have ended.
-        let _ = self.answers.send(answers);
+        let _ = self.answers.send(answer);
         if let Err(error) = self.http_waker.wake() {
             log::error!("cannot wake the HTTP thread: {error}");
         }
@@ -182,13 +213,13 @@ impl Querier {
 
     /// Receives the reactor's answers.
     pub fn receive(&mut self, now: Instant) {
-        while let Ok(answers) = self.answers.try_recv() {
-            let topic = match answers {
-                News::Report(sight) => {
-                    self.sight = Some((now, Arc::from(sight)));
+        while let Ok(answer) = self.answers.try_recv() {
+            let topic = match answer {
+                QueryAnswer::Report(status) => {
+                    self.status = Some((now, Arc::from(status)));
                     Topic::Report
                 }
-                News::Read(outcome) => {
+                QueryAnswer::Read(outcome) => {
                     self.read = outcome;
                     Topic::Read
                 }

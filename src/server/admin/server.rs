@@ -227,9 +227,9 @@ impl HttpServer {
 
     /// Returns the reactor's last status.
     fn reading(&self) -> Option<Reading> {
-        let (at, sight) = self.querier.sight.clone()?;
+        let (at, status) = self.querier.status.clone()?;
         let syncs = self.querier.times().map(SyncTimes::histogram).unwrap_or_default();
-        Some(Reading { at, unix_s: unix_s(), sight, syncs })
+        Some(Reading { at, unix_s: unix_s(), status, syncs })
     }
 
     fn take_sample(&mut self, now: Instant) {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::history::History;
 use super::pages::View;
-use super::query::Sight;
+use super::query::ReactorStatus;
 use super::warnings::warnings;
 use crate::server::stats::report::MemberReport;
 
@@ -14,7 +14,7 @@ pub fn status(view: &View, history: &History) -> Value {
         .iter()
         .map(|warning| json!({ "what": warning.what, "remedy": warning.remedy }))
         .collect();
-    let node = view.sight().map_or(Value::Null, |sight| node(sight, history));
+    let node = view.status().map_or(Value::Null, |status| node(status, history));
     let now = view.reading.as_ref().map_or(Value::Null, |reading| history.recent(reading));
     json!({
         "version": env!("CARGO_PKG_VERSION"),
@@ -26,15 +26,31 @@ pub fn status(view: &View, history: &History) -> Value {
         "sample": history.last_row(),
         "disk": view.disk_space.map(|(free, all)| json!({ "free": free, "all": all })),
         "warnings": warnings,
+        "events": view.reading.as_ref().map_or_else(Vec::new, |reading| events(&reading.status)),
     })
 }
 
-fn node(sight: &Sight, history: &History) -> Value {
-    let report = &sight.report;
+/// Returns the latest cluster events, oldest first.
+fn events(status: &ReactorStatus) -> Vec<Value> {
+    let events = status.events.iter().map(|(at_ms, event)| {
+        json!({
+            "at": *at_ms as f64 / 1e3,
+            "event": event.kind.name(),
+            "term": event.term.0,
+            "reason": event.reason.to_string(),
+            "message": event.to_string(),
+            "warning": event.is_warning(),
+        })
+    });
+    events.collect()
+}
+
+fn node(status: &ReactorStatus, history: &History) -> Value {
+    let report = &status.report;
     let memory: serde_json::Map<String, Value> =
         report.memory.iter().map(|(kind, bytes)| ((*kind).to_owned(), json!(bytes))).collect();
     let members: Vec<Value> =
-        report.members.iter().map(|member| self::member(member, sight, history)).collect();
+        report.members.iter().map(|member| self::member(member, status, history)).collect();
     json!({
         "id": report.id.0,
         "role": report.role.word(),
@@ -47,18 +63,18 @@ fn node(sight: &Sight, history: &History) -> Value {
         "connections_max": report.connections_max,
         "memory": memory,
         "memory_max": report.memory_max,
-        "log": sight.snapshots.log_bytes,
+        "log": status.snapshots.log_bytes,
         "snapshot_at": report.stats.snapshots.saved_at_s,
     })
 }
 
-fn member(member: &MemberReport, sight: &Sight, history: &History) -> Value {
+fn member(member: &MemberReport, status: &ReactorStatus, history: &History) -> Value {
     let copy = member.copy.map(|copy| {
         json!({
             "here": copy.is_here,
             "silent": copy.silent.map(|silent| silent.as_secs_f64()),
-            "lag": sight.report.last.saturating_sub(copy.durable),
-            "lag_bytes": history.bytes_after(copy.durable, sight),
+            "lag": status.report.last.saturating_sub(copy.durable),
+            "lag_bytes": history.bytes_after(copy.durable, status),
         })
     });
     let host = member.address.rsplit_once(':').map(|(host, _)| host);
@@ -66,6 +82,7 @@ fn member(member: &MemberReport, sight: &Sight, history: &History) -> Value {
     json!({
         "id": member.id.0,
         "voter": member.is_voter,
+        "reachable": member.is_reachable,
         "address": member.address,
         "page": page,
         "copy": copy,

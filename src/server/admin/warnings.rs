@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::pages::View;
-use crate::server::admin::query::Sight;
+use crate::server::admin::query::ReactorStatus;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
@@ -69,15 +69,15 @@ pub fn warnings(view: &View) -> Vec<Warning> {
             );
         }
     }
-    if let Some(sight) = view.sight() {
-        warn_about_node(sight, &mut warn);
-        warn_about_members(sight, &mut warn);
+    if let Some(status) = view.status() {
+        warn_about_node(status, &mut warn);
+        warn_about_members(status, &mut warn);
     }
     warnings
 }
 
-fn warn_about_node(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
-    let report = &sight.report;
+fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {
+    let report = &status.report;
     if report.leader.is_none() {
         warn(
             "No leader: writes and linearizable reads fail".into(),
@@ -126,24 +126,22 @@ fn warn_about_node(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
     }
 }
 
-fn warn_about_members(sight: &Sight, warn: &mut impl FnMut(String, &str)) {
-    let report = &sight.report;
+fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {
+    let report = &status.report;
     for member in &report.members {
         let id = member.id;
-        if let Some(copy) = member.copy {
-            let lag = report.last.saturating_sub(copy.durable);
-            if !copy.is_here {
-                warn(
-                    format!("Node {id} is unreachable"),
-                    "Restart the node, or check the network between the peer ports. To replace it, \
-                     run kvorum member remove and then kvorum member add.",
-                );
-            } else if lag > LAG_ENTRIES_MAX {
-                warn(
-                    format!("Node {id} lags by {lag} entries"),
-                    "The node catches up if its disk and network are as fast as the leader's.",
-                );
-            }
+        let lag = member.copy.map_or(0, |replica| report.last.saturating_sub(replica.durable));
+        if !member.is_reachable {
+            warn(
+                format!("Node {id} is unreachable"),
+                "Restart the node, or check the network between the peer ports. To replace it, \
+                 run kvorum member remove and then kvorum member add.",
+            );
+        } else if lag > LAG_ENTRIES_MAX {
+            warn(
+                format!("Node {id} lags by {lag} entries"),
+                "The node catches up if its disk and network are as fast as the leader's.",
+            );
         }
         if let Some(ahead_ms) = member.clock_ahead_ms
             && ahead_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use jiff::Timestamp;
 use log::Level;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::standard_error::say;
 
@@ -51,18 +51,19 @@ pub(super) fn line_of(style: Style, tone: Tone, now: Timestamp, message: &str) -
         Tone::Trace => (Level::Trace, "trace"),
     };
     match style {
-        Style::Json => event(style, now, level, "kvorum", &message),
+        Style::Json => event(style, now, level, "kvorum", &message, &[]),
         Style::Plain | Style::Colored => format!("{prefix} {}\n", OneLine(message)).into(),
     }
 }
 
-/// Formats an event as one line.
+/// Formats an event as one line. `fields` repeat parts of the message for programs, in JSON only.
 pub(super) fn event(
     style: Style,
     now: Timestamp,
     level: Level,
     target: &str,
     message: &dyn Display,
+    fields: &[(&str, Value)],
 ) -> Vec<u8> {
     let message = message.to_string();
     let message_line = OneLine(&message);
@@ -83,8 +84,9 @@ pub(super) fn event(
         }
         Style::Json => {
             let (time, level) = (format!("{now:.3}"), level.as_str());
-            let object =
+            let mut object =
                 json!({ "time": time, "level": level, "target": target, "message": message });
+            fields.iter().for_each(|(name, value)| object[name] = value.clone());
             format!("{object}\n")
         }
     };
@@ -123,7 +125,7 @@ mod tests {
 
     fn print(style: Style) -> String {
         let now = Timestamp::from_millisecond(1_767_225_600_007).unwrap();
-        String::from_utf8(event(style, now, Level::Info, "kvorum::server", &FORGED)).unwrap()
+        String::from_utf8(event(style, now, Level::Info, "kvorum::server", &FORGED, &[])).unwrap()
     }
 
     #[test]

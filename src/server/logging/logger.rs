@@ -8,9 +8,14 @@ use std::{io, thread};
 use env_filter::{Builder, Filter};
 use jiff::Timestamp;
 use log::{Level, LevelFilter, Log, Metadata, Record};
+use serde_json::json;
 
 use super::events::{STYLE, Style, event, style};
 use super::standard_error::{self, finish, say};
+use crate::core::ClusterEvent;
+
+/// The log target of cluster events.
+const CLUSTER: &str = "kvorum::cluster";
 
 /// The filter; `None` before logging starts. Each event clones it, so that formatting holds no
 /// lock.
@@ -26,7 +31,7 @@ impl Log for Logger {
     fn log(&self, record: &Record<'_>) {
         if filter().is_some_and(|filter| filter.matches(record)) {
             let (level, target) = (record.level(), record.target());
-            say(&event(style(), Timestamp::now(), level, target, record.args()));
+            say(&event(style(), Timestamp::now(), level, target, record.args(), &[]));
         }
     }
 
@@ -78,6 +83,20 @@ pub fn set_level(level: LevelFilter) {
     set_filter(Builder::new().filter_level(level));
 }
 
+/// Logs a cluster event. In JSON, its name, term and reason are also fields of their own.
+#[cold]
+pub fn log_cluster_event(cluster_event: &ClusterEvent) {
+    let level = if cluster_event.is_warning() { Level::Warn } else { Level::Info };
+    if log::log_enabled!(target: CLUSTER, level) {
+        let fields = [
+            ("event", json!(cluster_event.kind.name())),
+            ("term", json!(cluster_event.term.0)),
+            ("reason", json!(cluster_event.reason.to_string())),
+        ];
+        say(&event(style(), Timestamp::now(), level, CLUSTER, cluster_event, &fields));
+    }
+}
+
 /// Logs a panic as an ordinary event. In the text styles, a backtrace (with `RUST_BACKTRACE`)
 /// follows on separate lines.
 fn log_panic(info: &PanicHookInfo<'_>) {
@@ -93,7 +112,7 @@ fn log_panic(info: &PanicHookInfo<'_>) {
         message.push('\n');
         message.push_str(trace);
     }
-    let mut lines = event(style, Timestamp::now(), Level::Error, "panic", &message);
+    let mut lines = event(style, Timestamp::now(), Level::Error, "panic", &message, &[]);
     if let (Style::Plain | Style::Colored, Some(trace)) = (style, &trace) {
         lines.extend_from_slice(trace.as_bytes());
     }

@@ -9,5 +9,5 @@ mod standard_error;
 
 pub use audit::{AuditFile, AuditLog, Entry};
 pub use events::{Style, Tone, say_event};
-pub use logger::{level, set_level, start};
+pub use logger::{level, log_cluster_event, set_level, start};
 pub use standard_error::{finish, say};

@@ -1,9 +1,10 @@
-//! Answers status queries from the [HTTP thread](crate::server::admin).
+//! Logs cluster events, and answers status queries from the [HTTP thread](crate::server::admin).
 
 use super::clients::Clients;
 use super::group::RaftGroup;
-use crate::core::{Answer, Now, Reply, ReplyTo};
-use crate::server::admin::{News, READ_MAX, Sight, StatusResponder};
+use crate::core::{Answer, Node, Now, Reply, ReplyTo};
+use crate::server::admin::{READ_MAX, StatusResponder};
+use crate::server::logging::log_cluster_event;
 use crate::server::stats::report::Report;
 
 /// The reply address of the health check's read. No connection has this id.
@@ -35,6 +36,17 @@ impl Admin {
         self.responder.is_some()
     }
 
+    /// Logs the core's new cluster events, and keeps them for the status page.
+    #[inline]
+    pub fn report_events(&mut self, now: &Now, node: &mut Node) {
+        while let Some(event) = node.take_event() {
+            log_cluster_event(&event);
+            if let Some(responder) = &mut self.responder {
+                responder.note_event(now.wall_ms, event);
+            }
+        }
+    }
+
     /// Answers pending status queries.
     pub fn answer_queries(
         &mut self,
@@ -45,12 +57,12 @@ impl Admin {
     ) {
         let Some(responder) = &mut self.responder else { return };
         responder.note_leader(group.node.leader());
-        if !responder.is_asked() {
+        if !responder.has_query() {
             return;
         }
         let [wants_report, wants_read] = responder.take();
         if wants_read && let Some(result) = group.read_barrier(now, HEALTH_CHECK, Some(READ_MAX)) {
-            responder.tell(News::Read(result));
+            responder.send_read(result);
         }
         if wants_report {
             let report = Report::new(&clients.turn(now, group));
@@ -58,9 +70,7 @@ impl Admin {
                 true => Some(Ending::Removed),
                 false => is_stopping.then_some(Ending::Stopping),
             };
-            let (snapshots, leader_changes) = (group.snapshot_counts(), responder.leader_changes);
-            let status = Sight { report, snapshots, leader_changes, ending };
-            responder.tell(News::Report(Box::new(status)));
+            responder.send_status(report, group.snapshot_counts(), ending);
         }
     }
 
@@ -70,10 +80,10 @@ impl Admin {
         if let Some(responder) = &self.responder
             && reply.to.connection == HEALTH_CHECK.connection
         {
-            responder.tell(News::Read(match reply.answer {
+            responder.send_read(match reply.answer {
                 Answer::Refused(refusal) => Err(refusal),
                 _ => Ok(()),
-            }));
+            });
         }
     }
 }

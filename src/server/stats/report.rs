@@ -63,6 +63,8 @@ pub struct MemberReport {
     pub is_voter: bool,
     /// Its client address.
     pub address: String,
+    /// Whether this node is connected to it and, as the leader, receives its responses.
+    pub is_reachable: bool,
     /// Its HTTP port, on the same host.
     pub http_port: Option<u16>,
     /// Its replication progress. `None` unless this node is the leader, and for the leader itself.
@@ -131,6 +133,7 @@ fn members(turn: &Turn<'_>) -> Vec<MemberReport> {
             id: member.id,
             is_voter: member.role == Role::Voter,
             address: client_address(turn, member.id).unwrap_or_default().to_owned(),
+            is_reachable: node.is_reachable(member.id),
             http_port: turn.peers.and_then(|peers| peers.http_port(member.id)),
             copy: progress.map(|progress| {
                 let silent = progress.heard_at.map(|at| turn.now.monotonic.since(at));

@@ -31,6 +31,15 @@ fn a_log_in_json_has_an_object_for_each_event() {
 }
 
 #[test]
+fn an_election_is_one_line_with_its_term_and_reason() {
+    let log = Server::start(&[]).terminate().stderr;
+    let events: Vec<&str> = log.lines().filter(|line| line.contains("kvorum::cluster")).collect();
+    let won = " INFO  kvorum::cluster] term 1: won the election and became the leader: this node \
+               is the only voter";
+    assert!(matches!(events[..], [line] if line.ends_with(won)), "{log}");
+}
+
+#[test]
 fn what_is_logged_can_be_changed_while_the_node_runs() {
     let mut server = Server::start(&["--log-level", "warn"]);
     let mut client = Resp::connect(server.address());

@@ -2,7 +2,7 @@
 //! from this output.
 
 use super::{Kind, Metric, Samples, Source, seconds};
-use crate::server::admin::query::Sight;
+use crate::server::admin::query::ReactorStatus;
 use crate::server::stats::latencies::{Group, reason};
 use crate::server::stats::report::Report;
 
@@ -32,13 +32,13 @@ const fn histogram(
 
 impl Source<'_> {
     /// Yields the reactor's current status, or nothing while it does not respond.
-    fn sight(&self) -> impl Iterator<Item = &Sight> {
-        self.view.sight().into_iter()
+    fn status(&self) -> impl Iterator<Item = &ReactorStatus> {
+        self.view.status().into_iter()
     }
 
     /// Yields the report in that status.
     fn report(&self) -> impl Iterator<Item = &Report> {
-        self.sight().map(|sight| &sight.report)
+        self.status().map(|status| &status.report)
     }
 }
 
@@ -64,7 +64,7 @@ const CLUSTER: [Metric; 17] = [
     counter(
         "kvorum_leader_changes_total",
         "Leader changes seen by this node, including changes to no leader.",
-        |source, out| source.sight().for_each(|sight| out.one(sight.leader_changes)),
+        |source, out| source.status().for_each(|status| out.one(status.leader_changes)),
     ),
     gauge("kvorum_members", "Members of the cluster, by role.", |source, out| {
         for report in source.report() {
@@ -116,9 +116,9 @@ const CLUSTER: [Metric; 17] = [
         "kvorum_member_lag_bytes",
         "Estimated replication lag of a member in bytes. Leader only.",
         |source, out| {
-            for sight in source.sight() {
+            for status in source.status() {
                 for (id, replica) in replicas(source) {
-                    out.labeled("member", id, source.history.bytes_after(replica.durable, sight));
+                    out.labeled("member", id, source.history.bytes_after(replica.durable, status));
                 }
             }
         },
@@ -289,10 +289,10 @@ const DISK: [Metric; 14] = [
         |source, out| out.one(source.view.disk_busy_for.as_secs_f64()),
     ),
     counter("kvorum_log_written_bytes_total", "Bytes written to the log.", |source, out| {
-        source.sight().for_each(|sight| out.one(sight.snapshots.appended_bytes));
+        source.status().for_each(|status| out.one(status.snapshots.appended_bytes));
     }),
     gauge("kvorum_log_bytes", "Size of the log on disk.", |source, out| {
-        source.sight().for_each(|sight| out.one(sight.snapshots.log_bytes));
+        source.status().for_each(|status| out.one(status.snapshots.log_bytes));
     }),
     gauge("kvorum_disk_free_bytes", "Free space on the data disk.", |source, out| {
         source.view.disk_space.iter().for_each(|(free, _)| out.one(free));
@@ -329,17 +329,17 @@ const DISK: [Metric; 14] = [
         "kvorum_snapshot_duration_seconds",
         "Duration of the last snapshot that this process wrote.",
         |source, out| {
-            source.sight().for_each(|sight| out.one(sight.snapshots.took.as_secs_f64()));
+            source.status().for_each(|status| out.one(status.snapshots.took.as_secs_f64()));
         },
     ),
     gauge("kvorum_snapshot_bytes", "Size of the last snapshot.", |source, out| {
-        source.sight().for_each(|sight| out.one(sight.snapshots.bytes));
+        source.status().for_each(|status| out.one(status.snapshots.bytes));
     }),
     counter("kvorum_snapshots_total", "Snapshots completed.", |source, out| {
-        source.sight().for_each(|sight| out.one(sight.snapshots.finished));
+        source.status().for_each(|status| out.one(status.snapshots.finished));
     }),
     counter("kvorum_snapshot_failures_total", "Snapshots that failed.", |source, out| {
-        source.sight().for_each(|sight| out.one(sight.snapshots.failed));
+        source.status().for_each(|status| out.one(status.snapshots.failed));
     }),
 ];
 
