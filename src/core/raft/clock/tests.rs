@@ -238,12 +238,12 @@ fn now(elapsed_ms: u64, wall_ms: u64) -> Now {
 fn one_or_two_voters_follow_the_leaders_clock() {
     for voters in [&[NodeId(1)][..], &[NodeId(1), NodeId(2)]] {
         let mut clocks = Clocks::default();
-        clocks.hear(NodeId(2), 1, Instant::default());
+        clocks.record(NodeId(2), 1, Instant::default());
         let time = |clocks: &mut Clocks, last, elapsed_ms, wall_ms| {
             let now = now(elapsed_ms, wall_ms);
             let count = majority(voters.len());
             let time = clocks.log_time(NodeId(1), (count, voters), LogTimeMs(last), &now);
-            clocks.give(time, now.monotonic);
+            clocks.assign(time, now.monotonic);
             time.0
         };
         assert_eq!(time(&mut clocks, 0, 0, 5000), 5000);
@@ -266,15 +266,15 @@ fn one_or_two_voters_follow_the_leaders_clock() {
 fn a_jump_of_more_than_a_minute_is_told_once() {
     let mut clocks = Clocks::default();
     let log_end = LogTimeMs(1_000_000);
-    assert_eq!(clocks.look(&now(0, 1_500_000), log_end), None);
-    assert_eq!(clocks.look(&now(1000, 1_561_000), log_end), None);
-    assert_eq!(clocks.look(&now(2000, 1_762_000), log_end), Some(ClockJump::Forward(200_000)));
-    assert_eq!(clocks.look(&now(3000, 1_763_000), log_end), None);
-    assert_eq!(clocks.look(&now(4000, 1_664_000), log_end), Some(ClockJump::Back(100_000)));
+    assert_eq!(clocks.read_own(&now(0, 1_500_000), log_end), None);
+    assert_eq!(clocks.read_own(&now(1000, 1_561_000), log_end), None);
+    assert_eq!(clocks.read_own(&now(2000, 1_762_000), log_end), Some(ClockJump::Forward(200_000)));
+    assert_eq!(clocks.read_own(&now(3000, 1_763_000), log_end), None);
+    assert_eq!(clocks.read_own(&now(4000, 1_664_000), log_end), Some(ClockJump::Back(100_000)));
     // It was set back between two readings.
     let mut clocks = Clocks::default();
-    assert_eq!(clocks.look(&now(0, 900_000), log_end), Some(ClockJump::Back(100_000)));
-    assert_eq!(clocks.look(&now(1, 900_001), log_end), None);
+    assert_eq!(clocks.read_own(&now(0, 900_000), log_end), Some(ClockJump::Back(100_000)));
+    assert_eq!(clocks.read_own(&now(1, 900_001), log_end), None);
 }
 
 #[test]
@@ -294,11 +294,11 @@ fn no_number_is_too_large() {
     let mut clocks = Clocks::default();
     let voters = [NodeId(1), NodeId(2), NodeId(3)];
     for id in [2, 3] {
-        clocks.hear(NodeId(id), u64::MAX, Instant::default());
+        clocks.record(NodeId(id), u64::MAX, Instant::default());
     }
     let far = now(u64::MAX / 1_000_000, u64::MAX);
     let time = clocks.log_time(NodeId(1), (2, &voters), LogTimeMs(1), &far);
-    clocks.give(time, far.monotonic);
+    clocks.assign(time, far.monotonic);
     assert_eq!(time, LogTimeMs(u64::MAX));
     assert_eq!(clocks.log_time(NodeId(1), (2, &voters), time, &far), time);
 }
