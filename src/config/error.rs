@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use kvorum_protocol::{MembershipError, NodeId, Quorum};
 
+use super::redacted;
+
 /// The origin of a configured value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -46,7 +48,7 @@ impl fmt::Display for Origin {
 /// An error building a [`Config`](super::Config). Displays as one line.
 #[derive(Debug)]
 pub enum ConfigError {
-    /// The file can not be read.
+    /// The file cannot be read.
     ReadFile {
         /// The file.
         path: PathBuf,
@@ -146,7 +148,7 @@ pub enum Conflict {
         /// As configured, or by default.
         election_timeout_ms: u64,
     },
-    /// Clients and peers can not be served on one port.
+    /// Clients and peers cannot be served on one port.
     SameListen {
         /// The address.
         address: String,
@@ -179,62 +181,60 @@ impl fmt::Display for Conflict {
         match self {
             Conflict::OwnIdMissing { id } => write!(
                 f,
-                "no member or learner has this node's id {id}: set --id to one that is listed, \
-                 or list this node"
+                "no member or learner has this node's id {id}; set --id to a listed id, or add \
+                 this node to the list"
             ),
             Conflict::Members(error) => error.fmt(f),
             Conflict::DuplicateAddress { address } => write!(
                 f,
-                "{address} is listed twice: each node needs a client and a peer address of its own"
+                "{address} is listed twice; each node needs its own client and peer addresses"
             ),
-            Conflict::LearnersWithoutVoters => {
-                f.write_str("learners need the voters too: give the same --member list as theirs")
-            }
+            Conflict::LearnersWithoutVoters => f.write_str(
+                "a learner needs the list of voters; add the same --member flags as on the voters",
+            ),
             Conflict::EvictWithoutMax => {
-                f.write_str("evict needs memory_max: say how much memory the keys may take")
+                f.write_str("eviction requires a memory limit; set --memory-max")
             }
             Conflict::AuditReadsWithoutFile => {
-                f.write_str("audit_reads needs audit_log_file: say where they are written")
+                f.write_str("auditing reads requires an audit log; set --audit-log-file")
             }
             Conflict::PeerTlsWithoutFiles => f.write_str(
-                "nodes show each other certificates: give --tls-cert-file, --tls-key-file and \
+                "peer TLS is mutual; set --tls-cert-file, --tls-key-file and \
                  --tls-ca-cert-file",
             ),
             Conflict::TlsWithoutFiles => f.write_str(
-                "TLS needs both --tls-cert-file and --tls-key-file: `kvorum certificates new` \
-                 makes them",
+                "TLS needs both --tls-cert-file and --tls-key-file; `kvorum certificates new` \
+                 creates them",
             ),
             Conflict::ClientCertWithoutAuthority => {
-                f.write_str("say whose certificates clients have to show: --tls-ca-cert-file")
+                f.write_str("verifying client certificates requires a CA; set --tls-ca-cert-file")
             }
             Conflict::JoinWithMembers => f.write_str(
-                "the cluster tells a node that joins it who is a member: leave --member and \
-                 --learner out",
+                "a joining node receives the member list from the cluster; remove --member and \
+                 --learner",
             ),
-            Conflict::QuorumTooLarge { key, quorum, voters } => write!(
-                f,
-                "{key} {quorum} is more than the {voters} {} there {}",
-                if *voters == 1 { "voter" } else { "voters" },
-                if *voters == 1 { "is" } else { "are" },
-            ),
+            Conflict::QuorumTooLarge { key, quorum, voters } => {
+                write!(f, "{key} {quorum} exceeds the number of voters ({voters}); lower it")
+            }
             Conflict::HeartbeatTooSlow { heartbeat_ms, election_timeout_ms } => write!(
                 f,
-                "a heartbeat every {heartbeat_ms} ms must come well within the election timeout \
-                 of {election_timeout_ms} ms: a sixth of it is usual"
+                "the heartbeat interval ({heartbeat_ms} ms) must be shorter than the election \
+                 timeout ({election_timeout_ms} ms); one sixth of it is typical"
             ),
             Conflict::SameListen { address } => {
-                write!(f, "{address} can not serve both clients and peers: give two ports")
+                write!(f, "{address} cannot serve both clients and peers; use two ports")
             }
             Conflict::SameRespListen { address } => {
-                write!(f, "{address} is another port of this node: give RESP one of its own")
+                write!(f, "{address} is already used by this node; choose another port for RESP")
             }
             Conflict::SameHttpListen { address } => {
-                write!(f, "{address} is another port of this node: give HTTP one of its own")
+                write!(f, "{address} is already used by this node; choose another port for HTTP")
             }
             Conflict::OpenPeerPort { address } => write!(
                 f,
-                "peers are not served on {address}, where other machines can reach them, without \
-                 a secret: give all nodes the same --cluster-secret-file, or --peer-tls required"
+                "the peer address {address} is reachable from other machines, so peers must \
+                 authenticate; give all nodes the same --cluster-secret-file, or --peer-tls \
+                 required"
             ),
         }
     }
@@ -244,28 +244,28 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ConfigError::ReadFile { path, error } => {
-                write!(f, "{}: can not read the configuration file: {error}", path.display())
+                write!(f, "{}: cannot read the configuration file: {error}", path.display())
             }
             ConfigError::Encoding { path } => {
-                write!(f, "{}: it is not in UTF-8: save it in that encoding", path.display())
+                write!(f, "{}: the file is not valid UTF-8; save it as UTF-8", path.display())
             }
             ConfigError::Unquoted { path, line, value } => {
-                let (path, value) = (path.display(), value.escape_debug());
-                write!(f, "{path}:{line}: not TOML: put {value} in quotes: \"{value}\"")
+                let (path, value) = (path.display(), shown(value));
+                write!(f, "{path}:{line}: invalid TOML: put {value} in quotes: \"{value}\"")
             }
             ConfigError::Syntax { path, line, message } => {
                 // The parser's message may have several lines.
                 let message = message.lines().collect::<Vec<_>>().join(", ");
-                write!(f, "{}:{line}: not TOML: {message}", path.display())
+                write!(f, "{}:{line}: invalid TOML: {message}", path.display())
             }
             ConfigError::UnknownKey { origin, nearest: Some(nearest) } => {
-                write!(f, "{origin} is not a setting: is it {nearest}?")
+                write!(f, "{origin} is not a setting; did you mean {nearest}?")
             }
             ConfigError::UnknownKey { origin, nearest: None } => {
-                write!(f, "{origin} is not a setting: 'kvorum serve --help' lists them")
+                write!(f, "{origin} is not a setting; see 'kvorum serve --help'")
             }
             ConfigError::Value { origin, value, accepted } => {
-                write!(f, "{origin}: '{}' is not {accepted}", value.escape_debug())
+                write!(f, "{origin}: '{}' is not {accepted}", shown(value))
             }
             ConfigError::Conflict { origin: Some(origin), conflict } => {
                 write!(f, "{origin}: {conflict}")
@@ -273,6 +273,11 @@ impl fmt::Display for ConfigError {
             ConfigError::Conflict { origin: None, conflict } => conflict.fmt(f),
         }
     }
+}
+
+/// Escapes a value for an error message, and hides a password in it.
+fn shown(value: &str) -> String {
+    redacted(value).unwrap_or_else(|| value.escape_debug().to_string())
 }
 
 impl std::error::Error for ConfigError {}

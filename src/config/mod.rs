@@ -5,8 +5,11 @@
 mod cgroup;
 mod container;
 mod error;
+mod flags;
 mod raw;
+mod redact;
 mod relaxed;
+mod suggest;
 mod value;
 
 use std::path::PathBuf;
@@ -17,9 +20,12 @@ use log::LevelFilter;
 
 pub use cgroup::CgroupLimits;
 pub use error::{ConfigError, Origin};
+pub use flags::ServeFlags;
 pub use kvorum_storage::Fsync;
-pub use raw::{RawConfig, ServeFlags};
+pub use raw::RawConfig;
+pub use redact::redacted;
 pub use relaxed::Relaxed;
+pub use suggest::{closest_name, setting_of_redis};
 pub use value::is_wildcard;
 
 use error::Conflict;
@@ -104,7 +110,7 @@ pub struct Config {
     /// Whether to print each message between this node and its peers.
     pub trace_peers: bool,
     /// The members of the first boot, this node among them; `None` for a cluster of one, which is
-    /// this node. Later boots use what the log says.
+    /// this node. Later boots use the member list in the log.
     pub members: Option<MemberList>,
     /// Servers of the cluster to join if the data directory is empty. If none are given, the node
     /// starts a new cluster.
@@ -336,14 +342,14 @@ impl Config {
             let conflict = Conflict::SameHttpListen { address: http.to_owned() };
             return Err(conflict.at(raw.origin(&["http_listen"])));
         }
-        let lacks = |key| raw.get(key).is_none();
-        if lacks("tls_cert_file") != lacks("tls_key_file")
-            || lacks("tls_cert_file") && self.client_tls != TlsMode::Off
+        let is_unset = |key| raw.get(key).is_none();
+        if is_unset("tls_cert_file") != is_unset("tls_key_file")
+            || is_unset("tls_cert_file") && self.client_tls != TlsMode::Off
         {
             let origin = raw.origin(&["tls_cert_file", "tls_key_file", "tls"]);
             return Err(Conflict::TlsWithoutFiles.at(origin));
         }
-        if self.tls_require_client_cert && lacks("tls_ca_cert_file") {
+        if self.tls_require_client_cert && is_unset("tls_ca_cert_file") {
             let origin = raw.origin(&["tls_require_client_cert"]);
             return Err(Conflict::ClientCertWithoutAuthority.at(origin));
         }

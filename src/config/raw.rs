@@ -3,325 +3,29 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{ArgAction, Args as _};
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
+use super::{ServeFlags, closest_name, redacted, setting_of_redis};
 
-/// What a variable's name starts with.
+/// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "KVORUM_";
 
 /// Variables with the prefix that are not settings of `serve`: the first names the file, the next
 /// two are there under `kvorum lock`, and the client commands read the others.
-const OTHER_VARIABLES: [&str; 7] = [
+const OTHER_VARIABLES: [&str; 8] = [
     "KVORUM_CONFIG",
     "KVORUM_LOCK_NAME",
     "KVORUM_LOCK_TOKEN",
     "KVORUM_SERVERS",
     "KVORUM_USER",
     "KVORUM_PASSWORD",
+    "KVORUM_CLIENT_PASSWORD_FILE",
     "KVORUM_TLS_SERVER_NAME",
 ];
-
-/// The flags of `kvorum serve`, kept as words: one place parses them, whichever way they came.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub struct ServeFlags {
-    /// TOML file with these settings (names with `_`); also KVORUM_CONFIG
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-
-    /// This node's id, 1 to 65535 [default: 1]
-    #[arg(long, value_name = "N")]
-    pub id: Option<String>,
-
-    /// Directory of the log and snapshots; made if missing [default: kvorum-data]
-    #[arg(long, value_name = "DIR")]
-    pub data: Option<String>,
-
-    /// Client port: binary, text and RESP [default: own member entry, else 127.0.0.1:6379]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub listen: Option<String>,
-
-    /// Peer port [default: own member entry]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub peer_listen: Option<String>,
-
-    /// Where clients are told that this node is, when it is reached elsewhere than it listens,
-    /// such as behind a mapped port [default: what is listened on]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub advertise: Option<String>,
-
-    /// The same for the other nodes and the peer port [default: what is listened on]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub peer_advertise: Option<String>,
-
-    /// A port for RESP alone, inline commands from the first byte included [default: none]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub resp_listen: Option<String>,
-
-    /// Metrics, health and a page about this node, for browsers and Prometheus [default: none]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub http_listen: Option<String>,
-
-    /// A voter, such as 1=127.0.0.1:6381/127.0.0.1:7381; repeated, the same list on every node
-    #[arg(long, value_name = "ID=CLIENT/PEER")]
-    pub member: Vec<String>,
-
-    /// A non-voting replica; repeated, the same list on every node
-    #[arg(long, value_name = "ID=CLIENT/PEER")]
-    pub learner: Vec<String>,
-
-    /// Join a cluster that runs: some of its servers; `kvorum member add` names this node to it
-    #[arg(long, value_name = "HOST:PORT,...")]
-    pub join: Vec<String>,
-
-    /// File with what the nodes of the cluster prove to each other; without it peers are served
-    /// on loopback only
-    #[arg(long, value_name = "FILE")]
-    pub cluster_secret_file: Option<String>,
-
-    /// This node's certificate, in PEM form, and behind it those that vouch for it
-    #[arg(long, value_name = "FILE")]
-    pub tls_cert_file: Option<String>,
-
-    /// Its private key
-    #[arg(long, value_name = "FILE")]
-    pub tls_key_file: Option<String>,
-
-    /// The authorities whose certificates this node believes
-    #[arg(long, value_name = "FILE")]
-    pub tls_ca_cert_file: Option<String>,
-
-    /// TLS with the other nodes: off, required, or optional, which also goes on with those that
-    /// have none yet [default: off]
-    #[arg(long, value_name = "off|optional|required")]
-    pub peer_tls: Option<String>,
-
-    /// TLS on the client ports: off, required, or optional, which also serves clients without it
-    /// [default: optional with a certificate, else off]
-    #[arg(long, value_name = "off|optional|required")]
-    pub tls: Option<String>,
-
-    /// Whether clients that speak TLS have to show a certificate of --tls-ca-cert-file
-    /// [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
-    pub tls_require_client_cert: Option<String>,
-
-    /// Serve nobody who has not logged in [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
-    pub require_login: Option<String>,
-
-    /// File with the password that the user `default` needs on this node; others are made with
-    /// `kvorum user add`
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<String>,
-
-    /// Give up what is damaged in the log, and let the cluster fill it again [default: false]
-    ///
-    /// As `kvorum repair` does, at every start, and without asking: what is cut off is gone from
-    /// this node. Votes and acknowledgements are not forgotten; where they can not be told any
-    /// more, the node refuses to start.
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
-    pub repair_from_peers: Option<String>,
-
-    /// Print each message between this node and its peers [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
-    pub trace_peers: Option<String>,
-
-    /// W, how many voters hold a write durably before it is acknowledged [default: majority]
-    #[arg(long, value_name = "majority|all|N")]
-    pub write_quorum: Option<String>,
-
-    /// R, how many voters a read consults; 1 answers from local state [default: majority]
-    #[arg(long, value_name = "majority|N")]
-    pub read_quorum: Option<String>,
-
-    /// How long a request may wait for W or R [default: 5000]
-    #[arg(long, value_name = "MS")]
-    pub quorum_timeout_ms: Option<String>,
-
-    /// A write counts as durable after fdatasync; with fdatasync every MS ms; left to the system
-    /// [default: always]
-    #[arg(long, value_name = "always|MS|never")]
-    pub fsync: Option<String>,
-
-    /// While small writes follow each other closely, two threads look for work up to this long
-    /// before they sleep: quicker writes for more CPU time
-    /// [default: 500; 0 on one core or under a CPU quota]
-    #[arg(long, value_name = "US")]
-    pub busy_poll_us: Option<String>,
-
-    /// How often an idle leader is heard [default: 50]
-    #[arg(long, value_name = "MS")]
-    pub heartbeat_ms: Option<String>,
-
-    /// T, a follower that hears nothing stands for election after a random time in [T, 2T)
-    /// [default: 300]
-    #[arg(long, value_name = "MS")]
-    pub election_timeout_ms: Option<String>,
-
-    /// Longest key, at most 65535 [default: 65535]
-    #[arg(long, value_name = "SIZE")]
-    pub key_bytes_max: Option<String>,
-
-    /// Longest value, at most 64mb [default: 8mb]
-    #[arg(long, value_name = "SIZE")]
-    pub value_bytes_max: Option<String>,
-
-    /// How many client connections are served at once [default: 10000]
-    #[arg(long, value_name = "N")]
-    pub connections_max: Option<String>,
-
-    /// Memory for replies that clients have not read yet, all together, such as 512mb or 4GiB
-    /// [default: 1gb; less in a small container]
-    #[arg(long, value_name = "SIZE")]
-    pub client_output_max: Option<String>,
-
-    /// Memory for keys and values, such as 512mb or 4GiB; writes beyond it are refused
-    /// [default: none]
-    #[arg(long, value_name = "SIZE")]
-    pub memory_max: Option<String>,
-
-    /// Which keys make room when the memory is full: none (writes are refused), ttl (those that end
-    /// first), lru (not used for longest) or lfu (used least) [default: none]
-    #[arg(long, value_name = "POLICY")]
-    pub evict: Option<String>,
-
-    /// Keyspace events to publish, in Redis's letters such as KEA, until CONFIG SET sets them for
-    /// the cluster
-    /// [default: none]
-    #[arg(long, value_name = "LETTERS")]
-    pub notify_keyspace_events: Option<String>,
-
-    /// Memory for what the last writes did, for clients that watch keys and were away
-    /// [default: 32mb; less in a small container]
-    #[arg(long, value_name = "SIZE")]
-    pub history_bytes: Option<String>,
-
-    /// What is older is not kept for them, even if there is room [default: none]
-    #[arg(long, value_name = "MS")]
-    pub history_ms: Option<String>,
-
-    /// A snapshot is taken when the log has grown by so much of what the keys weigh [default: 100]
-    #[arg(long, value_name = "PERCENT")]
-    pub snapshot_log_percent: Option<String>,
-
-    /// But not before it has grown by this [default: a sixteenth of what the disk has free, at
-    /// least 128mb and at most 512mb]
-    #[arg(long, value_name = "SIZE")]
-    pub snapshot_log_bytes_min: Option<String>,
-
-    /// How the log on standard error is written: text for people, json for programs, an object a
-    /// line [default: text]
-    #[arg(long, value_name = "text|json")]
-    pub log_format: Option<String>,
-
-    /// What is logged: error, warn, info, debug or trace; RUST_LOG says the same for single
-    /// modules, and beats this [default: info]
-    #[arg(long, value_name = "LEVEL")]
-    pub log_level: Option<String>,
-
-    /// File that is told who changes what, who logs in and who is refused: a JSON object a line,
-    /// opened again at SIGHUP [default: none]
-    #[arg(long, value_name = "FILE")]
-    pub audit_log_file: Option<String>,
-
-    /// Whether that file is told who reads what, too [default: false]
-    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true")]
-    pub audit_reads: Option<String>,
-
-    /// How many client connections from one address are served at once [default: none]
-    #[arg(long, value_name = "N")]
-    pub connections_per_address_max: Option<String>,
-
-    /// How many requests a second from one address are served; clients beyond it are slowed down
-    /// [default: none]
-    #[arg(long, value_name = "N")]
-    pub requests_per_second_max: Option<String>,
-
-    /// Memory for requests and replies of one address that wait for something [default: none]
-    #[arg(long, value_name = "SIZE")]
-    pub memory_per_address_max: Option<String>,
-
-    /// How many client connections that have logged in as one user are served at once
-    /// [default: none]
-    #[arg(long, value_name = "N")]
-    pub connections_per_user_max: Option<String>,
-
-    /// How many requests a second of one user are served; clients beyond it are slowed down
-    /// [default: none]
-    #[arg(long, value_name = "N")]
-    pub requests_per_second_per_user_max: Option<String>,
-
-    /// Memory for requests and replies of one user that wait for something [default: none]
-    #[arg(long, value_name = "SIZE")]
-    pub memory_per_user_max: Option<String>,
-}
-
-impl ServeFlags {
-    /// Each setting by its name in the file, with the words that were typed for it.
-    fn words(&self) -> Vec<(&'static str, &[String])> {
-        vec![
-            ("id", self.id.as_slice()),
-            ("data", self.data.as_slice()),
-            ("listen", self.listen.as_slice()),
-            ("peer_listen", self.peer_listen.as_slice()),
-            ("advertise", self.advertise.as_slice()),
-            ("peer_advertise", self.peer_advertise.as_slice()),
-            ("resp_listen", self.resp_listen.as_slice()),
-            ("http_listen", self.http_listen.as_slice()),
-            ("member", &self.member),
-            ("learner", &self.learner),
-            ("join", &self.join),
-            ("cluster_secret_file", self.cluster_secret_file.as_slice()),
-            ("tls_cert_file", self.tls_cert_file.as_slice()),
-            ("tls_key_file", self.tls_key_file.as_slice()),
-            ("tls_ca_cert_file", self.tls_ca_cert_file.as_slice()),
-            ("peer_tls", self.peer_tls.as_slice()),
-            ("require_login", self.require_login.as_slice()),
-            ("password_file", self.password_file.as_slice()),
-            ("tls", self.tls.as_slice()),
-            ("tls_require_client_cert", self.tls_require_client_cert.as_slice()),
-            ("repair_from_peers", self.repair_from_peers.as_slice()),
-            ("trace_peers", self.trace_peers.as_slice()),
-            ("write_quorum", self.write_quorum.as_slice()),
-            ("read_quorum", self.read_quorum.as_slice()),
-            ("quorum_timeout_ms", self.quorum_timeout_ms.as_slice()),
-            ("fsync", self.fsync.as_slice()),
-            ("busy_poll_us", self.busy_poll_us.as_slice()),
-            ("heartbeat_ms", self.heartbeat_ms.as_slice()),
-            ("election_timeout_ms", self.election_timeout_ms.as_slice()),
-            ("key_bytes_max", self.key_bytes_max.as_slice()),
-            ("value_bytes_max", self.value_bytes_max.as_slice()),
-            ("connections_max", self.connections_max.as_slice()),
-            ("client_output_max", self.client_output_max.as_slice()),
-            ("memory_max", self.memory_max.as_slice()),
-            ("evict", self.evict.as_slice()),
-            ("notify_keyspace_events", self.notify_keyspace_events.as_slice()),
-            ("history_bytes", self.history_bytes.as_slice()),
-            ("history_ms", self.history_ms.as_slice()),
-            ("snapshot_log_percent", self.snapshot_log_percent.as_slice()),
-            ("snapshot_log_bytes_min", self.snapshot_log_bytes_min.as_slice()),
-            ("log_format", self.log_format.as_slice()),
-            ("log_level", self.log_level.as_slice()),
-            ("audit_log_file", self.audit_log_file.as_slice()),
-            ("audit_reads", self.audit_reads.as_slice()),
-            ("connections_per_address_max", self.connections_per_address_max.as_slice()),
-            ("requests_per_second_max", self.requests_per_second_max.as_slice()),
-            ("memory_per_address_max", self.memory_per_address_max.as_slice()),
-            ("connections_per_user_max", self.connections_per_user_max.as_slice()),
-            ("requests_per_second_per_user_max", self.requests_per_second_per_user_max.as_slice()),
-            ("memory_per_user_max", self.memory_per_user_max.as_slice()),
-        ]
-    }
-}
 
 /// The unparsed value and the origin of each setting.
 #[derive(Clone, Debug, Default)]
@@ -360,7 +64,9 @@ impl Given {
         &self,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Vec<T>, ConfigError> {
-        let words = self.words.iter().flat_map(|words| words.split(','));
+        // A password may contain commas, and its parts could not be recognized in an error.
+        let limit = |words: &str| if redacted(words).is_some() { 1 } else { usize::MAX };
+        let words = self.words.iter().flat_map(|words| words.splitn(limit(words), ','));
         words.map(|word| self.parse_word(word.trim(), &parse)).collect()
     }
 
@@ -382,8 +88,7 @@ impl RawConfig {
     /// `KVORUM_CONFIG` names.
     ///
     /// # Errors
-    /// A file that can not be read or is not TOML, a name that no setting has, a value that is no
-    /// text.
+    /// The file is unreadable or not TOML, a name is unknown, or a value has the wrong type.
     pub fn gather(
         flags: &ServeFlags,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -477,8 +182,8 @@ impl RawConfig {
                 origin: origin.clone(),
                 value: text.get(value.span()).unwrap_or_default().to_owned(),
                 accepted: match kind {
-                    Kind::Word => "a text or a whole number".into(),
-                    Kind::List => "an array of texts".into(),
+                    Kind::Word => "a string or an integer".into(),
+                    Kind::List => "an array of strings".into(),
                     Kind::Switch => "'true' or 'false'".into(),
                 },
             })?;
@@ -535,12 +240,10 @@ fn variable(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.to_ascii_uppercase())
 }
 
-/// Returns the most similar setting name, using clap's metric and threshold for mistyped flags.
+/// Returns the setting that an unknown name most likely means.
 fn nearest(name: &str) -> Option<&'static str> {
-    let flags = ServeFlags::default();
-    let similar = flags.words().into_iter().map(|(key, _)| (strsim::jaro(name, key), key));
-    let best = similar.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
-    (best.0 > 0.7).then_some(best.1)
+    let keys: Vec<&str> = ServeFlags::default().words().into_iter().map(|(key, _)| key).collect();
+    setting_of_redis(name).or_else(|| closest_name(name, &keys))
 }
 
 /// Returns whether Kubernetes injected this variable to describe a service, such as

@@ -159,14 +159,14 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
         assert_eq!(given(&format!("{key} = ['a:1', 'b:1']"), key), ["a:1", "b:1"]);
         assert_eq!(given(&format!("{key} = 'a:1,b:1'"), key), ["a:1", "b:1"]);
         let line = refusal_of_file(&format!("{key} = 1"));
-        assert_eq!(line, format!(":1: {key}: '1' is not an array of texts"));
+        assert_eq!(line, format!(":1: {key}: '1' is not an array of strings"));
     }
     assert_eq!(given("connections_max = 5", "connections_max"), ["5"]);
 }
 
 #[test]
 fn a_setting_stands_once_in_the_file() {
-    assert_eq!(refusal_of_file("id = 3\nid = 4"), ":2: not TOML: duplicate key");
+    assert_eq!(refusal_of_file("id = 3\nid = 4"), ":2: invalid TOML: duplicate key");
 }
 
 #[test]
@@ -256,34 +256,65 @@ fn wrong_values_name_the_variable() {
     let line = Config::new(&raw).unwrap_err().to_string();
     assert_eq!(
         line,
-        "environment variable KVORUM_FSYNC: 'maybe' is not 'always', 'never' or a number of \
-         milliseconds from 1"
+        "environment variable KVORUM_FSYNC: 'maybe' is not 'always', 'never' or a positive \
+         number of milliseconds"
     );
 }
 
 #[test]
 fn wrong_files_name_the_line() {
     for (text, expected) in [
-        ("\nlisten = 'a:1'\nlissen = 'b:2'", ":3: lissen is not a setting: is it listen?"),
+        ("\nlisten = 'a:1'\nlissen = 'b:2'", ":3: lissen is not a setting; did you mean listen?"),
         (
             "quorum-timeout-ms = 1",
-            ":1: quorum-timeout-ms is not a setting: is it quorum_timeout_ms?",
+            ":1: quorum-timeout-ms is not a setting; did you mean quorum_timeout_ms?",
         ),
-        ("\"a\\nb\" = 1", ":1: a\\nb is not a setting: 'kvorum serve --help' lists them"),
-        ("zzz = 1", ":1: zzz is not a setting: 'kvorum serve --help' lists them"),
-        ("# x\nid = true", ":2: id: 'true' is not a text or a whole number"),
-        ("member = [1]", ":1: member: '[1]' is not an array of texts"),
+        ("\"a\\nb\" = 1", ":1: a\\nb is not a setting; see 'kvorum serve --help'"),
+        ("zzz = 1", ":1: zzz is not a setting; see 'kvorum serve --help'"),
+        ("# x\nid = true", ":2: id: 'true' is not a string or an integer"),
+        ("member = [1]", ":1: member: '[1]' is not an array of strings"),
         ("id = 0", ":1: id: '0' is not a node id, a number from 1 to 65535"),
-        ("id = [1]", ":1: id: '[1]' is not a text or a whole number"),
+        ("id = [1]", ":1: id: '[1]' is not a string or an integer"),
     ] {
         assert_eq!(refusal_of_file(text), expected);
     }
     let line = refusal_of_file("id = 1\nlisten = \n");
-    assert!(line.starts_with(":2: not TOML: "), "{line}");
+    assert!(line.starts_with(":2: invalid TOML: "), "{line}");
     let line = refusal_of_file("[serve]\nid = 1\n");
     assert!(line.starts_with(":1: serve is not a setting"), "{line}");
     let line = refusal(&[("config", "does/not/exist.toml")]);
-    assert!(line.starts_with("does/not/exist.toml: can not read"), "{line}");
+    assert!(line.starts_with("does/not/exist.toml: cannot read"), "{line}");
+}
+
+#[test]
+fn suggestions_are_right_or_absent() {
+    for (name, suggestion) in [
+        ("port", Some("listen")),
+        ("maxmemory", Some("memory_max")),
+        ("maxmemory-policy", Some("evict")),
+        ("max_connections", Some("connections_max")),
+        ("loglevel", Some("log_level")),
+        ("cluster_secret", Some("cluster_secret_file")),
+        ("members", Some("member")),
+        ("servers", None),
+        ("save", None),
+        ("ttl", None),
+        ("tls_port", None),
+    ] {
+        let line = refusal_of_file(&format!("{name} = 1"));
+        let found = line.split_once("did you mean ").map(|(_, rest)| rest.trim_end_matches('?'));
+        assert_eq!(found, suggestion, "{line}");
+    }
+}
+
+#[test]
+fn an_error_does_not_show_a_password() {
+    for text in
+        ["join = ['redis://u:se,cret@a:1']", "listen = redis://:secret@a", "id = 'u:cret@a'"]
+    {
+        let line = refusal_of_file(text);
+        assert!(line.contains("***") && !line.contains("cret") && !line.contains(":se"), "{line}");
+    }
 }
 
 #[test]
@@ -300,16 +331,19 @@ fn a_file_is_text_in_utf_8() {
     let marked_16 = [&b"\xff\xfe"[..], &utf_16[..]].concat();
     for bytes in [&marked_16[..], &utf_16[..], &b"data = 'k\xfche'"[..]] {
         let line = read(bytes).unwrap_err().to_string();
-        assert!(line.ends_with(": it is not in UTF-8: save it in that encoding"), "{line}");
+        assert!(line.ends_with(": the file is not valid UTF-8; save it as UTF-8"), "{line}");
     }
 }
 
 #[test]
 fn a_value_without_quotes_is_told_to_have_some() {
     for (text, expected) in [
-        ("id = 1\nlisten = 127.0.0.1:6379 # here", "2: not TOML: put 127.0.0.1:6379 in quotes: "),
-        ("data = /var/lib/kvorum", "1: not TOML: put /var/lib/kvorum in quotes: "),
-        ("fsync = always\nid = 1", "1: not TOML: put always in quotes: \"always\""),
+        (
+            "id = 1\nlisten = 127.0.0.1:6379 # here",
+            "2: invalid TOML: put 127.0.0.1:6379 in quotes: ",
+        ),
+        ("data = /var/lib/kvorum", "1: invalid TOML: put /var/lib/kvorum in quotes: "),
+        ("fsync = always\nid = 1", "1: invalid TOML: put always in quotes: \"always\""),
     ] {
         let line = refusal_of_file(text);
         assert!(line.starts_with(&format!(":{expected}")), "{line}");
@@ -319,9 +353,9 @@ fn a_value_without_quotes_is_told_to_have_some() {
 #[test]
 fn unknown_variables_are_refused_unless_an_orchestrator_made_them() {
     for (name, value, expected) in [
-        ("KVORUM_LISSEN", "a:1", "is it KVORUM_LISTEN?"),
+        ("KVORUM_LISSEN", "a:1", "did you mean KVORUM_LISTEN?"),
         ("KVORUM_PORT", "6379", "is not a setting"),
-        ("KVORUM_listen", "a:1", "is it KVORUM_LISTEN?"),
+        ("KVORUM_listen", "a:1", "did you mean KVORUM_LISTEN?"),
     ] {
         let line = raw(&[], &[(name, value)]).unwrap_err().to_string();
         assert!(line.contains(name) && line.contains(expected), "{line}");
@@ -350,22 +384,25 @@ fn values_that_contradict_each_other_are_refused() {
         (vec![one, ("member", "2=a:1/b:2")], "--member: a:1 is listed twice"),
         (vec![one, ("member", "2=b:1/a:2")], "--member: member 2 has the peer address of another"),
         (vec![("member", "1=a:1/a:1")], "--member: a:1 is listed twice"),
-        (vec![("learner", "1=a:1/a:2")], "--learner: learners need the voters too"),
+        (vec![("learner", "1=a:1/a:2")], "--learner: a learner needs the list of voters"),
         (
             vec![one, two, three, ("write-quorum", "4")],
-            "--write-quorum: write_quorum 4 is more than the 3",
+            "--write-quorum: write_quorum 4 exceeds the number of voters (3)",
         ),
         (
             vec![one, ("read-quorum", "2")],
-            "--read-quorum: read_quorum 2 is more than the 1 voter there is",
+            "--read-quorum: read_quorum 2 exceeds the number of voters (1)",
         ),
-        (vec![one, ("join", "b:1")], "--join: the cluster tells"),
-        (vec![("heartbeat-ms", "300")], "--heartbeat-ms: a heartbeat every 300 ms"),
-        (vec![("election-timeout-ms", "50")], "--election-timeout-ms: a heartbeat every 50 ms"),
-        (vec![one, ("peer-listen", "a:1")], "--peer-listen: a:1 can not serve both"),
-        (vec![one, ("resp-listen", "a:1")], "--resp-listen: a:1 is another port of this node"),
-        (vec![one, ("resp-listen", "a:2")], "--resp-listen: a:2 is another port of this node"),
-        (vec![one, ("http-listen", "a:1")], "--http-listen: a:1 is another port of this node"),
+        (vec![one, ("join", "b:1")], "--join: a joining node receives"),
+        (vec![("heartbeat-ms", "300")], "--heartbeat-ms: the heartbeat interval (300 ms)"),
+        (
+            vec![("election-timeout-ms", "50")],
+            "--election-timeout-ms: the heartbeat interval (50 ms)",
+        ),
+        (vec![one, ("peer-listen", "a:1")], "--peer-listen: a:1 cannot serve both"),
+        (vec![one, ("resp-listen", "a:1")], "--resp-listen: a:1 is already used by this node"),
+        (vec![one, ("resp-listen", "a:2")], "--resp-listen: a:2 is already used by this node"),
+        (vec![one, ("http-listen", "a:1")], "--http-listen: a:1 is already used by this node"),
     ] {
         let line = refusal(&flags);
         assert!(line.starts_with(expected), "{line}");

@@ -39,7 +39,7 @@ pub(super) fn fsync(word: &str) -> Result<Fsync, String> {
         "never" => Ok(Fsync::Never),
         _ => number(word, super::TIMEOUT_MS_MAX)
             .map(Fsync::EveryMs)
-            .map_err(|_| "'always', 'never' or a number of milliseconds from 1".into()),
+            .map_err(|_| "'always', 'never' or a positive number of milliseconds".into()),
     }
 }
 
@@ -85,18 +85,19 @@ pub(super) fn tls_mode(word: &str) -> Result<TlsMode, String> {
 }
 
 pub(super) fn notices(word: &str) -> Result<Notices, String> {
-    Notices::read(word.as_bytes()).ok_or_else(|| "letters of 'Ag$lshzxeKEtmdn'".into())
+    Notices::read(word.as_bytes())
+        .ok_or_else(|| "a combination of the letters 'Ag$lshzxeKEtmdn'".into())
 }
 
 pub(super) fn write_quorum(word: &str) -> Result<Quorum, String> {
-    word.parse().map_err(|_| "'majority', 'all' or a number of voters from 1".into())
+    word.parse().map_err(|_| "'majority', 'all' or a positive number of voters".into())
 }
 
 /// R = all would let one dead voter stop every read, and adds nothing to what a majority sees.
 pub(super) fn read_quorum(word: &str) -> Result<Quorum, String> {
     match word.parse() {
         Ok(quorum @ (Quorum::Majority | Quorum::Count(_))) => Ok(quorum),
-        _ => Err("'majority' or a number of voters from 1".into()),
+        _ => Err("'majority' or a positive number of voters".into()),
     }
 }
 
@@ -126,7 +127,7 @@ pub(super) fn reachable_address(word: &str) -> Result<String, String> {
         Some((_, 1..)) if word.len() <= ADDRESS_BYTES_MAX && !is_wildcard(word) => {
             Ok(word.to_owned())
         }
-        _ => Err("HOST:PORT where others reach this node, such as db1.example:6379".into()),
+        _ => Err("a HOST:PORT that other machines can connect to, such as db1.example:6379".into()),
     }
 }
 

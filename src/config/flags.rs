@@ -1,0 +1,299 @@
+//! The flags of `kvorum serve`.
+
+use std::path::PathBuf;
+
+/// The flags of `kvorum serve`. Values stay unparsed, so that flags, variables and the file share
+/// one parser.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(about = None, long_about = None)]
+pub struct ServeFlags {
+    /// TOML file with any of these settings, spelled with `_`; also KVORUM_CONFIG
+    #[arg(long, value_name = "FILE", help_heading = "Node")]
+    pub config: Option<PathBuf>,
+
+    /// Node id, from 1 to 65535 [default: 1]
+    #[arg(long, value_name = "N", help_heading = "Node")]
+    pub id: Option<String>,
+
+    /// Directory for the log and snapshots; created if missing [default: kvorum-data]
+    #[arg(long, value_name = "DIR", help_heading = "Node")]
+    pub data: Option<String>,
+
+    /// Client address, for RESP and the binary and text protocols [default: this node's member
+    /// entry, else 127.0.0.1:6379]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub listen: Option<String>,
+
+    /// Address for connections from the other nodes [default: this node's member entry]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub peer_listen: Option<String>,
+
+    /// Client address to advertise, if it differs from --listen, as with a mapped port [default:
+    /// the listen address]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub advertise: Option<String>,
+
+    /// Peer address to advertise, if it differs from --peer-listen [default: the peer listen
+    /// address]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub peer_advertise: Option<String>,
+
+    /// Additional RESP-only address, which also accepts inline commands [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub resp_listen: Option<String>,
+
+    /// HTTP address for Prometheus metrics, health checks and the status page [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub http_listen: Option<String>,
+
+    /// A voter, such as 1=127.0.0.1:6381/127.0.0.1:7381; repeat it, with the same list on every
+    /// node
+    #[arg(long, value_name = "ID=CLIENT/PEER", help_heading = "Cluster")]
+    pub member: Vec<String>,
+
+    /// A non-voting replica; repeat it, with the same list on every node
+    #[arg(long, value_name = "ID=CLIENT/PEER", help_heading = "Cluster")]
+    pub learner: Vec<String>,
+
+    /// Join the running cluster that has these servers, after `kvorum member add`
+    #[arg(long, value_name = "HOST:PORT,...", help_heading = "Cluster")]
+    pub join: Vec<String>,
+
+    /// Interval between the leader's heartbeats [default: 50]
+    #[arg(long, value_name = "MS", help_heading = "Cluster")]
+    pub heartbeat_ms: Option<String>,
+
+    /// Election timeout T: a follower starts an election after a random time in [T, 2T) without a
+    /// message from the leader [default: 300]
+    #[arg(long, value_name = "MS", help_heading = "Cluster")]
+    pub election_timeout_ms: Option<String>,
+
+    /// Truncate a damaged log at startup, and recover the entries from the cluster [default: false]
+    ///
+    /// Runs `kvorum repair` at every start, without confirmation. The vote and the index of the
+    /// last acknowledged entry are preserved; if they cannot be determined, the node refuses to
+    /// start.
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Cluster")]
+    pub repair_from_peers: Option<String>,
+
+    /// W: the number of voters that must store a write durably before it is acknowledged [default:
+    /// majority]
+    #[arg(long, value_name = "majority|all|N", help_heading = "Consistency and durability")]
+    pub write_quorum: Option<String>,
+
+    /// R: the number of voters that a read consults; 1 reads local state [default: majority]
+    #[arg(long, value_name = "majority|N", help_heading = "Consistency and durability")]
+    pub read_quorum: Option<String>,
+
+    /// Maximum time that a request waits for W or R [default: 5000]
+    #[arg(long, value_name = "MS", help_heading = "Consistency and durability")]
+    pub quorum_timeout_ms: Option<String>,
+
+    /// When to call fdatasync: before each acknowledgement, every MS milliseconds, or never
+    /// [default: always]
+    #[arg(long, value_name = "always|MS|never", help_heading = "Consistency and durability")]
+    pub fsync: Option<String>,
+
+    /// Take a snapshot when the log has grown by this percentage of the data size [default: 100]
+    #[arg(long, value_name = "PERCENT", help_heading = "Consistency and durability")]
+    pub snapshot_log_percent: Option<String>,
+
+    /// Minimum log growth between snapshots [default: 1/16 of the free disk space, at least 128mb
+    /// and at most 512mb]
+    #[arg(long, value_name = "SIZE", help_heading = "Consistency and durability")]
+    pub snapshot_log_bytes_min: Option<String>,
+
+    /// Require clients to authenticate [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub require_login: Option<String>,
+
+    /// File with the password of the `default` user on this node, like Redis's `requirepass`
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub password_file: Option<String>,
+
+    /// File with the shared secret that authenticates peers; without it or required peer TLS, peers
+    /// can connect only over loopback
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub cluster_secret_file: Option<String>,
+
+    /// TLS for clients; `optional` also accepts plaintext [default: optional with a certificate,
+    /// else off]
+    #[arg(long, value_name = "off|optional|required", help_heading = "Security")]
+    pub tls: Option<String>,
+
+    /// TLS between nodes; `optional` falls back to plaintext for peers without TLS [default: off]
+    #[arg(long, value_name = "off|optional|required", help_heading = "Security")]
+    pub peer_tls: Option<String>,
+
+    /// This node's certificate (PEM), followed by any intermediate certificates
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub tls_cert_file: Option<String>,
+
+    /// Private key of this node's certificate
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub tls_key_file: Option<String>,
+
+    /// CA certificates that verify peers and client certificates
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub tls_ca_cert_file: Option<String>,
+
+    /// Require TLS clients to present a certificate that --tls-ca-cert-file verifies [default:
+    /// false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub tls_require_client_cert: Option<String>,
+
+    /// Memory limit for keys and values, such as 512mb or 4GiB, like Redis's `maxmemory` [default:
+    /// none]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub memory_max: Option<String>,
+
+    /// Eviction policy at the memory limit: none (reject writes), ttl (soonest expiry), lru (least
+    /// recently used) or lfu (least frequently used) [default: none]
+    #[arg(long, value_name = "POLICY", help_heading = "Memory and keys")]
+    pub evict: Option<String>,
+
+    /// Maximum key size, at most 65535 [default: 65535]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub key_bytes_max: Option<String>,
+
+    /// Maximum value size, at most 64mb [default: 8mb]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub value_bytes_max: Option<String>,
+
+    /// Keyspace notifications to publish, in Redis's syntax such as KEA, until CONFIG SET sets them
+    /// for the cluster [default: none]
+    #[arg(long, value_name = "LETTERS", help_heading = "Memory and keys")]
+    pub notify_keyspace_events: Option<String>,
+
+    /// Size of the history from which watches resume after a reconnect [default: 32mb; less in a
+    /// small container]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub history_bytes: Option<String>,
+
+    /// Maximum age of the watch history [default: none]
+    #[arg(long, value_name = "MS", help_heading = "Memory and keys")]
+    pub history_ms: Option<String>,
+
+    /// Maximum number of client connections [default: 10000]
+    #[arg(long, value_name = "N", help_heading = "Client limits")]
+    pub connections_max: Option<String>,
+
+    /// Total limit for the output buffers of all clients, such as 512mb or 4GiB [default: 1gb; less
+    /// in a small container]
+    #[arg(long, value_name = "SIZE", help_heading = "Client limits")]
+    pub client_output_max: Option<String>,
+
+    /// Maximum number of connections per client IP address [default: none]
+    #[arg(long, value_name = "N", help_heading = "Client limits")]
+    pub connections_per_address_max: Option<String>,
+
+    /// Rate limit per client IP address; faster clients are throttled [default: none]
+    #[arg(long, value_name = "N", help_heading = "Client limits")]
+    pub requests_per_second_max: Option<String>,
+
+    /// Limit for buffered requests and replies per client IP address [default: none]
+    #[arg(long, value_name = "SIZE", help_heading = "Client limits")]
+    pub memory_per_address_max: Option<String>,
+
+    /// Maximum number of connections per authenticated user [default: none]
+    #[arg(long, value_name = "N", help_heading = "Client limits")]
+    pub connections_per_user_max: Option<String>,
+
+    /// Rate limit per user; faster clients are throttled [default: none]
+    #[arg(long, value_name = "N", help_heading = "Client limits")]
+    pub requests_per_second_per_user_max: Option<String>,
+
+    /// Limit for buffered requests and replies per user [default: none]
+    #[arg(long, value_name = "SIZE", help_heading = "Client limits")]
+    pub memory_per_user_max: Option<String>,
+
+    /// Format of the log on standard error; json writes one object per line [default: text]
+    #[arg(long, value_name = "text|json", help_heading = "Logging")]
+    pub log_format: Option<String>,
+
+    /// Log level: error, warn, info, debug or trace; RUST_LOG overrides it, also per module
+    /// [default: info]
+    #[arg(long, value_name = "LEVEL", help_heading = "Logging")]
+    pub log_level: Option<String>,
+
+    /// Audit log of writes, authentications and denied requests, as JSON lines; reopened on SIGHUP
+    /// [default: none]
+    #[arg(long, value_name = "FILE", help_heading = "Logging")]
+    pub audit_log_file: Option<String>,
+
+    /// Include reads in the audit log [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Logging")]
+    pub audit_reads: Option<String>,
+
+    /// Log every message between this node and its peers [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Logging")]
+    pub trace_peers: Option<String>,
+
+    /// Maximum time in microseconds that two threads busy-poll between frequent small writes;
+    /// lowers latency but uses more CPU [default: 500; 0 on one core or under a CPU quota]
+    #[arg(long, value_name = "US", help_heading = "Performance")]
+    pub busy_poll_us: Option<String>,
+}
+
+impl ServeFlags {
+    /// Returns each setting's name in the file, and its values on the command line.
+    pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
+        vec![
+            ("id", self.id.as_slice()),
+            ("data", self.data.as_slice()),
+            ("listen", self.listen.as_slice()),
+            ("peer_listen", self.peer_listen.as_slice()),
+            ("advertise", self.advertise.as_slice()),
+            ("peer_advertise", self.peer_advertise.as_slice()),
+            ("resp_listen", self.resp_listen.as_slice()),
+            ("http_listen", self.http_listen.as_slice()),
+            ("member", &self.member),
+            ("learner", &self.learner),
+            ("join", &self.join),
+            ("cluster_secret_file", self.cluster_secret_file.as_slice()),
+            ("tls_cert_file", self.tls_cert_file.as_slice()),
+            ("tls_key_file", self.tls_key_file.as_slice()),
+            ("tls_ca_cert_file", self.tls_ca_cert_file.as_slice()),
+            ("peer_tls", self.peer_tls.as_slice()),
+            ("require_login", self.require_login.as_slice()),
+            ("password_file", self.password_file.as_slice()),
+            ("tls", self.tls.as_slice()),
+            ("tls_require_client_cert", self.tls_require_client_cert.as_slice()),
+            ("repair_from_peers", self.repair_from_peers.as_slice()),
+            ("trace_peers", self.trace_peers.as_slice()),
+            ("write_quorum", self.write_quorum.as_slice()),
+            ("read_quorum", self.read_quorum.as_slice()),
+            ("quorum_timeout_ms", self.quorum_timeout_ms.as_slice()),
+            ("fsync", self.fsync.as_slice()),
+            ("busy_poll_us", self.busy_poll_us.as_slice()),
+            ("heartbeat_ms", self.heartbeat_ms.as_slice()),
+            ("election_timeout_ms", self.election_timeout_ms.as_slice()),
+            ("key_bytes_max", self.key_bytes_max.as_slice()),
+            ("value_bytes_max", self.value_bytes_max.as_slice()),
+            ("connections_max", self.connections_max.as_slice()),
+            ("client_output_max", self.client_output_max.as_slice()),
+            ("memory_max", self.memory_max.as_slice()),
+            ("evict", self.evict.as_slice()),
+            ("notify_keyspace_events", self.notify_keyspace_events.as_slice()),
+            ("history_bytes", self.history_bytes.as_slice()),
+            ("history_ms", self.history_ms.as_slice()),
+            ("snapshot_log_percent", self.snapshot_log_percent.as_slice()),
+            ("snapshot_log_bytes_min", self.snapshot_log_bytes_min.as_slice()),
+            ("log_format", self.log_format.as_slice()),
+            ("log_level", self.log_level.as_slice()),
+            ("audit_log_file", self.audit_log_file.as_slice()),
+            ("audit_reads", self.audit_reads.as_slice()),
+            ("connections_per_address_max", self.connections_per_address_max.as_slice()),
+            ("requests_per_second_max", self.requests_per_second_max.as_slice()),
+            ("memory_per_address_max", self.memory_per_address_max.as_slice()),
+            ("connections_per_user_max", self.connections_per_user_max.as_slice()),
+            ("requests_per_second_per_user_max", self.requests_per_second_per_user_max.as_slice()),
+            ("memory_per_user_max", self.memory_per_user_max.as_slice()),
+        ]
+    }
+}
