@@ -9,168 +9,167 @@ use kvorum_protocol::Quorum;
 
 use super::sizes::ValueSizes;
 
-/// Measure a server: closed loop, or open loop at a fixed rate.
+/// Measure the throughput and latency of a server
 ///
-/// One thread drives all connections. Closed loop (the default): each connection sends a window of
-/// --pipeline requests, waits for all its replies, and sends the next, as redis-benchmark does.
-/// Open loop (--rate): requests are due at fixed times, and latency counts from then, however late
-/// the server lets them be sent.
+/// One thread drives all connections. In a closed loop (the default), each connection sends a batch
+/// of --pipeline requests and waits for all replies before the next batch, as redis-benchmark does.
+/// In an open loop (--rate), requests are scheduled at fixed times, and latency is measured from
+/// the scheduled time, even if the server delays sending.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Where to connect; connections are spread over the servers. In the binary protocol a mix with
-    /// writes goes to the leader, wherever in the cluster of these servers that is
+    /// Comma-separated addresses or redis:// URLs; connections are spread over them. With the
+    /// binary protocol, a workload with writes goes to the leader of their cluster
     #[arg(long, env = "KVORUM_SERVERS", hide_env_values = true)]
     #[arg(value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:6379")]
     pub servers: Vec<String>,
 
-    /// The servers are one cluster: connect to its leader, go where leadership goes, and count what
-    /// is lost on the way instead of ending. Binary protocol only. Always so for a mix with writes,
-    /// unless the only server that is named leads
+    /// Treat the servers as one cluster: follow the leader, and count failed requests instead of
+    /// stopping. Binary protocol only; implied by a workload with writes, unless the only given
+    /// server is the leader
     #[arg(long)]
     pub follow: bool,
 
-    /// With --follow: reads go to all servers alike, writes to the leader. Each connection then
-    /// either reads or writes, as many of each as the mix says
+    /// With --follow: spread reads over all servers, and send writes to the leader. Each connection
+    /// then only reads or only writes, in the proportion of the workload
     #[arg(long, requires = "follow")]
     pub spread_reads: bool,
 
-    /// R of the reads, in the binary protocol: 1 is answered from local state [default: the
-    /// servers']
+    /// Read quorum R, for the binary protocol; 1 reads local state [default: the server's]
     #[arg(long, value_name = "majority|N", value_parser = read_quorum)]
     pub read_quorum: Option<Quorum>,
 
-    /// What to speak; resp also measures Redis and its relatives
+    /// The protocol; resp also works with Redis and compatible servers
     #[arg(long, value_enum, default_value_t = Protocol::Binary)]
     pub protocol: Protocol,
 
-    /// Measure these servers too, in turns with --servers: A B B A and so on, where --servers are A
-    /// and these are B. Both get the same work, over the same TLS and login. Tells the ratios A / B
-    /// of the rates and of the server CPU in each round; a request that fails ends the run
+    /// Compare --servers (A) with these servers (B), in the order A B B A and so on. Both get the
+    /// same workload, TLS settings and credentials. Reports the ratios A / B of throughput and
+    /// server CPU time for each round; a failed request stops the run
     #[arg(
         long, value_name = "HOST:PORT", value_delimiter = ',',
         conflicts_with_all = ["follow", "timeline", "svg"]
     )]
     pub beside: Vec<String>,
 
-    /// What to speak with --beside, resp for a Redis [default: that of --protocol]
+    /// The protocol for --beside; use resp for Redis [default: the same as --protocol]
     #[arg(long, value_enum, value_name = "PROTOCOL", requires = "beside")]
     pub beside_protocol: Option<Protocol>,
 
-    /// With --beside: how often each side has its turn
+    /// With --beside: the number of rounds per side
     #[arg(
         long, value_name = "N", default_value_t = 7, requires = "beside",
         value_parser = clap::value_parser!(u16).range(1..)
     )]
     pub rounds: u16,
 
-    /// How many connections to open
+    /// Number of connections
     #[arg(short, long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
     pub connections: u16,
 
-    /// The most requests in flight on a connection
+    /// Maximum number of requests in flight per connection
     #[arg(
         short, long, default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=65_536)
     )]
     pub pipeline: u32,
 
-    /// Send a request for every reply at once, instead of a window when the whole last one is
-    /// answered
+    /// Send a new request after each reply, instead of waiting for the whole batch
     #[arg(long)]
     pub refill: bool,
 
-    /// RESP: end every window that writes with a WAIT for so many replicas; its writes are done
-    /// when that is answered, and have failed when it counts fewer
+    /// RESP only: end each batch that has writes with a WAIT for this many replicas. Its writes
+    /// complete when WAIT returns, and fail if it reports fewer replicas
     #[arg(
         long, value_name = "REPLICAS", conflicts_with_all = ["refill", "rate"],
         value_parser = clap::value_parser!(u8).range(1..)
     )]
     pub wait: Option<u8>,
 
-    /// How many keys there are
+    /// Number of distinct keys
     #[arg(
         long, value_name = "KEYS", default_value_t = 1_000_000,
         value_parser = clap::value_parser!(u32).range(1..)
     )]
     pub key_space: u32,
 
-    /// How keys are drawn; zipf has the exponent 0.99 of YCSB, its popular keys scattered
+    /// Key distribution; zipf uses YCSB's exponent of 0.99, with the popular keys scattered
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub distribution: Distribution,
 
-    /// Length of each key
+    /// Key size
     #[arg(
         long, value_name = "BYTES", default_value_t = 16,
         value_parser = clap::value_parser!(u16).range(1..)
     )]
     pub key_bytes: u16,
 
-    /// Length of each value; of several lengths with weights, as in 100:90,10000:9,1000000:1, each
-    /// key keeps one
+    /// Value size, or weighted sizes such as 100:90,10000:9,1000000:1; each key always gets the
+    /// same size
     #[arg(long, value_name = "BYTES[:WEIGHT],...", default_value = "100")]
     pub value_bytes: ValueSizes,
 
-    /// Weight of GET in the mix [default without any weight: --get 90 --set 10]
+    /// Weight of GET in the workload [default without any weight: --get 90 --set 10]
     #[arg(long, value_name = "WEIGHT")]
     pub get: Option<u16>,
 
-    /// Weight of SET in the mix
+    /// Weight of SET in the workload
     #[arg(long, value_name = "WEIGHT")]
     pub set: Option<u16>,
 
-    /// Weight of DELETE in the mix
+    /// Weight of DELETE in the workload
     #[arg(long, value_name = "WEIGHT")]
     pub delete: Option<u16>,
 
-    /// Store a value under every key first
+    /// Set every key before the measurement
     #[arg(long)]
     pub preload: bool,
 
-    /// Open loop: so many requests a second over all connections
+    /// Use an open loop with this many requests per second, over all connections
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     pub rate: Option<u32>,
 
-    /// Open loop: spin instead of sleeping between requests, for exact send times without the delay
-    /// of being woken; always so above 20000 a second
+    /// Open loop: busy-wait between requests instead of sleeping, for exact send times; implied
+    /// above 20000 requests per second
     #[arg(long, requires = "rate")]
     pub spin: bool,
 
-    /// How long to measure, after the warm-up; with --beside: each time, and 2 is the default
+    /// Duration of the measurement, after the warm-up; with --beside, of each round (default 2)
     #[arg(
         long, value_name = "S", default_value = "10", value_parser = seconds,
         default_value_if("beside", ArgPredicate::IsPresent, "2")
     )]
     pub seconds: Duration,
 
-    /// How long to run before the measurement begins
+    /// Duration of the warm-up
     #[arg(long, value_name = "S", default_value = "1", value_parser = seconds)]
     pub warmup_seconds: Duration,
 
-    /// Measure so many requests instead of a time
+    /// Measure this many requests instead of a fixed duration
     #[arg(long, value_name = "COUNT", conflicts_with = "seconds")]
     pub requests: Option<u64>,
 
-    /// Names the sequence of operations and keys
+    /// Random seed for the sequence of operations and keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 
-    /// Count a GET as failed when its value is not the one that this program stores under the key
+    /// Count a GET as failed if its value is not the one that this program stores for the key
     #[arg(long)]
     pub check: bool,
 
-    /// Process whose CPU time to measure [default: whoever listens at a loopback address]
+    /// Server process whose CPU time is measured [default: the process that listens on the address,
+    /// if that is on loopback]
     #[arg(long, value_name = "PID")]
     pub server_pid: Vec<u32>,
 
-    /// The same for the servers of --beside
+    /// Like --server-pid, for the servers of --beside
     #[arg(long, value_name = "PID", requires = "beside")]
     pub beside_pid: Vec<u32>,
 
-    /// Tell what was done in each interval of this length, and who led
+    /// Report the results and the leader for each interval of this length
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=3_600_000))]
     pub timeline: Option<u32>,
 
-    /// Draw the timeline; intervals of 100 ms unless --timeline says otherwise
+    /// Write the timeline as an SVG chart; intervals are 100 ms unless --timeline is given
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
 
@@ -178,11 +177,11 @@ pub struct Args {
     #[arg(long)]
     pub json: bool,
 
-    /// No progress on standard error
+    /// Do not print progress on standard error
     #[arg(short, long)]
     pub quiet: bool,
 
-    /// How the servers are reached: what counts is TLS and the login.
+    /// The TLS settings and credentials. The other options are ignored.
     #[arg(skip)]
     pub access: Options,
 }
@@ -209,19 +208,19 @@ impl Args {
     }
 }
 
-/// A protocol to speak.
+/// A client protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protocol {
     /// Checksummed frames (`protocol/SPEC.md`); the checksum of every reply is verified.
     Binary,
-    /// Lines, as for netcat.
+    /// The line-based text protocol.
     Text,
     /// RESP2.
     Resp,
 }
 
 impl Protocol {
-    /// As on the command line.
+    /// Returns the name used on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Protocol::Binary => "binary",
@@ -231,17 +230,17 @@ impl Protocol {
     }
 }
 
-/// How often each key is asked for.
+/// The distribution of requests over the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Distribution {
-    /// All alike.
+    /// Every key is equally likely.
     Uniform,
-    /// A few keys most of the time.
+    /// A few keys get most requests.
     Zipf,
 }
 
 impl Distribution {
-    /// As on the command line.
+    /// Returns the name used on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Distribution::Uniform => "uniform",
@@ -253,16 +252,16 @@ impl Distribution {
 /// Parses a read quorum, for which `all` is not allowed.
 fn read_quorum(word: &str) -> Result<Quorum, &'static str> {
     match word.parse()? {
-        Quorum::All => Err("is not 'majority' or a number of voters"),
+        Quorum::All => Err("expected 'majority' or a number of voters"),
         quorum => Ok(quorum),
     }
 }
 
-/// A time of up to a day, in seconds, with a fraction if need be.
+/// Parses a duration of up to a day, in seconds with an optional fraction.
 fn seconds(word: &str) -> Result<Duration, &'static str> {
-    let number: f64 = word.parse().map_err(|_| "is not a number of seconds")?;
+    let number: f64 = word.parse().map_err(|_| "expected a number of seconds")?;
     if !(0.0..=86_400.0).contains(&number) {
-        return Err("is not between 0 and 86400 seconds");
+        return Err("expected 0 to 86400 seconds");
     }
     Ok(Duration::from_secs_f64(number))
 }
