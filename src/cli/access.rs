@@ -1,5 +1,5 @@
-//! TLS and authentication for the client commands. The password is never an argument, because other
-//! local users could read it.
+//! TLS and authentication for the client commands. No flag takes a password, because other local
+//! users can read the arguments; only a URL can contain one.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -13,6 +13,7 @@ use std::sync::OnceLock;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
+use super::address::UrlSettings;
 use crate::client::{Identity, Login, Options, Tls};
 use crate::config::Config;
 
@@ -22,56 +23,67 @@ const USER: &str = "KVORUM_USER";
 /// Holds the password itself.
 const PASSWORD: &str = "KVORUM_PASSWORD";
 
-/// The same as `--password-file`.
-const PASSWORD_FILE: &str = "KVORUM_PASSWORD_FILE";
+/// The same as `--password-file`, for clients only.
+const CLIENT_PASSWORD_FILE: &str = "KVORUM_CLIENT_PASSWORD_FILE";
+
+/// The same as `--password-file`, for clients and for `kvorum serve`.
+pub(super) const PASSWORD_FILE: &str = "KVORUM_PASSWORD_FILE";
 
 /// The user for a password that is given without a name.
-const USER_DEFAULT: &str = "default";
+pub(super) const USER_DEFAULT: &str = "default";
 
 /// Line ends after a password are ignored, in files and variables alike.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
-/// What a terminal sends for these keys.
+/// The bytes that a terminal sends for these keys.
 const CTRL_C: u8 = 3;
 const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct AccessFlags {
-    /// Speak TLS [default: only if another --tls flag is given]
+    /// Connect with TLS; any other --tls flag and a rediss:// URL imply this
     ///
-    /// KVORUM_TLS may be that of the server: required and optional mean true, off means false.
+    /// KVORUM_TLS also accepts the values of `kvorum serve`: required and optional mean true, and
+    /// off means false.
     #[arg(long, env = "KVORUM_TLS", hide_env_values = true, value_name = "true|false",
           num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_parser = switch)]
     tls: Option<Switch>,
 
-    /// Whose certificates servers have to show, in PEM form [default: those that the system trusts]
+    /// CA certificates (PEM) that verify the servers [default: the system trust store]
     #[arg(long, env = "KVORUM_TLS_CA_CERT_FILE", hide_env_values = true, value_name = "FILE")]
     tls_ca_cert_file: Option<OsString>,
 
-    /// The certificate that is shown to a server that asks for one
+    /// Client certificate (PEM), for servers that request one
     #[arg(long, env = "KVORUM_TLS_CERT_FILE", hide_env_values = true, value_name = "FILE")]
     tls_cert_file: Option<OsString>,
 
-    /// Its private key [default: in the file of the certificate]
+    /// Private key of the client certificate [default: read from the certificate file]
     #[arg(long, env = "KVORUM_TLS_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     tls_key_file: Option<OsString>,
 
-    /// The name that the certificates of the servers are for [default: the host in --servers]
+    /// Name to expect in the server certificates [default: the host in --servers]
     #[arg(long, env = "KVORUM_TLS_SERVER_NAME", hide_env_values = true, value_name = "NAME")]
     tls_server_name: Option<String>,
 
-    /// Who logs in [default: default, if there is a password]
-    #[arg(long, env = "KVORUM_USER", hide_env_values = true, value_name = "NAME")]
+    /// User to authenticate as [env: KVORUM_USER] [default: `default`, if a password is given]
+    #[arg(long, value_name = "NAME")]
     user: Option<String>,
 
-    /// File with the password; also KVORUM_PASSWORD_FILE, or KVORUM_PASSWORD with the password
-    /// itself. Without any of them the terminal is asked for the password of --user
+    /// File that contains the password [env: KVORUM_CLIENT_PASSWORD_FILE]
+    ///
+    /// Alternatively, set KVORUM_PASSWORD to the password itself. KVORUM_PASSWORD_FILE works too,
+    /// but also sets the password of a server started in the same environment. If --user is given
+    /// without a password, the command prompts for it.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 
-    /// Asked for once.
+    /// The settings from the URLs in `--servers`. They override the environment.
+    #[arg(skip)]
+    pub url: UrlSettings,
+
+    /// Cached, so that the user is prompted only once.
     #[arg(skip)]
     login: OnceLock<Option<Login>>,
 }
@@ -90,7 +102,7 @@ fn switch(word: &str) -> Result<Switch, String> {
         "" => Ok(Switch::Unset),
         "false" | "off" => Ok(Switch::Off),
         "true" | "optional" | "required" => Ok(Switch::On),
-        _ => Err("it is neither true nor false".into()),
+        _ => Err("expected true or false".into()),
     }
 }
 
@@ -106,16 +118,18 @@ pub(super) enum PasswordError {
     /// No password was given for this user, and there is no terminal to prompt on.
     NoTerminal(String),
     /// The prompt failed or was cancelled.
-    Given(io::Error),
+    Prompt(io::Error),
 }
 
 impl fmt::Display for PasswordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PasswordError::File(path, error) => {
-                write!(f, "{}: can not read the password: {error}", path.display())
+                write!(f, "cannot read the password file {}: {error}", path.display())
             }
-            PasswordError::Empty(path) => write!(f, "{}: there is no password", path.display()),
+            PasswordError::Empty(path) => {
+                write!(f, "{}: the first line is empty; put the password there", path.display())
+            }
             PasswordError::Long(path) => write!(
                 f,
                 "{}: the password is longer than {PASSWORD_BYTES_MAX} bytes; use a shorter one",
@@ -123,10 +137,10 @@ impl fmt::Display for PasswordError {
             ),
             PasswordError::NoTerminal(user) => write!(
                 f,
-                "there is no password for user {user}, and no terminal to ask at: give \
-                 --password-file, or set KVORUM_PASSWORD"
+                "no password for user {user} and no terminal to prompt on; use --password-file or \
+                 set KVORUM_PASSWORD"
             ),
-            PasswordError::Given(error) => write!(f, "no password was given: {error}"),
+            PasswordError::Prompt(error) => write!(f, "no password was entered: {error}"),
         }
     }
 }
@@ -150,21 +164,28 @@ impl AccessFlags {
             let key = path(&self.tls_key_file).unwrap_or_else(|| certificate.clone());
             Identity { certificate, key }
         });
-        is_on.then_some(Tls { authority, identity, server_name })
+        (is_on || self.url.has_tls).then_some(Tls { authority, identity, server_name })
     }
 
     fn login(&self) -> Result<Option<Login>, PasswordError> {
         if let Some(login) = self.login.get() {
             return Ok(login.clone());
         }
-        let user = self.user.as_deref().filter(|user| !user.is_empty());
-        let password = match (&self.password_file, variable(PASSWORD), variable(PASSWORD_FILE)) {
-            (Some(file), ..) => Some(read_password(file)?),
-            (None, Some(password), _) => {
-                Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned())
-            }
-            (None, None, Some(file)) => Some(read_password(Path::new(&file))?),
-            (None, None, None) => user.map(ask_for_password).transpose()?,
+        let flag = self.user.clone().filter(|user| !user.is_empty());
+        let UrlSettings { user: url_user, password: url_password, .. } = self.url.clone();
+        // The password in a URL belongs to the user in that URL.
+        let is_other_user = flag.is_some() && url_user.is_some() && flag != url_user;
+        let url_password = url_password.filter(|_| !is_other_user);
+        let from_variable = variable(USER).filter(|_| url_password.is_none());
+        let user = flag.or(url_user).or(from_variable.map(|it| it.to_string_lossy().into_owned()));
+        let user = user.as_deref();
+        let password = match (&self.password_file, url_password) {
+            (Some(file), _) => Some(read_password(file)?),
+            (None, Some(password)) => Some(password),
+            (None, None) => match password_from_environment()? {
+                Some(password) => Some(password),
+                None => user.map(ask_for_password).transpose()?,
+            },
         };
         let login = password.map(|password| Login::new(user.unwrap_or(USER_DEFAULT), password));
         Ok(self.login.get_or_init(|| login).clone())
@@ -195,10 +216,12 @@ impl AccessFlags {
 /// Returns the client options with which a node joins a cluster: its own certificate, and the
 /// password from its environment or else the one that its own clients need.
 pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> {
-    let user = variable(USER).filter(|_| variable(PASSWORD).is_some());
-    let user = user.map(|user| user.to_string_lossy().into_owned());
-    let password_file = config.password_file.clone().filter(|_| variable(PASSWORD).is_none());
-    let login = AccessFlags { user, password_file, ..AccessFlags::default() }.login()?;
+    let has_own = variable(PASSWORD).or_else(|| variable(CLIENT_PASSWORD_FILE)).is_some();
+    let login = match &config.password_file {
+        _ if has_own => AccessFlags::default().login()?,
+        Some(file) => Some(Login::new(USER_DEFAULT, read_password(file)?)),
+        None => None,
+    };
     let Config { tls_cert_file, tls_key_file, tls_ca_cert_file, .. } = config;
     let identity = tls_cert_file.clone().zip(tls_key_file.clone());
     let tls = identity.map(|(certificate, key)| Tls {
@@ -207,6 +230,14 @@ pub(super) fn access_of_node(config: &Config) -> Result<Options, PasswordError> 
         server_name: None,
     });
     Ok(Options { tls, login, ..Options::default() })
+}
+
+fn password_from_environment() -> Result<Option<String>, PasswordError> {
+    if let Some(password) = variable(PASSWORD) {
+        return Ok(Some(password.to_string_lossy().trim_end_matches(LINE_ENDS).to_owned()));
+    }
+    let file = variable(CLIENT_PASSWORD_FILE).or_else(|| variable(PASSWORD_FILE));
+    file.map(|file| read_password(Path::new(&file))).transpose()
 }
 
 fn variable(name: &str) -> Option<OsString> {
@@ -235,17 +266,17 @@ pub(super) fn read_password(path: &Path) -> Result<String, PasswordError> {
 pub(super) fn ask_for_password(user: &str) -> Result<String, PasswordError> {
     let terminal = File::options().read(true).write(true).open("/dev/tty");
     let mut terminal = terminal.map_err(|_| PasswordError::NoTerminal(user.to_owned()))?;
-    let before = tcgetattr(&terminal).map_err(|error| PasswordError::Given(error.into()))?;
+    let before = tcgetattr(&terminal).map_err(|error| PasswordError::Prompt(error.into()))?;
     let mut quiet = before.clone();
     // Read Ctrl-C as a key, so that the terminal is restored when the user cancels.
     quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
     let typed = tcsetattr(&terminal, OptionalActions::Flush, &quiet)
         .map_err(io::Error::from)
-        .and_then(|()| write!(terminal, "password of {user}: "))
+        .and_then(|()| write!(terminal, "Password for {user}: "))
         .and_then(|()| read_line(&mut terminal));
     let _ = tcsetattr(&terminal, OptionalActions::Now, &before);
     let _ = writeln!(terminal);
-    typed.map_err(PasswordError::Given)
+    typed.map_err(PasswordError::Prompt)
 }
 
 /// Reads one line, with minimal line editing.

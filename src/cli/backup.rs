@@ -13,27 +13,31 @@ use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
 use super::Error;
+use super::json::JsonFlag;
 use super::partial::{PartialFile, refuse_existing};
 use super::progress::Progress;
 use super::servers::{ClientError, ClientFlags};
 use super::snapshot::{print_summary, verify_file};
+use super::status::{RESTORE_ADVICE, has_lost_quorum};
 use crate::client::{Connection, Reply, RequestId};
 use crate::disk::advice;
 
 /// The timeout for taking a snapshot. It is long because a node gives priority to its clients.
-pub(super) const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30 * 60);
+pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The number of parts in flight, enough to keep the network busy.
-const PARTS_UNDER_WAY: usize = 4;
+const PARTS_IN_FLIGHT: usize = 4;
 
 /// The maximum number of download attempts.
-const BEGINNINGS_MAX: u32 = 5;
+const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupFlags {
     #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
     client: ClientFlags,
-    /// Where the backup goes; nothing may be there
+    /// The backup file, which must not exist
     #[arg(value_parser = PathBufValueParser::new().try_map(named))]
     file: PathBuf,
 }
@@ -41,8 +45,7 @@ pub(super) struct BackupFlags {
 /// Rejects `-`, because `kvorum backup - >FILE` would not write the backup to FILE.
 fn named(file: PathBuf) -> Result<PathBuf, &'static str> {
     match file.as_os_str() == "-" {
-        true => Err("a backup is checked before it gets its name, so it needs one; not standard \
-                     output"),
+        true => Err("a backup cannot be written to standard output; give a file name"),
         false => Ok(file),
     }
 }
@@ -69,6 +72,8 @@ pub(super) enum BackupError {
     Denied(String),
     /// No server provided a snapshot. Holds each server's error.
     Servers(Vec<String>),
+    /// Like `Servers`, in a cluster with too few running voters.
+    NoQuorum(Vec<String>),
     /// Newer snapshots kept replacing the one being downloaded.
     Replaced {
         /// The server.
@@ -87,33 +92,31 @@ impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BackupError::Exists(path) => {
-                write!(f, "{}: is there already: choose another name", path.display())
+                write!(f, "{}: the file already exists; choose another name", path.display())
             }
             BackupError::InUse(path) => write!(
                 f,
-                "{}: another process writes it: wait until it has, or choose another name",
+                "{}: another process is writing this file; wait for it, or choose another name",
                 path.display()
             ),
             BackupError::File { action, path, source } => {
-                write!(f, "can not {action} {}: {source}: {}", path.display(), advice(source))
+                write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
             }
             BackupError::Clusters(error) => error.fmt(f),
             BackupError::Denied(message) => write!(f, "DENIED {message}"),
-            BackupError::Servers(said) => {
-                write!(
-                    f,
-                    "no server gives its data: {}; if most nodes are lost for good, stop one that \
-                     is left, and kvorum restore makes a new cluster from its data directory",
-                    said.join("; ")
-                )
+            BackupError::Servers(errors) => {
+                write!(f, "cannot read the data from any server: {}", errors.join("; "))
+            }
+            BackupError::NoQuorum(errors) => {
+                write!(f, "the cluster has no quorum: {}; {RESTORE_ADVICE}", errors.join("; "))
             }
             BackupError::Replaced { server } => write!(
                 f,
-                "{server}: newer snapshots have taken the place of {BEGINNINGS_MAX}, one after the \
-                 other, while they were read; there is no backup: try again, or another server"
+                "{server}: a newer snapshot replaced the one being downloaded {ATTEMPTS_MAX} \
+                 times, so there is no backup; retry, or use another server"
             ),
             BackupError::Lost { server, what } => {
-                write!(f, "{server}: {what}; the copy is incomplete: try again, or another server")
+                write!(f, "{server}: {what}; the copy is incomplete; retry, or use another server")
             }
         }
     }
@@ -125,7 +128,7 @@ pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
     fetch(&flags.client, &mut file, "backup")?;
     let summary = verify_file(file.partial_path())?;
     file.publish()?;
-    Ok(print_summary(&summary)?)
+    Ok(print_summary(&summary, &flags.json)?)
 }
 
 /// Downloads a snapshot from one of the servers, after checking that they belong to one cluster.
@@ -136,17 +139,16 @@ pub(super) fn fetch(
     what: &'static str,
 ) -> Result<(), BackupError> {
     flags.check().map_err(BackupError::Clusters)?;
-    let mut beginnings = 0;
+    let mut attempts = 0;
     loop {
-        beginnings += 1;
+        attempts += 1;
         let fetched = Source::open(flags)?.fetch(what, |bytes| file.write(bytes));
         match fetched {
-            Err(BackupError::Replaced { server }) if beginnings < BEGINNINGS_MAX => {
+            Err(BackupError::Replaced { server }) if attempts < ATTEMPTS_MAX => {
                 // Ignore a closed standard error.
                 let _ = writeln!(
                     io::stderr(),
-                    "{what}: {server}: a newer snapshot has taken the place of this one, beginning \
-                     again"
+                    "{what}: {server}: a newer snapshot replaced this one; restarting"
                 );
                 file.clear()?;
             }
@@ -168,10 +170,10 @@ pub(super) fn first_of_servers<T>(
             Err(what) => failures.push(format!("{server}: {what}")),
         }
     }
-    // The advice for unreachable servers would mislead a user who only lacks a permission.
     let denied = format!(": {} ", ErrorCode::Denied.word());
     match failures.iter().find_map(|failure| failure.split_once(&denied)) {
         Some((_, message)) => Err(BackupError::Denied(message.to_owned())),
+        None if has_lost_quorum(flags) => Err(BackupError::NoQuorum(failures)),
         None => Err(BackupError::Servers(failures)),
     }
 }
@@ -208,7 +210,7 @@ impl Source {
         })
     }
 
-    /// Hands all bytes to `write`, in order.
+    /// Passes all bytes to `write`, in order.
     fn fetch(
         mut self,
         what: &'static str,
@@ -218,19 +220,19 @@ impl Source {
         let lost = |what: String| BackupError::Lost { server: server.clone(), what };
         let (mut total_bytes, mut written) = (None, 0);
         let mut progress = Progress::new(what, "MiB");
-        let mut under_way: VecDeque<RequestId> = VecDeque::new();
+        let mut in_flight: VecDeque<RequestId> = VecDeque::new();
         let mut asked = 0;
         loop {
             let is_more = |asked| total_bytes.is_none_or(|total| asked < total);
-            while under_way.len() < PARTS_UNDER_WAY && is_more(asked) {
-                under_way.push_back(self.ask(asked).map_err(lost)?);
+            while in_flight.len() < PARTS_IN_FLIGHT && is_more(asked) {
+                in_flight.push_back(self.ask(asked).map_err(lost)?);
                 asked += SNAPSHOT_CHUNK_BYTES_MAX as u64;
                 // Wait for the first reply, which gives the total size.
                 if total_bytes.is_none() {
                     break;
                 }
             }
-            let Some(id) = under_way.pop_front() else { break };
+            let Some(id) = in_flight.pop_front() else { break };
             let deadline = Instant::now() + self.timeout;
             let reply = self.connection.receive_for(id, deadline);
             let reply = reply.map_err(|error| lost(error.to_string()))?;
@@ -239,7 +241,7 @@ impl Source {
             };
             let expected = (total - written.min(total)).min(SNAPSHOT_CHUNK_BYTES_MAX as u64);
             if total_bytes.is_some_and(|before| before != total) || bytes.len() as u64 != expected {
-                return Err(lost("what it sends does not fit together".to_owned()));
+                return Err(lost("the snapshot parts have inconsistent sizes".to_owned()));
             }
             total_bytes = Some(total);
             write(&bytes)?;
@@ -262,7 +264,7 @@ impl Source {
 
 /// Makes a node take a snapshot, and returns its index.
 pub(super) fn take_snapshot(connection: &mut Connection) -> Result<LogIndex, String> {
-    let deadline = Instant::now() + SNAPSHOT_PATIENCE;
+    let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
     let reply = connection.call(RequestHead::default(), &Request::Snapshot, deadline);
     let reply = reply.map_err(|error| error.to_string())?;
     let index = |reply: &Reply| match reply {
@@ -289,7 +291,7 @@ pub(super) fn refusal<T>(reply: Reply, wanted: impl Fn(&Reply) -> Option<T>) -> 
         Some(found) => Ok(found),
         None => Err(match reply {
             Reply::Error { code, message } => format!("{} {message}", code.word()),
-            other => format!("an answer that does not fit: {other:?}"),
+            other => format!("unexpected reply: {other:?}"),
         }),
     }
 }

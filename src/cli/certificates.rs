@@ -11,36 +11,36 @@ use super::Error;
 use crate::tls::{Authority, Certified, SigningError, Subject, days_from_now, is_host};
 
 /// The validity of the CA, which outlasts the certificates that it signs.
-const AUTHORITY_DAYS: u32 = 20 * 365;
+const CA_DAYS: u32 = 20 * 365;
 
 /// The loopback names included in every node certificate.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum CertificatesCommand {
-    /// Make a certificate for TLS, and an authority that signs it if there is none yet
+    /// Create a TLS certificate, and a CA that signs it if none exists
     ///
-    /// One for a node, unless only --user is given. It holds for every --host, and on the node's
-    /// own machine. Nothing is overwritten. The authority is ca.crt and ca.key in --dir: run this
-    /// again there for the next node or user, and keep ca.key away from servers.
+    /// Creates a node certificate unless only --user is given. It is valid for every --host and for
+    /// localhost. Existing files are never overwritten. The CA is ca.crt and ca.key in --dir: use
+    /// the same directory for further nodes and users, and do not copy ca.key to the servers.
     New(NewFlags),
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NewFlags {
-    /// Where the files are, or will be
+    /// Directory of the CA and the certificates
     #[arg(long, value_name = "DIR", default_value = "certificates")]
     dir: PathBuf,
 
-    /// Where clients and other nodes reach the node: a name or an address; repeated
+    /// A host name or IP address at which clients and peers reach the node; repeatable
     #[arg(long, value_name = "NAME_OR_ADDRESS")]
     host: Vec<String>,
 
-    /// A certificate with which a client proves to be this user; repeated
+    /// Create a client certificate that authenticates this user; repeatable
     #[arg(long, value_name = "NAME")]
     user: Vec<String>,
 
-    /// How long the new certificates can be used
+    /// Validity of the new certificates in days
     #[arg(long, value_name = "N", default_value_t = 730,
           value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
@@ -61,17 +61,15 @@ impl fmt::Display for CertificatesError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CertificatesError::File { path, source } => write!(f, "{}: {source}", path.display()),
-            CertificatesError::Exists(path) => write!(
-                f,
-                "{}: it is there, and nothing is overwritten: move it away first",
-                path.display()
-            ),
-            CertificatesError::Authority { path, source } => {
+            CertificatesError::Exists(path) => {
                 write!(
                     f,
-                    "{}: this is not the authority's certificate and key: {source}",
+                    "{}: the file exists, and nothing is overwritten; move it away first",
                     path.display()
                 )
+            }
+            CertificatesError::Authority { path, source } => {
+                write!(f, "{}: cannot load the CA certificate and key: {source}", path.display())
             }
             CertificatesError::Host(host) => write!(
                 f,
@@ -79,9 +77,9 @@ impl fmt::Display for CertificatesError {
                 host.escape_debug()
             ),
             CertificatesError::User(name) => {
-                write!(f, "--user '{}': no user can have this name", name.escape_debug())
+                write!(f, "--user '{}': not a valid user name", name.escape_debug())
             }
-            CertificatesError::Signing(error) => write!(f, "can not sign: {error}"),
+            CertificatesError::Signing(error) => write!(f, "cannot sign the certificate: {error}"),
         }
     }
 }
@@ -127,20 +125,21 @@ fn make(flags: &NewFlags) -> Result<String, CertificatesError> {
         .mode(0o700)
         .create(directory)
         .map_err(|source| CertificatesError::File { path: directory.clone(), source })?;
-    let mut said = String::new();
-    let authority = authority(directory, &mut said)?;
+    let mut output = String::new();
+    let authority = authority(directory, &mut output)?;
     for (name, subject) in &subjects {
         let certified = authority.certify(*subject, days_from_now(flags.days));
         let certified = certified.map_err(CertificatesError::Signing)?;
         write(directory, name, &certified)?;
-        let whom = match subject {
+        let owner = match subject {
             Subject::Node(hosts) => format!("a node at {}", hosts.join(", ")),
             Subject::User(name) => format!("the user {name}"),
         };
         let [certificate, key] = words(directory, name);
-        said += &format!("{certificate} and {key} are for {whom}, for {} days\n", flags.days);
+        output +=
+            &format!("{certificate} and {key} are for {owner}, valid for {} days\n", flags.days);
     }
-    Ok(said + &next_steps(directory, node, flags.user.first().map(String::as_str)))
+    Ok(output + &next_steps(directory, node, flags.user.first().map(String::as_str)))
 }
 
 /// Whether `name` is valid as both a user name and a file name.
@@ -174,16 +173,16 @@ fn next_steps(directory: &Path, node: Option<&str>, user: Option<&str>) -> Strin
 }
 
 /// Loads the existing CA, or creates one.
-fn authority(directory: &Path, said: &mut String) -> Result<Authority, CertificatesError> {
+fn authority(directory: &Path, output: &mut String) -> Result<Authority, CertificatesError> {
     let [certificate, key] = paths(directory, "ca");
     if !certificate.exists() && !key.exists() {
-        let made = Authority::new(days_from_now(AUTHORITY_DAYS));
+        let made = Authority::new(days_from_now(CA_DAYS));
         let (authority, own) = made.map_err(CertificatesError::Signing)?;
         write(directory, "ca", &own)?;
         let [certificate, key] = words(directory, "ca");
-        *said = format!(
-            "{certificate} is the authority: nodes and clients have to trust it\n\
-             {key} signs certificates: keep it where no server runs\n"
+        *output = format!(
+            "{certificate} is the CA certificate, which nodes and clients must trust\n\
+             {key} is the CA key; do not copy it to the servers\n"
         );
         return Ok(authority);
     }

@@ -1,4 +1,4 @@
-//! The one-shot client commands: `get`, `set`, `delete`, `incr`, `expire`, `ttl`.
+//! The one-shot client commands: `get`, `set`, `delete`, `incr`, `expire`, `ttl` and `ping`.
 
 use std::env;
 use std::ffi::OsString;
@@ -8,17 +8,32 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use serde_json::json;
 
 use super::Error;
+use super::json::{JsonFlag, with_bytes};
+use super::list::warn_if_pattern;
 use super::lock::{LOCK_NAME, LOCK_TOKEN};
-use super::servers::{ClientError, ClientFlags};
-use crate::client::{Check, Command, SetOptions, SetOutcome, Ttl, Value};
+use super::servers::{ClientError, ClientFlags, invalid};
+use crate::client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value};
+
+/// The limits on the keys that `delete --prefix` sends in one request.
+const DELETE_BATCH_KEYS: usize = 1000;
+const DELETE_BATCH_BYTES: usize = 256 << 10;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PingFlags {
+    #[command(flatten)]
+    client: ClientFlags,
+}
 
 #[derive(Debug, clap::Args)]
 pub(super) struct GetFlags {
     #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
     client: ClientFlags,
-    /// Print the version of the key and a space before the value, for set --if-version
+    /// Print the key's version before the value, for use with `set --if-version`
     #[arg(long)]
     version: bool,
     /// The key
@@ -29,21 +44,21 @@ pub(super) struct GetFlags {
 pub(super) struct SetFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Let the key end after this time, such as 500ms, 10s, 5m, 2h or 7d
+    /// Expire the key after this time, such as 500ms, 10s, 5m, 2h or 7d
     #[arg(long, value_name = "TIME", value_parser = time)]
     ttl: Option<Duration>,
-    /// Only if the key is absent
+    /// Set the key only if it does not exist
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
-    /// Only if the key still has this version; 0: if it is absent
+    /// Set the key only if it has this version; 0 means that it does not exist
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
-    /// Only as long as nobody else has the lock under which kvorum lock runs this
+    /// Set the key only if the enclosing `kvorum lock` still holds its lock
     #[arg(long, conflicts_with_all = ["if_absent", "if_version"])]
     if_locked: bool,
     /// The key
     key: OsString,
-    /// The value, or - for all of standard input
+    /// The value, or - to read it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
 }
@@ -51,7 +66,12 @@ pub(super) struct SetFlags {
 #[derive(Debug, clap::Args)]
 pub(super) struct DeleteFlags {
     #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
     client: ClientFlags,
+    /// Treat each KEY as a prefix, and delete all keys that start with it, in batches (not atomic)
+    #[arg(long)]
+    prefix: bool,
     /// The keys
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<OsString>,
@@ -60,10 +80,12 @@ pub(super) struct DeleteFlags {
 #[derive(Debug, clap::Args)]
 pub(super) struct IncrFlags {
     #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
     client: ClientFlags,
     /// The key
     key: OsString,
-    /// What is added
+    /// The increment
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
 }
@@ -74,7 +96,7 @@ pub(super) struct ExpireFlags {
     client: ClientFlags,
     /// The key
     key: OsString,
-    /// After this time, such as 500ms, 10s, 5m, 2h or 7d; or never
+    /// The TTL: seconds, a duration such as 500ms, 5m, 2h or 7d, or `never` to remove it
     #[arg(value_parser = time_or_never)]
     time: Lifetime,
 }
@@ -88,6 +110,8 @@ enum Lifetime {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TtlFlags {
+    #[command(flatten)]
+    json: JsonFlag,
     #[command(flatten)]
     client: ClientFlags,
     /// The key
@@ -109,21 +133,39 @@ pub(super) fn time(word: &str) -> Result<Duration, String> {
     let ms = count.parse::<u64>().ok().and_then(|count| count.checked_mul(unit_ms));
     match ms {
         Some(ms @ 1..) => Ok(Duration::from_millis(ms)),
-        _ => Err("it is no time such as 500ms, 10s, 5m, 2h or 7d".into()),
+        _ => {
+            Err("expected a positive duration with a unit, such as 500ms, 10s, 5m, 2h or 7d".into())
+        }
     }
 }
 
 fn time_or_never(word: &str) -> Result<Lifetime, String> {
     match word {
         "never" => Ok(Lifetime::Unlimited),
-        _ => time(word).map(Lifetime::For).map_err(|error| format!("{error}, nor never")),
+        _ => {
+            let is_seconds = word.bytes().all(|byte| byte.is_ascii_digit());
+            let ttl = if is_seconds { time(&format!("{word}s")) } else { time(word) };
+            let expected = "expected positive seconds, a duration such as 500ms or 5m, or never";
+            ttl.map(Lifetime::For).map_err(|_| expected.into())
+        }
     }
+}
+
+pub(super) fn ping(flags: &PingFlags) -> Result<(), Error> {
+    // Connecting includes authentication and one round trip.
+    flags.client.client()?;
+    Ok(writeln!(io::stdout(), "PONG")?)
 }
 
 pub(super) fn get(flags: &GetFlags) -> Result<(), Error> {
     let found = flags.client.connect()?.calls().get(flags.key.as_bytes());
     let found = found.map_err(ClientError::Call)?.ok_or(Error::NotFound)?;
     let mut out = io::stdout().lock();
+    if flags.json.is_set {
+        let fields = [("key", flags.key.as_bytes()), ("value", &found.value)];
+        let object = with_bytes(json!({ "version": found.version.0 }), &fields);
+        return Ok(writeln!(out, "{object}")?);
+    }
     if flags.version {
         write!(out, "{} ", found.version)?;
     }
@@ -154,8 +196,8 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
         let command = Command::set_with(key, value, options);
         let answers = connected.calls().transaction(&[lock_of_command()?], &[command]);
         let answers = answers.map_err(ClientError::Call)?.ok_or(Error::Locked(None))?;
-        if let Some(Value::Error(words)) = answers.first() {
-            return Err(ClientError::Call(crate::client::Error::failed(words)).into());
+        if let Some(Value::Error(message)) = answers.first() {
+            return Err(ClientError::Call(crate::client::Error::failed(message)).into());
         }
         return Ok(writeln!(io::stdout(), "OK")?);
     }
@@ -181,7 +223,9 @@ fn lock_of_command() -> Result<Check, ClientError> {
 
 pub(super) fn incr(flags: &IncrFlags) -> Result<(), Error> {
     let sum = flags.client.connect()?.calls().incr(flags.key.as_bytes(), flags.by);
-    Ok(writeln!(io::stdout(), "{}", sum.map_err(ClientError::Call)?)?)
+    let sum = sum.map_err(ClientError::Call)?;
+    let object = with_bytes(json!({ "value": sum }), &[("key", flags.key.as_bytes())]);
+    Ok(flags.json.print(sum, &object)?)
 }
 
 pub(super) fn expire(flags: &ExpireFlags) -> Result<(), Error> {
@@ -202,27 +246,60 @@ pub(super) fn expire(flags: &ExpireFlags) -> Result<(), Error> {
 
 pub(super) fn ttl(flags: &TtlFlags) -> Result<(), Error> {
     let ttl = flags.client.connect()?.calls().ttl(flags.key.as_bytes());
-    match ttl.map_err(ClientError::Call)? {
-        Ttl::Unlimited => Ok(writeln!(io::stdout(), "none")?),
+    let (text, ms) = match ttl.map_err(ClientError::Call)? {
+        Ttl::Unlimited => ("none".to_owned(), None),
         Ttl::Left(left) => {
-            Ok(writeln!(io::stdout(), "{}.{:03}", left.as_secs(), left.subsec_millis())?)
+            (format!("{}.{:03}", left.as_secs(), left.subsec_millis()), Some(left.as_millis()))
         }
-        _ => Err(Error::NotFound),
-    }
+        _ => return Err(Error::NotFound),
+    };
+    let object = with_bytes(json!({ "ttl_ms": ms }), &[("key", flags.key.as_bytes())]);
+    Ok(flags.json.print(text, &object)?)
 }
 
 pub(super) fn delete(flags: &DeleteFlags) -> Result<(), Error> {
     let keys: Vec<&[u8]> = flags.keys.iter().map(|key| key.as_bytes()).collect();
-    let connected = flags.client.connect()?;
-    let deleted = match keys[..] {
-        [key] => connected.calls().delete(key),
-        _ => connected.calls().delete_many(&keys),
-    };
-    match (deleted.map_err(ClientError::Call)?.count, keys.len()) {
-        (0, _) => Err(Error::NotFound),
-        (_, 1) => Ok(writeln!(io::stdout(), "OK")?),
-        (count, of) => Ok(writeln!(io::stdout(), "OK {count} of {of}")?),
+    // An unset shell variable must not delete everything.
+    if flags.prefix && keys.iter().any(|prefix| prefix.is_empty()) {
+        let reason = "the prefix is empty; to delete all keys, run `kvorum cli FLUSHDB`";
+        return Err(Error::Usage(invalid("--prefix", reason)));
     }
+    let connected = flags.client.connect()?;
+    let count = match keys[..] {
+        _ if flags.prefix => keys.iter().map(|it| delete_prefix(&connected.client, it)).sum(),
+        [key] => connected.calls().delete(key).map(|deleted| deleted.count.into()),
+        _ => connected.calls().delete_many(&keys).map(|deleted| deleted.count.into()),
+    };
+    let count: u64 = count.map_err(ClientError::Call)?;
+    let text = match (count, keys.len()) {
+        (0, _) => {
+            for prefix in flags.keys.iter().filter(|_| flags.prefix) {
+                warn_if_pattern("delete --prefix", prefix);
+            }
+            return Err(Error::NotFound);
+        }
+        _ if flags.prefix => format!("OK {count}"),
+        (_, 1) => "OK".to_owned(),
+        (_, given) => format!("OK {count} of {given}"),
+    };
+    Ok(flags.json.print(text, &json!({ "deleted": count }))?)
+}
+
+/// Deletes the keys that start with `prefix`, and returns their number. Each request has its own
+/// timeout.
+fn delete_prefix(client: &Client, prefix: &[u8]) -> Result<u64, crate::client::Error> {
+    let mut keys = client.list_keys(prefix).peekable();
+    let (mut batch, mut bytes, mut count) = (Vec::new(), 0, 0);
+    while let Some(key) = keys.next().transpose()? {
+        bytes += key.len();
+        batch.push(key);
+        if batch.len() == DELETE_BATCH_KEYS || bytes >= DELETE_BATCH_BYTES || keys.peek().is_none()
+        {
+            count += u64::from(client.delete_many(&std::mem::take(&mut batch))?.count);
+            bytes = 0;
+        }
+    }
+    Ok(count)
 }
 
 #[cfg(test)]
@@ -238,6 +315,7 @@ mod tests {
             assert!(time(word).is_err(), "{word}");
         }
         assert_eq!(time_or_never("never"), Ok(Lifetime::Unlimited));
+        assert_eq!(time_or_never("10"), Ok(Lifetime::For(Duration::from_secs(10))));
         assert_eq!(time_or_never("1s"), Ok(Lifetime::For(Duration::from_secs(1))));
     }
 }

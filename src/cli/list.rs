@@ -1,43 +1,98 @@
-//! `list`: keys in order.
+//! `kvorum list` and `kvorum keys`: print keys in order.
 
-use std::ffi::OsString;
-use std::io::{self, BufWriter, Write as _};
+use std::ffi::{OsStr, OsString};
+use std::io::{self, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt as _;
 
+use kvorum_commands::matches;
 use kvorum_protocol::text::Escaped;
+use serde_json::json;
 
 use super::Error;
+use super::json::{JsonFlag, with_bytes};
 use super::servers::{ClientError, ClientFlags};
 use crate::snapshot::Line;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListFlags {
-    #[command(flatten)]
-    client: ClientFlags,
-    /// Print so many at most
+    /// Print at most this many keys
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
     /// Print keys and values as JSON lines, like export but without expiry times
     #[arg(long)]
     values: bool,
-    /// What the keys begin with; without it all keys are printed
+    #[command(flatten)]
+    json: JsonFlag,
+    /// The key prefix, not a pattern [default: all keys]
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
+    #[command(flatten)]
+    client: ClientFlags,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct KeysFlags {
+    #[command(flatten)]
+    json: JsonFlag,
+    /// A glob-style pattern, as for KEYS in Redis; quote it for the shell
+    #[arg(default_value = "*")]
+    pattern: OsString,
+    #[command(flatten)]
+    client: ClientFlags,
 }
 
 pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     let (connected, prefix) = (flags.client.connect()?, flags.prefix.as_bytes());
     let limit = flags.limit.unwrap_or(usize::MAX);
     let mut out = BufWriter::new(io::stdout().lock());
+    let mut is_empty = true;
     if flags.values {
         for found in connected.calls().list(prefix).take(limit) {
             let (key, found) = found.map_err(ClientError::Call)?;
             Line { key: &key, value: &found.value, ..Line::default() }.write(&mut out)?;
+            is_empty = false;
         }
     } else {
         for key in connected.calls().list_keys(prefix).take(limit) {
-            writeln!(out, "{}", Escaped(&key.map_err(ClientError::Call)?))?;
+            print_key(&key.map_err(ClientError::Call)?, &flags.json, &mut out)?;
+            is_empty = false;
+        }
+    }
+    if is_empty {
+        warn_if_pattern("list", &flags.prefix);
+    }
+    Ok(out.flush()?)
+}
+
+/// Filters the ordered index, because `KEYS` would block the server while it visits every key.
+pub(super) fn keys(flags: &KeysFlags) -> Result<(), Error> {
+    let (connected, pattern) = (flags.client.connect()?, flags.pattern.as_bytes());
+    let prefix = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+    let mut out = BufWriter::new(io::stdout().lock());
+    for key in connected.calls().list_keys(prefix) {
+        let key = key.map_err(ClientError::Call)?;
+        if pattern == b"*" || matches(pattern, &key) {
+            print_key(&key, &flags.json, &mut out)?;
         }
     }
     Ok(out.flush()?)
+}
+
+fn print_key(key: &[u8], json: &JsonFlag, out: &mut impl Write) -> io::Result<()> {
+    match json.is_set {
+        true => writeln!(out, "{}", with_bytes(json!({}), &[("key", key)])),
+        false => writeln!(out, "{}", Escaped(key)),
+    }
+}
+
+/// Prints a warning if a prefix looks like a glob-style pattern.
+pub(super) fn warn_if_pattern(command: &str, prefix: &OsStr) {
+    if prefix.as_bytes().iter().any(|byte| b"*?".contains(byte)) {
+        // Ignore a closed standard error.
+        let _ = writeln!(
+            io::stderr(),
+            "kvorum: warning: {command} takes a prefix, in which * and ? are ordinary characters; \
+             `kvorum keys` takes a pattern"
+        );
+    }
 }

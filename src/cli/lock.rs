@@ -26,7 +26,7 @@ use crate::server::{self, Tone};
 pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";
 pub(super) const LOCK_TOKEN: &str = "KVORUM_LOCK_TOKEN";
 
-/// What a shell adds to the number of the signal that terminated a command.
+/// The offset that a shell adds to a signal's number to form the exit code.
 const SIGNAL_CODE: i32 = 128;
 
 /// The command gets SIGTERM when one fifth of the TTL is left. One third is left when the first
@@ -44,10 +44,10 @@ const UPDATES_PER_TTL: u32 = 50;
 pub(super) struct LockFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// The lock expires when this machine has not renewed it for this long
+    /// The lock expires if it is not renewed for this long
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "10s")]
     ttl: Duration,
-    /// Give up if the lock is not acquired within this time; 0: do not wait [default: never]
+    /// Maximum time to wait for the lock; 0 does not wait [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = time_or_zero)]
     wait: Option<Duration>,
     /// Hold the lock for this long even if the command exits sooner, so that a short cron job does
@@ -56,7 +56,7 @@ pub(super) struct LockFlags {
     hold_at_least: Option<Duration>,
     #[command(flatten)]
     grace: GraceFlag,
-    /// The lock: a key
+    /// The name of the lock, which is a key
     name: OsString,
     /// The command, with its arguments
     #[arg(required = true, last = true, value_name = "COMMAND")]
@@ -108,7 +108,7 @@ pub(super) fn run(flags: &LockFlags) -> Result<(), Error> {
     match code {
         Some(0) if !is_lost => Ok(()),
         code => {
-            Err(Error::Ended(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).max(1)))
+            Err(Error::Exited(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).max(1)))
         }
     }
 }

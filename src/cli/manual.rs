@@ -17,7 +17,7 @@ pub(super) struct CompletionsFlags {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ManFlags {
-    /// Where to write kvorum.1, kvorum-serve.1 and so on; made if it is missing
+    /// Directory for kvorum.1, kvorum-serve.1 and so on; created if missing
     directory: Option<PathBuf>,
 }
 

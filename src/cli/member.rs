@@ -5,29 +5,39 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use kvorum_protocol::{Change, Member, MembersLine, NodeId, Role};
+use serde_json::json;
 
 use super::Error;
+use super::json::JsonFlag;
 use super::servers::{ClientError, ClientFlags, pause};
 use crate::client::{self, Cause, Client, ErrorKind};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
-    /// Show the members: ids, roles, addresses
-    List(ClientFlags),
-    /// Add a node, which becomes a voter when it has the log
+    /// List the members with their ids, roles and addresses
+    List(ListFlags),
+    /// Add a node as a learner, and promote it once it has caught up
     ///
-    /// Prints the command that starts the new node, and waits for it. It is safe to interrupt that:
-    /// the node stays a learner until `kvorum member promote`. An id is never used twice. To
-    /// replace a node that is gone for good, remove it first, then add another.
+    /// Prints the command that starts the new node, then waits for it. Interrupting the wait is
+    /// safe: the node remains a learner until `kvorum member promote`. An id cannot be reused. To
+    /// replace a lost node, remove it first, then add a new one.
     Add(AddFlags),
-    /// Remove a member for good; its id is never used again
+    /// Remove a member permanently; its id cannot be reused
     ///
-    /// A leader that is removed hands over first. The removed node stops by itself.
+    /// A leader transfers leadership before it is removed. The removed node shuts down.
     Remove(IdFlags),
-    /// Make a learner a voter, once it has the log
+    /// Promote a learner that has caught up to a voter
     Promote(IdFlags),
-    /// Make a voter a learner
+    /// Demote a voter to a learner
     Demote(IdFlags),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ListFlags {
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    client: ClientFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -37,10 +47,10 @@ pub(super) struct AddFlags {
     /// The new node, such as 4=127.0.0.1:6384/127.0.0.1:7384
     #[arg(value_name = "ID=CLIENT/PEER", value_parser = new_member)]
     member: Member,
-    /// Leave it a learner
+    /// Do not promote the node to a voter
     #[arg(long)]
     learner: bool,
-    /// How long to wait until it has the log [default: without end]
+    /// Maximum time to wait for the node to catch up [default: no limit]
     #[arg(long, value_name = "MS")]
     wait_ms: Option<u64>,
 }
@@ -49,7 +59,7 @@ pub(super) struct AddFlags {
 pub(super) struct IdFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// The member
+    /// The member's id
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
 }
@@ -61,12 +71,16 @@ fn new_member(text: &str) -> Result<Member, String> {
 pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
     match command {
         MemberCommand::List(flags) => {
-            let line = flags.client()?.members().map_err(ClientError::Call)?;
-            Ok(io::stdout().write_all(table(&line).as_bytes())?)
+            let line = flags.client.client()?.members().map_err(ClientError::Call)?;
+            let members = line.members.members().iter().map(|member| {
+                let (Member { id, client, peer, .. }, role) = (member, role(&line, member));
+                json!({ "id": id.0, "role": role, "client": client, "peer": peer })
+            });
+            Ok(flags.json.print(table(&line).trim_end(), &members.collect())?)
         }
         MemberCommand::Add(flags) => add(flags),
         MemberCommand::Remove(flags) => {
-            change(flags, &Change::Remove(NodeId(flags.id)), "is no member any more, and stops")
+            change(flags, &Change::Remove(NodeId(flags.id)), "was removed and will shut down")
         }
         MemberCommand::Promote(flags) => {
             change(flags, &Change::Promote(NodeId(flags.id)), "is a voter now")
@@ -88,31 +102,31 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let id = flags.member.id;
     let before = client.members().map_err(ClientError::Call)?;
     // Rerunning an interrupted command resumes it.
-    let is_there = is_done(&add, &before);
-    if is_there && is_done(&Change::Promote(id), &before) {
+    let is_added = is_done(&add, &before);
+    if is_added && is_done(&Change::Promote(id), &before) {
         if flags.learner {
             execute(&flags.client, &client, &add).map_err(ClientError::Call)?;
         }
         return Ok(writeln!(io::stdout(), "node {id} is a voter already")?);
     }
-    if !is_there {
+    if !is_added {
         let made = execute(&flags.client, &client, &add);
         made.or_else(|error| unless_done(&client, &add, error)).map_err(ClientError::Call)?;
     }
     let servers: Vec<&str> = before.members.voters().map(|member| member.client.as_str()).collect();
     let mut out = io::stdout();
-    writeln!(out, "node {id} is a learner now; start it, if it does not run yet:")?;
+    writeln!(out, "node {id} is a learner now; start it if it is not running:")?;
     writeln!(out, "  kvorum serve --id {id} --data DIR --join {}", servers.join(","))?;
     writeln!(
         out,
-        "  (with the --cluster-secret-file and the --peer-tls of the others, if they have any)"
+        "  (add the --cluster-secret-file and --peer-tls settings of the other nodes, if any)"
     )?;
     if flags.learner {
         return Ok(());
     }
     writeln!(
         out,
-        "waiting until it has the log; `kvorum member promote {id}` does that later, too"
+        "waiting for it to catch up; if interrupted, run `kvorum member promote {id}` later"
     )?;
     promote(flags, &client, id)?;
     Ok(writeln!(out, "node {id} is a voter now")?)
@@ -120,9 +134,9 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
 
 /// Retries the promotion until the leader accepts that the new node has caught up.
 fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
-    let patience = flags.wait_ms.map(Duration::from_millis);
-    let deadline = patience.map(|patience| Instant::now() + patience);
-    let mut told = String::new();
+    let timeout = flags.wait_ms.map(Duration::from_millis);
+    let deadline = timeout.map(|timeout| Instant::now() + timeout);
+    let mut printed = String::new();
     loop {
         let promote = Change::Promote(id);
         let made = execute(&flags.client, client, &promote);
@@ -135,10 +149,10 @@ fn promote(flags: &AddFlags, client: &Client, id: NodeId) -> Result<(), Error> {
                     return Err(ClientError::Call(error).into());
                 }
                 let words = error.message().unwrap_or_default();
-                if *error.cause() == Cause::Busy && told != words {
-                    words.clone_into(&mut told);
+                if *error.cause() == Cause::Busy && printed != words {
+                    words.clone_into(&mut printed);
                     // Print only the start of the message, which states the lag.
-                    let missing = told.split(", nothing").next().unwrap_or_default();
+                    let missing = printed.split(", nothing").next().unwrap_or_default();
                     writeln!(io::stdout(), "  {missing}")?;
                 }
             }
@@ -214,14 +228,18 @@ fn is_done(change: &Change, line: &MembersLine) -> bool {
     }
 }
 
+fn role(line: &MembersLine, member: &Member) -> &'static str {
+    match member.role {
+        _ if line.leader == Some(member.id) => "leader",
+        Role::Voter => "voter",
+        Role::Learner => "learner",
+    }
+}
+
 fn table(line: &MembersLine) -> String {
     let mut rows = vec![["id", "role", "client", "peer"].map(str::to_owned)];
     for member in line.members.members() {
-        let role = match member.role {
-            _ if line.leader == Some(member.id) => "leader",
-            Role::Voter => "voter",
-            Role::Learner => "learner",
-        };
+        let role = role(line, member);
         let peer = if member.peer.is_empty() { "-" } else { &member.peer };
         rows.push([&member.id.to_string(), role, &member.client, peer].map(str::to_owned));
     }

@@ -7,10 +7,12 @@
 //! - 2: an invalid command line or configuration, or a request that is invalid for the cluster.
 
 mod access;
+mod address;
 mod backup;
 mod certificates;
 mod client;
 mod demo;
+mod json;
 mod list;
 mod lock;
 mod manual;
@@ -29,6 +31,7 @@ mod status;
 mod supervisor;
 mod top;
 mod transfer;
+mod usage;
 mod user;
 mod wal;
 mod watch;
@@ -39,24 +42,23 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, Parser, Subcommand};
 use kvorum_protocol::LogIndex;
 
 use crate::bench::{self, BenchError};
-use crate::config::{ConfigError, ServeFlags};
+use crate::config::{ConfigError, ServeFlags, redacted};
 use crate::server::{self, ServeError, Tone};
 use crate::snapshot::SnapshotError;
 use crate::wal::WalError;
 use access::AccessFlags;
-use servers::{ClientError, servers_named, with_port};
+use servers::ClientError;
 use wal::WalCommand;
 
-/// A replicated key-value server: durable before acknowledged, linearizable by default.
-///
-/// `kvorum` alone is `kvorum serve`.
+/// A Redis-compatible key-value server that replicates with Raft
 #[derive(Debug, Parser)]
-#[command(name = "kvorum", version, args_conflicts_with_subcommands = true)]
+#[command(name = "kvorum", version, args_conflicts_with_subcommands = true, max_term_width = 100)]
+// `kvorum serve --help` lists the server flags.
+#[command(mut_args = |flag| flag.hide(true))]
 struct Cli {
     #[command(flatten)]
     serve: ServeFlags,
@@ -66,160 +68,175 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run one node
+    /// Run a server node
     ///
-    /// Every flag can also come from the environment (KVORUM_LISTEN for --listen; lists with
-    /// commas) and from the TOML file that --config names (listen = "..."; lists as arrays). A flag
-    /// beats the environment, the environment beats the file. A SIZE is in bytes or has a unit:
-    /// k, m, g are powers of 1000; kb, mb, gb and KiB, MiB, GiB are powers of 1024. Logs go to
-    /// standard error.
+    /// Every flag can also be set in the environment (KVORUM_LISTEN for --listen; lists are
+    /// comma-separated) or in the TOML file given by --config (listen = "..."; lists are arrays).
+    /// Flags override the environment, which overrides the file. A SIZE is a number of bytes or has
+    /// a unit: k, m and g are powers of 1000; kb, mb, gb, KiB, MiB and GiB are powers of 1024. Logs
+    /// go to standard error.
     Serve(Box<ServeFlags>),
     /// Print the value of a key
     ///
-    /// The value goes to standard output as it is, with a line end behind it. Exit code 1 and
-    /// NOT_FOUND on standard error when the key is absent.
+    /// Prints the value unchanged, followed by a newline. If the key does not exist, prints
+    /// NOT_FOUND on standard error and exits with code 1.
     Get(client::GetFlags),
-    /// Store a value under a key
+    /// Set the value of a key (alias: put)
     ///
-    /// With a condition that does not hold nothing is stored: exit code 1, and CONFLICT with the
-    /// version of the key on standard error.
+    /// If a condition fails, stores nothing, prints CONFLICT and the key's version on standard
+    /// error, and exits with code 1.
+    #[command(alias = "put")]
     Set(client::SetFlags),
-    /// Remove keys, all at once or none
+    /// Delete keys (alias: del)
     ///
-    /// Exit code 1 and NOT_FOUND on standard error when none of them was there.
+    /// Deletes the given keys atomically. If none of them exists, prints NOT_FOUND on standard
+    /// error and exits with code 1.
+    #[command(alias = "del")]
     Delete(client::DeleteFlags),
-    /// Add to the number that a key holds, and print the sum
+    /// Increment an integer and print the result
     ///
-    /// An absent key counts as 0.
+    /// A key that does not exist counts as 0.
     Incr(client::IncrFlags),
-    /// Let a key end by itself after some time, or never
+    /// Set or remove the TTL of a key
     ///
-    /// Exit code 1 and NOT_FOUND on standard error when the key is absent.
+    /// If the key does not exist, prints NOT_FOUND on standard error and exits with code 1.
     Expire(client::ExpireFlags),
-    /// Print how many seconds a key still lasts, or none when it stays
+    /// Print the TTL of a key in seconds, or none
     ///
-    /// Exit code 1 and NOT_FOUND on standard error when the key is absent.
+    /// If the key does not exist, prints NOT_FOUND on standard error and exits with code 1.
     Ttl(client::TtlFlags),
-    /// Print the keys that begin with a prefix, in order
+    /// List the keys that start with a prefix, in order
     ///
-    /// One key a line, with the escapes of the text protocol for a line end or other bytes that are
-    /// not for a terminal.
+    /// Prints one key per line. Newlines and other control characters are escaped as in the text
+    /// protocol.
     List(list::ListFlags),
-    /// Print what happens to the keys that begin with a prefix, as it happens
+    /// List the keys that match a glob-style pattern, in order
+    Keys(list::KeysFlags),
+    /// Stream changes to the keys that start with a prefix
     ///
-    /// One line for each change, as in the text protocol: SET version key value, DELETE version
-    /// key, EXPIRED version key. It goes on when servers die. RESET says that not every change can
-    /// be told any more: then all keys that there are follow, and other keys are gone.
+    /// Prints one line per change, as in the text protocol: SET version key value, DELETE version
+    /// key, or EXPIRED version key. The watch resumes after a failover. RESET means that the
+    /// history no longer has every change: all existing keys follow, and any other key has been
+    /// deleted.
     ///
-    /// A command finds the change in WATCH_KIND (set, deleted, expired, evicted or reset),
-    /// WATCH_KEY, WATCH_VERSION and WATCH_VALUE, and the value on its standard input, too: those of
-    /// more than 100000 bytes, or with a zero byte, stand only there.
+    /// A COMMAND receives the change in WATCH_KIND (set, deleted, expired, evicted or reset),
+    /// WATCH_KEY, WATCH_VERSION and WATCH_VALUE, and the value on standard input too. A value with
+    /// more than 100000 bytes or a NUL byte is passed only on standard input.
     Watch(watch::WatchFlags),
-    /// Run a command while this machine has a lock, and no other does
+    /// Run a command while holding a distributed lock
     ///
     /// Waits for the lock, runs the command in its own process group, and holds the lock until all
-    /// its processes have exited. They get the signals sent to this program, and KVORUM_LOCK_NAME
-    /// and KVORUM_LOCK_TOKEN. If the lock cannot be renewed, they get SIGTERM and then SIGKILL
-    /// before it expires. The exit code is the command's, but never 0 after a lost lock. It is 1,
-    /// with LOCKED and the holder on standard error, if the lock was not free within --wait.
+    /// its processes have exited. They receive the signals sent to this program, and
+    /// KVORUM_LOCK_NAME and KVORUM_LOCK_TOKEN. If the lock cannot be renewed, they receive SIGTERM
+    /// and then SIGKILL before it expires. The exit code is the command's, but never 0 after a lost
+    /// lock. It is 1, with LOCKED and the holder on standard error, if the lock was not free within
+    /// --wait.
     Lock(lock::LockFlags),
     #[command(hide = true)]
     Supervise(supervisor::SuperviseFlags),
-    /// Show the state of all members as a table
+    /// Check that a server is reachable, and print PONG
+    Ping(client::PingFlags),
+    /// Show the status of all members
     ///
-    /// The servers that are named are asked first, then the members that they name. The role of one
-    /// that does not answer is `silent`; the exit code is 1 when that is one of --servers. It is
-    /// `removed`, and no failure, when the members have changed and none is there any more.
+    /// Queries the given servers first, then the other members. A server that does not report its
+    /// status has the role `silent`, and the exit code is 1 if it is one of --servers. An address
+    /// that no longer belongs to a member has the role `removed`, which is not a failure.
     Status(status::StatusFlags),
-    /// Show what the members do now: load, lag, the hottest commands and keys
+    /// Show live load, lag, and the busiest commands and keys
     ///
-    /// Refreshed each second; q or Ctrl-C ends it. Keys are found by samples of the requests.
-    /// Without a terminal it prints one frame, as with --once.
+    /// Refreshes every second; press q or Ctrl-C to exit. Hot keys are estimated by sampling
+    /// requests. Without a terminal, prints one frame, as with --once.
     Top(top::TopFlags),
-    /// Show, add and remove members, one at a time, while the cluster works
-    #[command(subcommand)]
+    /// List, add and remove cluster members
+    #[command(subcommand, arg_required_else_help = false)]
     Member(member::MemberCommand),
-    /// Show, add, change and remove users, who log in with a password
-    #[command(subcommand)]
+    /// List, add, change and remove users
+    #[command(subcommand, arg_required_else_help = false)]
     User(user::UserCommand),
-    /// Hand leadership over, and wait until it has moved
+    /// Transfer leadership to another voter
     ///
-    /// Exit code 1 when it has not moved within --timeout-ms.
+    /// Waits for the new leader. Exits with code 1 if the transfer does not complete within
+    /// --timeout-ms.
     Transfer(transfer::TransferFlags),
-    /// Talk to a cluster at a prompt, or line by line from a pipe
+    /// Run commands at a prompt, from a pipe or from the arguments
     ///
-    /// Takes the verbs of the text protocol: HELP lists them. On a terminal it has a history and
-    /// completes words; from a pipe every line gets one reply line, and the exit code is 1 when a
-    /// request has failed. It follows the leader when a write needs one, and goes to another server
-    /// when its own is gone. A write whose connection was lost is not sent again, and the reply
-    /// says so.
+    /// On a terminal, lines are parsed as in redis-cli, with history and completion; HELP lists the
+    /// commands. Piped lines use the text protocol, in which a value is the rest of the line,
+    /// unless --redis is given. Each gets one reply line, and the exit code is 1 if a request
+    /// fails.
+    ///
+    /// The prompt follows the leader for writes, and fails over to another server. A write whose
+    /// connection was lost is not retried, and the reply reports its outcome as unknown.
     Cli(prompt::PromptFlags),
-    /// Run three nodes on this machine, to try things out
+    /// Run a temporary three-node cluster on this machine
     ///
-    /// Their data is in a temporary directory and goes with them. Prints how to talk to them, and
-    /// who leads, dies and comes back, as it happens.
+    /// Prints example commands, then elections, crashes and restarts as they happen. The data is
+    /// deleted on exit.
     Demo(demo::DemoFlags),
     #[command(hide = true)]
     DemoNode(Box<demo::NodeFlags>),
     Bench(Box<BenchFlags>),
-    /// Read a log without changing it
+    /// Dump or verify a write-ahead log
     ///
-    /// Works beside a running node, and on a copy of its directory.
-    #[command(subcommand)]
+    /// Does not modify the log. Works on the data directory of a running node, or on a copy.
+    #[command(subcommand, arg_required_else_help = false)]
     Wal(WalCommand),
-    /// Give up what is damaged in the log of a cluster's member, for the others to fill it again
+    /// Truncate a member's damaged log, to recover it from the cluster
     ///
-    /// The member must be stopped; a sound log is left as it is. What it has promised, votes and
-    /// acknowledged entries, is not forgotten: where that can not be told any more, nothing is
-    /// changed, the exit code is 1, and the member has to be replaced.
+    /// The member must be stopped. An intact log is not changed. The member's vote and the index of
+    /// its last acknowledged entry are preserved. If they cannot be determined, nothing is changed,
+    /// the exit code is 1, and the member must be replaced.
     Repair(repair::RepairFlags),
-    /// Make certificates for TLS, for those who have none
-    #[command(subcommand)]
+    /// Create a CA and TLS certificates
+    #[command(subcommand, arg_required_else_help = false)]
     Certificates(certificates::CertificatesCommand),
-    /// Have nodes take a snapshot now, or check one
+    /// Take a snapshot now, or verify a snapshot file
     ///
-    /// Every server that is named takes one of its present state, and its index is printed when
-    /// that is durable. Nodes do so by themselves too, as their logs grow.
+    /// Each of the given servers takes a snapshot, whose index is printed once it is durable. Nodes
+    /// also take snapshots automatically as their logs grow.
     Snapshot(snapshot::SnapshotFlags),
-    /// Copy all data of a running cluster to a file
+    /// Back up a running cluster to a file
     ///
-    /// The data of one moment, with everything that was acknowledged before, from the first of the
-    /// servers that answers. FILE is there when it is whole and checked, and not before.
+    /// Downloads a point-in-time snapshot, which includes every write acknowledged so far, from the
+    /// first server that responds. FILE appears only after it is complete and verified.
     Backup(backup::BackupFlags),
-    /// Make a data directory for a new cluster from a backup
+    /// Create a data directory for a new cluster from a backup
     ///
-    /// No node of the old cluster can join the new one. Prints how to start it. For several nodes,
-    /// restore each of them from the same file, with its own --id and the same --member list.
+    /// Nodes of the old cluster cannot join the new one. Prints the command that starts the node.
+    /// For several nodes, restore each from the same file, with its own --id and the same --member
+    /// list.
     Restore(restore::RestoreFlags),
-    /// Write all keys and values of one moment as JSON lines
+    /// Export all keys and values as JSON lines
     ///
-    /// One object a line: {"key":"k","value":"v"}. Bytes that are not UTF-8 are in base64, under
-    /// key_base64 or value_base64. A database other than 0 is in "database", and an expiry time in
-    /// "expires_at_ms". Locks and other leased keys are left out unless --include-leased is given.
+    /// Writes a point-in-time copy, one object per line: {"key":"k","value":"v"}. Bytes that are
+    /// not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is in
+    /// "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
+    /// unless --include-leased is given.
     Export(pairs::ExportFlags),
-    /// Store the keys and values of JSON lines, as export writes them, or of a JSON array
+    /// Import keys and values from JSON lines or a JSON array
     ///
-    /// The text is UTF-8 or UTF-16. A key expires by ttl, ttl_ms, expires_at or expires_at_ms.
-    /// Existing keys are overwritten. An invalid line stops the import, with exit code 1.
+    /// Reads the format of `kvorum export`, in UTF-8 or UTF-16. One of ttl, ttl_ms, expires_at and
+    /// expires_at_ms sets the expiry. Existing keys are overwritten. An invalid line stops the
+    /// import with exit code 1.
     Import(pairs::ImportFlags),
-    /// Print what a shell needs to complete the words of this program
+    /// Print a shell completion script
     ///
-    /// bash: source <(kvorum completions bash), in ~/.bashrc. zsh: kvorum completions zsh to a file
-    /// _kvorum in a directory of $fpath. fish: kvorum completions fish to
-    /// ~/.config/fish/completions/kvorum.fish.
+    /// bash: add `source <(kvorum completions bash)` to ~/.bashrc. zsh: save the script as _kvorum
+    /// in a directory of $fpath. fish: save it as ~/.config/fish/completions/kvorum.fish.
     Completions(manual::CompletionsFlags),
-    /// Print the manual page, or write the pages of all commands to a directory
+    /// Print the man page, or write all man pages to a directory
     ///
-    /// kvorum man | man -l - shows it. In a directory such as /usr/local/share/man/man1 the pages
-    /// are found by man kvorum, man kvorum-serve and so on.
+    /// To read the page, run `kvorum man | man -l -`. After `kvorum man /usr/local/share/man/man1`,
+    /// `man kvorum` and `man kvorum-serve` work.
     Man(manual::ManFlags),
 }
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("servers", |flag| flag.short('u')))]
 struct BenchFlags {
     #[command(flatten)]
     args: bench::Args,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Connection")]
     access: AccessFlags,
 }
 
@@ -249,13 +266,13 @@ enum Error {
         source: io::Error,
     },
     /// The child command exited with this code, and has printed its own error.
-    Ended(u8),
+    Exited(u8),
     /// Some nodes did not answer. The output shows which.
-    Silent,
+    Unreachable,
     /// A demo node failed to start.
     Demo {
         id: u16,
-        last_words: String,
+        last_line: String,
     },
     /// A requested port cannot be bound.
     Port {
@@ -278,7 +295,7 @@ enum Error {
     /// The terminal cannot be used.
     Terminal(io::Error),
     /// The leadership transfer timed out. Holds the last known leader.
-    NotMoved(Option<String>),
+    TransferTimeout(Option<String>),
     Output(io::Error),
 }
 
@@ -289,7 +306,7 @@ impl Error {
             Error::Client(error) if error.is_wrong_usage() => ExitCode::from(2),
             Error::Bench(error) if error.is_usage() => ExitCode::from(2),
             Error::Restore(restore::RestoreError::Members(_)) => ExitCode::from(2),
-            Error::Ended(code) => ExitCode::from(*code),
+            Error::Exited(code) => ExitCode::from(*code),
             Error::Serve(_)
             | Error::Client(_)
             | Error::Bench(_)
@@ -305,14 +322,14 @@ impl Error {
             | Error::Start { .. }
             | Error::NoPassword(_)
             | Error::UserExists(_)
-            | Error::Silent
+            | Error::Unreachable
             | Error::NotConnected(_)
             | Error::Failed(_)
             | Error::Terminal(_)
             | Error::Manual { .. }
             | Error::Demo { .. }
             | Error::Port { .. }
-            | Error::NotMoved(_)
+            | Error::TransferTimeout(_)
             | Error::Output(_) => ExitCode::FAILURE,
         }
     }
@@ -321,7 +338,7 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Usage(error) => f.write_str(&one_line(&error.render().to_string())),
+            Error::Usage(error) => f.write_str(&usage::one_line(error)),
             Error::Config(error) => error.fmt(f),
             Error::Serve(error) => error.fmt(f),
             Error::Client(error) => error.fmt(f),
@@ -335,38 +352,37 @@ impl fmt::Display for Error {
             Error::NotFound => f.write_str("NOT_FOUND"),
             Error::NoPassword(name) => write!(
                 f,
-                "there is no password for {name}, and no terminal to ask at: give \
-                 --new-password-file"
+                "no password for user {name} and no terminal to prompt on; use --new-password-file"
             ),
             Error::UserExists(name) => {
-                write!(f, "there is a user {name}; `kvorum user set {name} RULES...` changes it")
+                write!(f, "user {name} already exists; change it with `kvorum user set {name}`")
             }
             Error::Conflict(version) => write!(f, "CONFLICT version={version}"),
             Error::Locked(None) => f.write_str("LOCKED"),
             Error::Locked(Some(holder)) => write!(f, "LOCKED by {}", holder.escape_ascii()),
             Error::Start { program, source } => {
-                write!(f, "the command {} can not be run: {source}", program.display())
+                write!(f, "cannot run {}: {source}", program.display())
             }
-            Error::Ended(code) => write!(f, "the command has ended with exit code {code}"),
-            Error::Silent => f.write_str("not every server answered"),
+            Error::Exited(code) => write!(f, "the command exited with code {code}"),
+            Error::Unreachable => f.write_str("the request failed on at least one server"),
             Error::NotConnected(line) => f.write_str(line.strip_prefix("ERROR ").unwrap_or(line)),
-            Error::Failed(1) => f.write_str("a request has failed"),
-            Error::Failed(count) => write!(f, "{count} requests have failed"),
+            Error::Failed(1) => f.write_str("1 request failed"),
+            Error::Failed(count) => write!(f, "{count} requests failed"),
             Error::Manual { directory, source } => {
-                write!(f, "{}: can not write the manual: {source}", directory.display())
+                write!(f, "cannot write the man pages to {}: {source}", directory.display())
             }
-            Error::Terminal(error) => write!(f, "the terminal: {error}"),
-            Error::Demo { id, last_words } => {
-                write!(f, "node {id} does not start: {last_words}")
+            Error::Terminal(error) => write!(f, "cannot use the terminal: {error}"),
+            Error::Demo { id, last_line } => {
+                write!(f, "node {id} failed to start: {last_line}")
             }
             Error::Port { port, source } => {
-                write!(f, "port {port} of this machine: {source}: choose another --port")
+                write!(f, "cannot listen on port {port}: {source}; choose another --port")
             }
-            Error::NotMoved(Some(view)) => {
-                write!(f, "leadership has not moved in time: {view}; try again")
+            Error::TransferTimeout(Some(view)) => {
+                write!(f, "the leadership transfer timed out: {view}; try again")
             }
-            Error::NotMoved(None) => f.write_str("no node knows a leader; try again"),
-            Error::Output(error) => write!(f, "standard output: {error}"),
+            Error::TransferTimeout(None) => f.write_str("the cluster has no leader; try again"),
+            Error::Output(error) => write!(f, "cannot write to standard output: {error}"),
         }
     }
 }
@@ -443,9 +459,9 @@ impl From<io::Error> for Error {
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let result = match parse(std::env::args_os().collect()) {
+    let result = match usage::parse(std::env::args_os().collect()) {
         Ok(cli) => run(cli),
-        // --help and --version come this way too.
+        // clap returns --help and --version as errors.
         Err(text) if !text.use_stderr() => text.print().map_err(Error::Output),
         Err(error) => Err(Error::Usage(error)),
     };
@@ -462,21 +478,6 @@ pub fn main() -> ExitCode {
     code
 }
 
-fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
-    let command = words.get(1).cloned();
-    Cli::try_parse_from(words).map_err(|mut error| {
-        // Users of other programs expect `--port`, but here the port is part of an address.
-        let name = error.get(ContextKind::InvalidArg);
-        if matches!(name, Some(ContextValue::String(name)) if name == "--port" || name == "-p") {
-            let serves = command
-                .is_none_or(|word| word == "serve" || word.as_encoded_bytes().starts_with(b"-"));
-            let meant = if serves { "--listen HOST:PORT" } else { "--servers HOST:PORT" };
-            error.insert(ContextKind::SuggestedArg, ContextValue::String(meant.to_owned()));
-        }
-        error
-    })
-}
-
 fn run(cli: Cli) -> Result<(), Error> {
     match cli.command {
         None => serve::run(&cli.serve),
@@ -488,6 +489,8 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Expire(flags)) => client::expire(&flags),
         Some(Command::Ttl(flags)) => client::ttl(&flags),
         Some(Command::List(flags)) => list::run(&flags),
+        Some(Command::Keys(flags)) => list::keys(&flags),
+        Some(Command::Ping(flags)) => client::ping(&flags),
         Some(Command::Watch(flags)) => watch::run(&flags),
         Some(Command::Lock(flags)) => lock::run(&flags),
         Some(Command::Supervise(flags)) => supervisor::run(&flags),
@@ -499,15 +502,7 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Cli(flags)) => prompt::run(&flags),
         Some(Command::Demo(flags)) => demo::run(&flags),
         Some(Command::DemoNode(flags)) => demo::run_node(&flags),
-        Some(Command::Bench(mut flags)) => {
-            let args = &mut flags.args;
-            args.servers = servers_named(&args.servers);
-            for server in &mut args.beside {
-                *server = with_port(server);
-            }
-            args.access = flags.access.options().map_err(ClientError::from)?;
-            Ok(bench::run(args)?)
-        }
+        Some(Command::Bench(flags)) => run_bench(*flags),
         Some(Command::Wal(command)) => wal::run(&command),
         Some(Command::Repair(flags)) => repair::run(&flags),
         Some(Command::Certificates(command)) => certificates::run(&command),
@@ -521,73 +516,47 @@ fn run(cli: Cli) -> Result<(), Error> {
     }
 }
 
+fn run_bench(BenchFlags { mut args, mut access }: BenchFlags) -> Result<(), Error> {
+    (args.servers, access.url) = servers::resolve(&args.servers, None).map_err(Error::Usage)?;
+    if !args.beside.is_empty() {
+        let invalid = |reason| Error::Usage(servers::invalid("--beside", reason));
+        let (beside, url) =
+            address::parse_servers(&args.beside.join(","), None).map_err(invalid)?;
+        if url != access.url && url != address::UrlSettings::default() {
+            return Err(invalid("both sides must use the same TLS settings and credentials"));
+        }
+        args.beside = beside;
+    }
+    args.access = access.options().map_err(ClientError::from)?;
+    Ok(bench::run(&args)?)
+}
+
 fn print_error(error: &Error) {
     match error {
-        Error::Ended(_) => {}
+        Error::Exited(_) => {}
         Error::NotFound | Error::Conflict(_) | Error::Locked(_) => {
             server::say(format!("{error}\n").as_bytes());
         }
-        error => server::say_event(Tone::Error, &error.to_string()),
+        error => server::say_event(Tone::Error, &without_passwords(error.to_string())),
     }
 }
 
-/// Condenses clap's message to one line: the error, the tips and a pointer to `--help`.
-fn one_line(message: &str) -> String {
-    let before_usage = message.split("Usage:").next().unwrap_or(message);
-    let lines = before_usage
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with("For more information"));
-    let mut words: Vec<&str> = lines.collect();
-    if let Some(first) = words.first_mut() {
-        *first = first.strip_prefix("error: ").unwrap_or(first);
-    }
-    format!(
-        "{} (see '{} --help')",
-        words.join(" ").replace(" tip:", "; tip:"),
-        Cli::command().get_name()
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn usage_error(words: &[&str]) -> String {
-        let words = ["kvorum"].iter().chain(words).map(OsString::from).collect();
-        let error = parse(words).unwrap_err();
-        assert!(error.use_stderr());
-        Error::Usage(error).to_string()
-    }
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn the_word_serve_may_be_left_out() {
-        let cli = Cli::try_parse_from(["kvorum", "--listen", "a:1"]).unwrap();
-        assert_eq!(cli.serve.listen.as_deref(), Some("a:1"));
-        assert!(cli.command.is_none());
-        assert!(Cli::try_parse_from(["kvorum", "--listen", "a:1", "get", "k"]).is_err());
-    }
-
-    #[test]
-    fn wrong_usage_is_told_in_one_line() {
-        for (words, expected) in [
-            (&["--lissen", "a:1"][..], "unexpected argument '--lissen' found"),
-            (&["--lissen", "a:1"], "'--listen'"),
-            (&["--port", "7000"], "'--listen HOST:PORT'"),
-            (&["serve", "--port=7000"], "'--listen HOST:PORT'"),
-            (&["get", "--port", "7000", "k"], "'--servers HOST:PORT'"),
-            (&["get"], "<KEY>"),
-            (&["serve", "--id"], "--id <N>"),
-            (&["serve", "--id", "1", "--id", "2"], "cannot be used multiple times"),
-            (&["gett", "k"], "unrecognized subcommand 'gett'"),
-        ] {
-            let line = usage_error(words);
-            assert!(!line.contains('\n') && line.contains(expected), "{line}");
+/// Hides each argument that may contain a password. A misplaced URL can reach any error message,
+/// for example as a file name.
+fn without_passwords(mut message: String) -> String {
+    for argument in std::env::args_os() {
+        let argument = argument.to_string_lossy();
+        let value = match argument.strip_prefix('-') {
+            Some(long) if long.starts_with('-') => long.split_once('=').unwrap_or_default().1,
+            Some(short) => short.get(1..).unwrap_or_default().trim_start_matches('='),
+            None => &argument,
+        };
+        // clap reports only the first element of an invalid list.
+        for value in [value, value.split(',').next().unwrap_or_default()] {
+            if let Some(redacted) = redacted(value) {
+                message = message.replace(value, &redacted);
+            }
         }
     }
+    message
 }

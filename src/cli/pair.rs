@@ -30,9 +30,9 @@ pub(super) fn no_pair(error: &serde_json::Error) -> String {
     let line = format!(" at line {} column ", error.line());
     let mut what = error.to_string().replace(&line, " at column ");
     if what.starts_with("invalid unicode") {
-        what += "; the text is not UTF-8: save it as that, or convert it with iconv";
+        what += "; the text is not UTF-8, so convert it with iconv";
     }
-    format!(r#"it is no pair such as {{"key":"k","value":"v"}}: {what}"#)
+    format!(r#"expected an object such as {{"key":"k","value":"v"}}: {what}"#)
 }
 
 /// A key and its value.
@@ -116,7 +116,7 @@ impl<'de> Visitor<'de> for PairVisitor {
                         return Err(M::Error::custom(what));
                     }
                     if database.replace(number).is_some() {
-                        return Err(M::Error::custom("it names its database twice"));
+                        return Err(M::Error::custom("duplicate database"));
                     }
                     continue;
                 }
@@ -125,17 +125,17 @@ impl<'de> Visitor<'de> for PairVisitor {
                     if let Some(parsed) = parsed.map_err(M::Error::custom)?
                         && expiry.replace(parsed).is_some()
                     {
-                        return Err(M::Error::custom("it has more than one expiry"));
+                        return Err(M::Error::custom("more than one expiry field"));
                     }
                     continue;
                 }
                 other => {
                     let start: String = other.chars().take(NAME_CHARS_SHOWN).collect();
-                    let way_out = match (&key, &value) {
-                        (None, None) => " (jq 'to_entries' makes pairs of an object of values)",
+                    let remedy = match (&key, &value) {
+                        (None, None) => " (jq 'to_entries' converts an object to pairs)",
                         _ => "",
                     };
-                    let what = format_args!("it has the name {start:?}{way_out}");
+                    let what = format_args!("unknown field {start:?}{remedy}");
                     return Err(M::Error::custom(what));
                 }
             };
@@ -143,15 +143,15 @@ impl<'de> Visitor<'de> for PairVisitor {
             let bytes = match is_encoded {
                 false => text.into_bytes(),
                 true => BASE64_STANDARD.decode(text).map_err(|error| {
-                    M::Error::custom(format_args!("{name} is no base64: {error}"))
+                    M::Error::custom(format_args!("{name} is not valid base64: {error}"))
                 })?,
             };
             if place.replace(bytes).is_some() {
                 let what = name.strip_suffix("_base64").unwrap_or(&name);
-                return Err(M::Error::custom(format_args!("it names its {what} twice")));
+                return Err(M::Error::custom(format_args!("duplicate {what}")));
             }
         }
-        let missing = |what| M::Error::custom(format_args!("it has no {what}"));
+        let missing = |what| M::Error::custom(format_args!("missing {what}"));
         Ok(Pair {
             database: database.unwrap_or(0),
             key: key.ok_or_else(|| missing("key"))?,
@@ -230,23 +230,23 @@ mod tests {
     fn what_is_no_pair_is_refused() {
         for (line, expected) in [
             (&b""[..], "EOF"),
-            (b"[]", "expected an object"),
-            (b"\"k\"", "expected an object"),
-            (br#"{"key":"k"}"#, "it has no value"),
-            (br#"{"value":"v"}"#, "it has no key"),
+            (b"[]", "expected an object with a key"),
+            (b"\"k\"", "expected an object with a key"),
+            (br#"{"key":"k"}"#, "missing value"),
+            (br#"{"value":"v"}"#, "missing key"),
             (br#"{"key":"k","value":1}"#, "expected a string"),
             (br#"{"key":"k","value":null}"#, "expected a string"),
-            (br#"{"key":"k","value":"v","more":1}"#, r#"it has the name "more" at column"#),
-            (br#"{"Key":"k","value":"v"}"#, r#"it has the name "Key""#),
-            (br#"{"key":"k","key":"l","value":"v"}"#, "it names its key twice"),
-            (br#"{"key":"k","value":"v","value":"v"}"#, "it names its value twice"),
-            (br#"{"key":"k","key_base64":"aw==","value":"v"}"#, "it names its key twice"),
-            (br#"{"key":"k","k\u0065y":"l","value":"v"}"#, "it names its key twice"),
+            (br#"{"key":"k","value":"v","more":1}"#, r#"unknown field "more" at column"#),
+            (br#"{"Key":"k","value":"v"}"#, r#"unknown field "Key""#),
+            (br#"{"key":"k","key":"l","value":"v"}"#, "duplicate key"),
+            (br#"{"key":"k","value":"v","value":"v"}"#, "duplicate value"),
+            (br#"{"key":"k","key_base64":"aw==","value":"v"}"#, "duplicate key"),
+            (br#"{"key":"k","k\u0065y":"l","value":"v"}"#, "duplicate key"),
             (br#"{"key":"k","value":"v","database":16}"#, "the databases are 0 to 15, not 16"),
             (br#"{"key":"k","value":"v","database":"1"}"#, "expected u8"),
-            (br#"{"database":1,"database":1,"key":"k","value":"v"}"#, "its database twice"),
-            (br#"{"key":"k","value_base64":"a"}"#, "value_base64 is no base64"),
-            (br#"{"key":"k","value_base64":"/w"}"#, "value_base64 is no base64"),
+            (br#"{"database":1,"database":1,"key":"k","value":"v"}"#, "duplicate database"),
+            (br#"{"key":"k","value_base64":"a"}"#, "value_base64 is not valid base64"),
+            (br#"{"key":"k","value_base64":"/w"}"#, "value_base64 is not valid base64"),
             (br#"{"key":"k","value":"v"} x"#, "trailing"),
             (br#"{"key":"k","value":"v"}{"key":"l","value":"v"}"#, "trailing"),
             (b"{\"key\":\"k\",\"value\":\"v\"}\0", "trailing"),

@@ -10,38 +10,38 @@ pub(super) struct Progress {
     what: &'static str,
     unit: &'static str,
     start: Instant,
-    told: Instant,
+    printed_at: Instant,
     last: (u64, Option<u64>),
-    was_told: bool,
+    has_printed: bool,
 }
 
 impl Progress {
     /// Creates a reporter. In `backup: 12 of 340 MiB`, `what` is "backup" and `unit` is "MiB".
     pub(super) fn new(what: &'static str, unit: &'static str) -> Progress {
         let now = Instant::now();
-        Progress { what, unit, start: now, told: now, last: (0, None), was_told: false }
+        Progress { what, unit, start: now, printed_at: now, last: (0, None), has_printed: false }
     }
 
     /// Records the amount done, and the total if it is known.
     pub(super) fn at(&mut self, done: u64, of: Option<u64>) {
         self.last = (done, of);
-        if self.told.elapsed() >= INTERVAL {
-            (self.told, self.was_told) = (Instant::now(), true);
-            self.tell("");
+        if self.printed_at.elapsed() >= INTERVAL {
+            (self.printed_at, self.has_printed) = (Instant::now(), true);
+            self.print("");
         }
     }
 
     /// Prints the final line, if any progress was printed.
     pub(super) fn end(&self) {
-        if self.was_told {
-            self.tell(&format!(" in {:.1} s", self.start.elapsed().as_secs_f64()));
+        if self.has_printed {
+            self.print(&format!(" in {:.1} s", self.start.elapsed().as_secs_f64()));
         }
     }
 
-    fn tell(&self, behind: &str) {
+    fn print(&self, suffix: &str) {
         let (what, unit, (done, of)) = (self.what, self.unit, self.last);
         let of = of.map_or_else(String::new, |of| format!(" of {of}"));
         // Ignore a closed standard error.
-        let _ = writeln!(io::stderr(), "{what}: {done}{of} {unit}{behind}");
+        let _ = writeln!(io::stderr(), "{what}: {done}{of} {unit}{suffix}");
     }
 }

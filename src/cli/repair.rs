@@ -11,7 +11,7 @@ use crate::wal::IDENTITY_NAME;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RepairFlags {
-    /// The data directory of a member that is stopped
+    /// The data directory of a stopped member
     #[arg(long, value_name = "DIR", default_value = "kvorum-data")]
     data: PathBuf,
 }
@@ -19,8 +19,8 @@ pub(super) struct RepairFlags {
 pub(super) fn run(flags: &RepairFlags) -> Result<(), Error> {
     let directory = &flags.data;
     // Opening would create and lock the directory, so first check that it belongs to a node.
-    let looked_at = FileDisk::open_read_only(directory);
-    let names = looked_at.list().unwrap_or_default();
+    let read_only = FileDisk::open_read_only(directory);
+    let names = read_only.list().unwrap_or_default();
     if !names.iter().any(|name| name == IDENTITY_NAME || name.starts_with("segment-")) {
         return Err(ServeError::NoData { directory: directory.clone() }.into());
     }
@@ -35,8 +35,8 @@ pub(super) fn run(flags: &RepairFlags) -> Result<(), Error> {
     let Repaired { former_end, .. } = repaired;
     writeln!(
         out,
-        "start it as before; until it has index {} again it does not lead, and votes only for who \
-         has that",
+        "start it as before; until it has recovered index {}, the node cannot become the leader \
+         and votes only for candidates that have this entry",
         former_end.index
     )?;
     Ok(())

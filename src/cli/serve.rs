@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_protocol::MembersLine;
 
 use super::Error;
-use super::access::access_of_node;
+use super::access::{PASSWORD_FILE, access_of_node};
 use super::servers::ClientError;
 use crate::client::{Client, Options};
 use crate::config::{CgroupLimits, Config, LogFormat, RawConfig, ServeFlags};
@@ -16,11 +16,19 @@ use crate::server::{LogStyle, ServeError, serve, start_log};
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn run(flags: &ServeFlags) -> Result<(), Error> {
-    let low = RawConfig::gather(flags, std::env::vars_os())?;
-    let config = Config::new(&low)?.within(&low, CgroupLimits::read());
+    let raw = RawConfig::gather(flags, std::env::vars_os())?;
+    let config = Config::new(&raw)?.within(&raw, CgroupLimits::read());
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());
     started.map_err(|source| ServeError::System { action: "write a log", source })?;
+    if flags.password_file.is_none()
+        && std::env::var_os(PASSWORD_FILE).is_some_and(|it| !it.is_empty())
+    {
+        log::warn!(
+            "{PASSWORD_FILE} sets the password of the user `default` on this node; if it is meant \
+             for client commands only, use KVORUM_CLIENT_PASSWORD_FILE instead"
+        );
+    }
     let access = access_of_node(&config).map_err(ClientError::from)?;
     Ok(serve(config, &|servers| ask_members(servers, &access))?)
 }

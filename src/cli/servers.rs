@@ -1,13 +1,16 @@
 //! The connection flags, timeouts and error messages shared by the client commands.
 
-use std::ffi::OsStr;
 use std::fmt;
 use std::io;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::parser::ValueSource;
+use clap::{ArgMatches, FromArgMatches};
+
 use super::access::{AccessFlags, PasswordError};
+use super::address::{UrlSettings, parse_servers};
 use crate::client::{
     CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
 };
@@ -19,31 +22,86 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The timeout for checking that the servers belong to one cluster.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// The same as `--servers`.
+const SERVERS: &str = "KVORUM_SERVERS";
+
 #[derive(Debug, clap::Args)]
-pub(super) struct ClientFlags {
-    /// Servers of the cluster, with commas between them; one that lives is enough. Port 6379 may be
-    /// left out
-    #[arg(
-        long,
-        env = "KVORUM_SERVERS",
-        hide_env_values = true,
-        value_delimiter = ',',
-        value_parser = server,
-        value_name = "HOST:PORT,...",
-        default_value = LISTEN_DEFAULT,
-    )]
+struct RawClientFlags {
+    /// Comma-separated servers; one reachable server is enough. Each is HOST:PORT, HOST, PORT or
+    /// redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    #[arg(short = 'u', long, env = SERVERS, hide_env_values = true, value_name = "LIST")]
+    #[arg(default_value = LISTEN_DEFAULT)]
     servers: Vec<String>,
 
-    /// How long to try; a server's own timeout for a quorum is 5000 ms
+    /// Server port; the host is 127.0.0.1 unless --servers is given [default: 6379]
+    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+
+    /// Timeout, including retries; servers wait up to 5000 ms for a quorum by default
     #[arg(long, value_name = "MS", default_value_t = 6000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400_000))]
-    pub timeout_ms: u64,
+    timeout_ms: u64,
 
     #[command(flatten)]
     access: AccessFlags,
 }
 
-/// Why a client command has no result.
+/// The validated connection flags.
+#[derive(Debug)]
+pub(super) struct ClientFlags {
+    /// Each is `HOST:PORT`.
+    servers: Vec<String>,
+    pub timeout_ms: u64,
+    access: AccessFlags,
+}
+
+impl clap::Args for ClientFlags {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        RawClientFlags::augment_args(command.next_help_heading("Connection"))
+            .next_help_heading(None)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        ClientFlags::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ClientFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
+        let RawClientFlags { mut servers, port, timeout_ms, mut access } =
+            RawClientFlags::from_arg_matches(matches)?;
+        let has_flag = matches.value_source("servers") == Some(ValueSource::CommandLine);
+        if let Some(port) = port.filter(|_| !has_flag) {
+            servers = vec![port.to_string()];
+        }
+        (servers, access.url) = resolve(&servers, port)?;
+        Ok(ClientFlags { servers, timeout_ms, access })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        ClientFlags::from_arg_matches(matches).map(|flags| *self = flags)
+    }
+}
+
+/// Parses the values of `--servers` or its variable. An empty variable counts as unset, as for
+/// `kvorum serve`.
+pub(super) fn resolve(
+    values: &[String],
+    port: Option<u16>,
+) -> Result<(Vec<String>, UrlSettings), clap::Error> {
+    let list = values.join(",");
+    let is_variable = std::env::var(SERVERS).is_ok_and(|variable| variable == list);
+    let list = if is_variable && list.is_empty() { LISTEN_DEFAULT } else { &list };
+    let source = if is_variable { SERVERS } else { "--servers" };
+    parse_servers(list, port).map_err(|reason| invalid(source, reason))
+}
+
+/// Returns a usage error that does not quote the value.
+pub(super) fn invalid(source: &str, reason: &str) -> clap::Error {
+    clap::Error::raw(clap::error::ErrorKind::InvalidValue, format!("invalid {source}: {reason}"))
+}
+
+/// The reason that a client command failed.
 #[derive(Debug)]
 pub(super) enum ClientError {
     /// The call failed.
@@ -83,8 +141,10 @@ impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let error = match self {
             ClientError::Call(error) => error,
-            ClientError::Input(error) => return write!(f, "standard input: {error}"),
-            ClientError::NoLock => return f.write_str("there is no kvorum lock around this"),
+            ClientError::Input(error) => return write!(f, "cannot read standard input: {error}"),
+            ClientError::NoLock => {
+                return f.write_str("--if-locked works only inside `kvorum lock`");
+            }
             ClientError::Password(error) => return error.fmt(f),
         };
         let Some(message) = error.message() else { return error.fmt(f) };
@@ -92,7 +152,7 @@ impl fmt::Display for ClientError {
             Cause::NoLeader => write!(f, "NO_LEADER {message}")?,
             Cause::CommandFailed => f.write_str(message)?,
             Cause::LoginRequired => {
-                f.write_str("LOGIN_REQUIRED log in with --user NAME, or give --password-file")?;
+                f.write_str("LOGIN_REQUIRED log in with --user NAME or --password-file FILE")?;
             }
             cause => write!(f, "{cause} {message}")?,
         }
@@ -120,7 +180,7 @@ impl Connected {
 
 impl ClientFlags {
     pub(super) fn servers(&self) -> Vec<String> {
-        servers_named(&self.servers)
+        self.servers.clone()
     }
 
     /// Connects to the cluster and checks all servers that answer. Retries while none does, as in a
@@ -133,8 +193,8 @@ impl ClientFlags {
                 Ok(client) => return Ok(client),
                 Err(error) => error,
             };
-            let may_come = error.kind() == ErrorKind::NotApplied && !error.is_lasting();
-            if !may_come || Instant::now() + PAUSE >= deadline {
+            let is_transient = error.kind() == ErrorKind::NotApplied && !error.is_lasting();
+            if !is_transient || Instant::now() + PAUSE >= deadline {
                 return Err(error.into());
             }
             pause();
@@ -176,7 +236,7 @@ impl ClientFlags {
         Ok(Options { timeout, ..self.access.options()? })
     }
 
-    /// A connection to one server, whatever cluster it belongs to.
+    /// Connects to one server, without checking which cluster it belongs to.
     pub(super) fn open(&self, server: &str) -> Result<Connection, String> {
         let options = self.options().map_err(|error| error.to_string())?;
         let open = Connection::open_with(server, &options, self.deadline());
@@ -185,11 +245,11 @@ impl ClientFlags {
 
     /// Passes the servers, TLS settings and credentials to a child process in `KVORUM_*` variables.
     pub(super) fn hand_on(&self, command: &mut Command) {
-        command.env("KVORUM_SERVERS", self.servers().join(","));
+        command.env(SERVERS, self.servers().join(","));
         self.access.hand_on(command);
     }
 
-    /// The STATUS lines of all servers, asked at once.
+    /// Requests the STATUS lines of all servers in parallel.
     pub(super) fn statuses(&self, client: &Client) -> Vec<(String, Result<String, Error>)> {
         ask_all(self.servers(), |server| client.status(server))
     }
@@ -209,52 +269,9 @@ pub(super) fn ask_all<T: Send>(
         let asked: Vec<_> = asked.collect();
         let answers = asked
             .into_iter()
-            .map(|(server, answer)| (server, answer.join().expect("asking does not panic")));
+            .map(|(server, answer)| (server, answer.join().expect("a request does not panic")));
         answers.collect()
     })
-}
-
-/// Validates one of `--servers`. An empty one is accepted, because it may be an empty variable.
-fn server(word: &str) -> Result<String, String> {
-    let address = with_port(word);
-    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    match port {
-        None | Some(0) if !word.is_empty() => {
-            Err("it is not HOST:PORT, such as 127.0.0.1:6379".into())
-        }
-        _ => Ok(word.to_owned()),
-    }
-}
-
-/// Returns the servers from `--servers` or its variable. An empty variable counts as unset, as for
-/// `kvorum serve`.
-pub(super) fn servers_named(given: &[String]) -> Vec<String> {
-    let servers = servers_of(given, std::env::var_os("KVORUM_SERVERS").as_deref());
-    servers.iter().map(|server| with_port(server)).collect()
-}
-
-/// Returns the given servers, or the default if they come from an empty `variable`.
-fn servers_of(given: &[String], variable: Option<&OsStr>) -> Vec<String> {
-    match given {
-        [server] if server.is_empty() && variable.is_some_and(OsStr::is_empty) => {
-            vec![LISTEN_DEFAULT.to_owned()]
-        }
-        servers => servers.to_vec(),
-    }
-}
-
-/// Appends the default port unless the address has one.
-pub(super) fn with_port(server: &str) -> String {
-    let (_, port) = LISTEN_DEFAULT.rsplit_once(':').expect("host:port");
-    match server.rsplit_once(':') {
-        _ if server.is_empty() => String::new(),
-        None => format!("{server}:{port}"),
-        _ if server.ends_with(']') => format!("{server}:{port}"),
-        Some((host, _)) if host.contains(':') && !host.ends_with(']') => {
-            format!("[{server}]:{port}")
-        }
-        Some(_) => server.to_owned(),
-    }
 }
 
 /// Sleeps for one polling interval.
@@ -265,44 +282,4 @@ pub(super) fn pause() {
 /// Sleeps until the given time.
 pub(super) fn pause_until(until: Instant) {
     thread::sleep(until.saturating_duration_since(Instant::now()));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_empty_variable_is_not_set() {
-        let of = |given: &str, variable: Option<&str>| {
-            servers_of(&[given.to_owned()], variable.map(OsStr::new))
-        };
-        assert_eq!(of("", Some("")), [LISTEN_DEFAULT]);
-        assert_eq!(of("", Some("a:1")), [""], "an empty flag names no server");
-        assert_eq!(of("a:1", Some("")), ["a:1"]);
-    }
-
-    #[test]
-    fn what_has_no_port_is_no_server() {
-        for wrong in ["127.0.0.1:99999", "127.0.0.1:0", "a:b", "a:"] {
-            assert!(server(wrong).is_err(), "{wrong}");
-        }
-        for right in ["", "a", "a:1", "::1", "[::1]", "[::1]:7000"] {
-            assert_eq!(server(right).as_deref(), Ok(right));
-        }
-    }
-
-    #[test]
-    fn the_default_port_may_be_left_out() {
-        for (given, expected) in [
-            ("127.0.0.1", "127.0.0.1:6379"),
-            ("db.example", "db.example:6379"),
-            ("::1", "[::1]:6379"),
-            ("[::1]", "[::1]:6379"),
-            ("[::1]:7000", "[::1]:7000"),
-            ("a:1", "a:1"),
-            ("", ""),
-        ] {
-            assert_eq!(with_port(given), expected);
-        }
-    }
 }

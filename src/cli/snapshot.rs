@@ -3,8 +3,11 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
+
 use super::Error;
 use super::backup::take_snapshot;
+use super::json::JsonFlag;
 use super::servers::ClientFlags;
 use crate::disk::FileDisk;
 use crate::snapshot::{SnapshotError, Summary, verify};
@@ -13,6 +16,8 @@ use crate::snapshot::{SnapshotError, Summary, verify};
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct SnapshotFlags {
     #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
     client: ClientFlags,
     #[command(subcommand)]
     command: Option<SnapshotCommand>,
@@ -20,47 +25,58 @@ pub(super) struct SnapshotFlags {
 
 #[derive(Debug, clap::Subcommand)]
 enum SnapshotCommand {
-    /// Check every byte of a snapshot or backup and print what it is
+    /// Verify the checksums of a snapshot or backup, and print a summary
     ///
-    /// Exit code 1, naming the offset, when it is damaged, cut short, or no snapshot at all.
+    /// If the file is damaged, truncated or not a snapshot, reports the offset and exits with code
+    /// 1.
     Verify {
-        /// The file, whatever its name
+        #[command(flatten)]
+        json: JsonFlag,
+        /// The snapshot or backup
         file: PathBuf,
     },
 }
 
 pub(super) fn run(flags: &SnapshotFlags) -> Result<(), Error> {
     match &flags.command {
-        Some(SnapshotCommand::Verify { file }) => Ok(print_summary(&verify_file(file)?)?),
-        None => take(&flags.client),
+        Some(SnapshotCommand::Verify { json, file }) => {
+            Ok(print_summary(&verify_file(file)?, json)?)
+        }
+        None => take(&flags.client, &flags.json),
     }
 }
 
 /// Takes a snapshot on each server.
-fn take(flags: &ClientFlags) -> Result<(), Error> {
+fn take(flags: &ClientFlags, json: &JsonFlag) -> Result<(), Error> {
     flags.check()?;
-    let mut is_silent = false;
+    let mut has_failed = false;
     for server in &flags.servers() {
         let taken = flags.open(server).and_then(|mut connection| take_snapshot(&mut connection));
         match taken {
-            Ok(index) => writeln!(io::stdout(), "{server} index={index}")?,
-            Err(what) => {
-                is_silent = true;
-                writeln!(io::stderr(), "kvorum: {server}: {what}")?;
+            Ok(index) => json.print(
+                format!("{server} index={index}"),
+                &json!({ "server": server, "index": index.0 }),
+            )?,
+            Err(error) => {
+                has_failed = true;
+                writeln!(io::stderr(), "kvorum: {server}: {error}")?;
             }
         }
     }
-    if is_silent { Err(Error::Silent) } else { Ok(()) }
+    if has_failed { Err(Error::Unreachable) } else { Ok(()) }
 }
 
-pub(super) fn print_summary(summary: &Summary) -> io::Result<()> {
+pub(super) fn print_summary(summary: &Summary, json: &JsonFlag) -> io::Result<()> {
     let Summary { index, term, keys, sessions, bytes, cluster } = summary;
-    let cluster = cluster.0;
-    writeln!(
-        io::stdout(),
-        "index={index} term={term} keys={keys} sessions={sessions} bytes={bytes} \
-         cluster={cluster:016x}"
-    )
+    let cluster = format!("{:016x}", cluster.0);
+    let text = format!(
+        "index={index} term={term} keys={keys} sessions={sessions} bytes={bytes} cluster={cluster}"
+    );
+    let object = json!({
+        "index": index.0, "term": term.0, "keys": keys, "sessions": sessions, "bytes": bytes,
+        "cluster": cluster,
+    });
+    json.print(text, &object)
 }
 
 pub(super) fn verify_file(file: &Path) -> Result<Summary, SnapshotError> {

@@ -2,7 +2,7 @@
 //!
 //! The given servers are queried first, then the members that they report.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
@@ -10,14 +10,25 @@ use kvorum_protocol::{LogIndex, MembersLine, NodeId, Request};
 use serde_json::{Map, Value};
 
 use super::Error;
-use super::servers::{ClientFlags, ask_all};
+use super::json::number_or_string;
+use super::servers::{ClientError, ClientFlags, ask_all};
 use crate::client::{Client, Connection, Options, Reply};
 
-/// How long a server that has answered may take to name the members.
+/// The timeout for the member list of a server that has reported its status.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The table's maximum width, so that lines do not wrap.
+/// The table's maximum width on a terminal, so that lines do not wrap.
+const TERMINAL_COLUMNS_MAX: usize = 80;
+
+/// The table's maximum width in a pipe or a file.
 const COLUMNS_MAX: usize = 100;
+
+/// A node that started less than this many seconds ago may still be waiting for the others.
+const STARTUP_SECONDS: u64 = 60;
+
+/// The remedy for a cluster that has lost its quorum.
+pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently lost, stop a \
+     remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
 const SHOWN: [&str; 10] = [
@@ -37,10 +48,10 @@ const SHOWN: [&str; 10] = [
 pub(super) struct StatusFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Show all that the servers say of themselves, however wide that is
+    /// Show all fields, regardless of the width
     #[arg(long, conflicts_with = "json")]
     wide: bool,
-    /// Print an array of JSON objects, one for each server, with all that it says
+    /// Print a JSON array with all fields of each server
     #[arg(long)]
     json: bool,
 }
@@ -49,28 +60,33 @@ pub(super) struct StatusFlags {
 #[derive(Debug)]
 struct Row {
     server: String,
-    said: Said,
+    answer: Answer,
     /// The member list that this server reports.
     members: Option<MembersLine>,
 }
 
 #[derive(Debug)]
-enum Said {
+enum Answer {
     /// Its STATUS line.
     Status(String),
-    /// No answer: the reason, and the member's id if it is known.
-    Silent { reason: String, id: Option<NodeId> },
+    /// No status: the reason, and the member's id if it is known. A server that rejects the
+    /// client's TLS settings or credentials is running.
+    Silent { reason: String, id: Option<NodeId>, is_running: bool },
     /// No answer, and no member has this address any more.
     Removed,
 }
 
 impl Row {
-    fn ask(server: &str, client: &Client, options: &Options) -> (Said, Option<MembersLine>) {
+    fn ask(server: &str, client: &Client, options: &Options) -> (Answer, Option<MembersLine>) {
         match client.status(server) {
-            Ok(status) => (Said::Status(status), ask_members(server, options)),
+            Ok(status) => (Answer::Status(status), ask_members(server, options)),
             Err(error) => {
-                let reason = format!("{server}: {}", error.cause());
-                (Said::Silent { reason, id: None }, None)
+                let is_running = error.is_lasting() || error.message().is_some();
+                let reason = match error.message() {
+                    Some(_) => format!("{server}: {}", ClientError::Call(error)),
+                    None => format!("{server}: {}", error.cause()),
+                };
+                (Answer::Silent { reason, id: None, is_running }, None)
             }
         }
     }
@@ -78,15 +94,15 @@ impl Row {
     /// The `name=value` pairs of its row.
     fn pairs(&self) -> Vec<(&str, String)> {
         let own = |(name, value): (&'static str, &str)| (name, value.to_owned());
-        match &self.said {
-            Said::Status(line) => {
+        match &self.answer {
+            Answer::Status(line) => {
                 pairs(line).into_iter().map(|(name, value)| (name, value.to_owned())).collect()
             }
-            Said::Silent { id: Some(id), .. } => {
+            Answer::Silent { id: Some(id), .. } => {
                 vec![("id", id.to_string()), own(("role", "silent"))]
             }
-            Said::Silent { id: None, .. } => vec![own(("role", "silent"))],
-            Said::Removed => vec![own(("role", "removed"))],
+            Answer::Silent { id: None, .. } => vec![own(("role", "silent"))],
+            Answer::Removed => vec![own(("role", "removed"))],
         }
     }
 }
@@ -101,49 +117,104 @@ fn ask_members(server: &str, options: &Options) -> Option<MembersLine> {
     }
 }
 
-pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
-    let (client, options) = (flags.client.client_of_any()?, flags.client.options()?);
+/// Queries the given servers, then the members that they report.
+fn query(flags: &ClientFlags, client: &Client) -> Result<Vec<Row>, ClientError> {
+    let options = flags.options()?;
     let mut rows = Vec::new();
-    let mut to_ask = flags.client.servers();
-    let named = to_ask.len();
+    let mut to_ask = flags.servers();
     while !to_ask.is_empty() {
-        let answers = ask_all(to_ask, |server| Row::ask(server, &client, &options));
-        rows.extend(answers.into_iter().map(|(server, (said, members))| Row {
+        let answers = ask_all(to_ask, |server| Row::ask(server, client, &options));
+        rows.extend(answers.into_iter().map(|(server, (answer, members))| Row {
             server,
-            said,
+            answer,
             members,
         }));
         to_ask = unasked(&rows);
     }
-    explain_silence(&mut rows);
+    identify_silent(&mut rows);
+    Ok(rows)
+}
+
+/// Whether a cluster that has had a leader now has too few running voters for a quorum.
+pub(super) fn has_lost_quorum(flags: &ClientFlags) -> bool {
+    let rows = flags.client_of_any().and_then(|client| query(flags, &client));
+    rows.is_ok_and(|rows| missing_quorum(&rows).is_some() && has_had_leader(&rows))
+}
+
+/// Returns the numbers of running voters and of all voters, if too few run for a quorum.
+fn missing_quorum(rows: &[Row]) -> Option<(usize, usize)> {
+    let line = rows.iter().filter_map(|row| row.members.as_ref()).max_by_key(|line| line.index)?;
+    let is_running = |id: NodeId| {
+        let rejects = |row: &Row| match row.answer {
+            Answer::Silent { id: known, is_running, .. } => is_running && known == Some(id),
+            _ => false,
+        };
+        answered(rows, line).any(|other| other == id) || rows.iter().any(rejects)
+    };
+    let running = line.members.voters().filter(|voter| is_running(voter.id)).count();
+    let voters = line.members.voters().count();
+    (running <= voters / 2).then_some((running, voters))
+}
+
+fn has_had_leader(rows: &[Row]) -> bool {
+    let mut fields = rows.iter().flat_map(Row::pairs);
+    fields.any(|(name, value)| name == "term" && value != "0")
+}
+
+fn uptime_seconds(client: &Client, server: &str) -> Option<u64> {
+    let info = client.ask_server(server, &["INFO", "server"]).ok()?;
+    let mut lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix("uptime_in_seconds:"))?.parse().ok()
+}
+
+/// Explains why there is no leader. `uptime` is that of the node that has run longest.
+fn no_leader_message(rows: &[Row], uptime: u64) -> String {
+    let Some((running, voters)) = missing_quorum(rows) else {
+        return "no leader is elected yet; if this persists, check the logs of the nodes"
+            .to_owned();
+    };
+    let message = format!(
+        "no leader: {running} of {voters} voters reachable, but a quorum needs {}; start the \
+         other voters",
+        voters / 2 + 1
+    );
+    match has_had_leader(rows) && uptime >= STARTUP_SECONDS {
+        true => format!("{message}; {RESTORE_ADVICE}"),
+        false => message,
+    }
+}
+
+pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
+    let client = flags.client.client_of_any()?;
+    let rows = query(&flags.client, &client)?;
+    let named = flags.client.servers().len();
     let text = match (flags.json, flags.wide) {
         (true, _) => json(&rows),
         (false, true) => table(&rows, None),
+        _ if io::stdout().is_terminal() => table(&rows, Some(TERMINAL_COLUMNS_MAX)),
         (false, false) => table(&rows, Some(COLUMNS_MAX)),
     };
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
     out.flush()?;
     for row in &rows {
-        match &row.said {
-            Said::Silent { reason, .. } => writeln!(io::stderr(), "kvorum: {reason}")?,
-            Said::Removed => writeln!(
+        match &row.answer {
+            Answer::Silent { reason, .. } => writeln!(io::stderr(), "kvorum: {reason}")?,
+            Answer::Removed => writeln!(
                 io::stderr(),
-                "kvorum: {}: no member of the cluster is there any more: take it off --servers",
+                "kvorum: {}: no member has this address any more; remove it from --servers",
                 row.server
             )?,
-            Said::Status(_) => {}
+            Answer::Status(_) => {}
         }
     }
-    if nobody_leads(&rows) {
-        writeln!(
-            io::stderr(),
-            "kvorum: no node knows a leader; if most nodes are lost for good, stop one that is \
-             left, and kvorum restore makes a new cluster from its data directory"
-        )?;
+    if has_no_leader(&rows) {
+        let running = rows.iter().filter(|row| row.members.is_some());
+        let uptime = running.filter_map(|row| uptime_seconds(&client, &row.server)).max();
+        writeln!(io::stderr(), "kvorum: {}", no_leader_message(&rows, uptime.unwrap_or(0)))?;
     }
-    let is_silent = |row: &Row| matches!(row.said, Said::Silent { .. });
-    if rows[..named].iter().any(is_silent) { Err(Error::Silent) } else { Ok(()) }
+    let is_silent = |row: &Row| matches!(row.answer, Answer::Silent { .. });
+    if rows[..named].iter().any(is_silent) { Err(Error::Unreachable) } else { Ok(()) }
 }
 
 /// Returns the ids of the servers that answered and belong to the same cluster as `line`.
@@ -171,7 +242,7 @@ fn unasked(rows: &[Row]) -> Vec<String> {
 
 /// Identifies the silent servers. One counts as removed if the membership has changed, all current
 /// members have answered, and it is not among them.
-fn explain_silence(rows: &mut [Row]) {
+fn identify_silent(rows: &mut [Row]) {
     let lines: Vec<MembersLine> = rows.iter().filter_map(|row| row.members.clone()).collect();
     let is_complete = |line: &MembersLine| {
         let mut members = line.members.members().iter();
@@ -180,27 +251,27 @@ fn explain_silence(rows: &mut [Row]) {
     };
     let all_are_there = !lines.is_empty() && lines.iter().all(is_complete);
     for row in rows {
-        let Said::Silent { id, .. } = &mut row.said else { continue };
+        let Answer::Silent { id, .. } = &mut row.answer else { continue };
         let members = lines.iter().flat_map(|line| line.members.members());
         *id = members.into_iter().find(|member| member.client == row.server).map(|it| it.id);
         if all_are_there && id.is_none() {
-            row.said = Said::Removed;
+            row.answer = Answer::Removed;
         }
     }
 }
 
 /// Whether some servers answered and none of them reports a leader.
-fn nobody_leads(rows: &[Row]) -> bool {
-    let lines = rows.iter().filter_map(|row| match &row.said {
-        Said::Status(line) => Some(line),
+fn has_no_leader(rows: &[Row]) -> bool {
+    let lines = rows.iter().filter_map(|row| match &row.answer {
+        Answer::Status(line) => Some(line),
         _ => None,
     });
     let mut lines = lines.peekable();
     lines.peek().is_some() && lines.all(|line| pairs(line).contains(&("leader", "none")))
 }
 
-/// One row a server, one column a name, in the order in which the names first appear. What does not
-/// fit into `columns_max` is left out, the least important first.
+/// Formats one row per server and one column per field, in the order of the STATUS line. Omits the
+/// least important columns if the table would be wider than `columns_max`.
 fn table(rows: &[Row], columns_max: Option<usize>) -> String {
     let parsed: Vec<_> = rows.iter().map(|row| (row.server.as_str(), row.pairs())).collect();
     // Take the column order from the most complete row.
@@ -225,15 +296,15 @@ fn table(rows: &[Row], columns_max: Option<usize>) -> String {
     let shown: Vec<&str> = match columns_max {
         None => names,
         Some(columns_max) => {
-            let mut room = columns_max.saturating_sub(width(&servers));
-            let has_room = |name: &&str| {
+            let mut available = columns_max.saturating_sub(width(&servers));
+            let fits = |name: &&str| {
                 let column = column(name);
                 let is_empty = column[1..].iter().all(|value| value == "-");
-                let rest = room.checked_sub(width(&column) + GAP.len()).filter(|_| !is_empty);
-                room = rest.unwrap_or(room);
+                let rest = available.checked_sub(width(&column) + GAP.len()).filter(|_| !is_empty);
+                available = rest.unwrap_or(available);
                 rest.is_some()
             };
-            let shown: Vec<&str> = SHOWN.into_iter().filter(has_room).collect();
+            let shown: Vec<&str> = SHOWN.into_iter().filter(fits).collect();
             names.into_iter().filter(|name| shown.contains(name)).collect()
         }
     };
@@ -258,20 +329,19 @@ fn json(rows: &[Row]) -> String {
         let mut object = Map::new();
         object.insert("server".into(), Value::from(row.server.as_str()));
         let mut insert = |name: &str, value: &str| {
-            let number = value.parse::<u64>().map(Value::from);
-            object.insert(name.into(), number.unwrap_or_else(|_| Value::from(value)));
+            object.insert(name.into(), number_or_string(value));
         };
-        match &row.said {
-            Said::Status(line) => {
+        match &row.answer {
+            Answer::Status(line) => {
                 pairs(line).into_iter().for_each(|(name, value)| insert(name, value));
             }
-            Said::Silent { reason, id } => {
+            Answer::Silent { reason, id, .. } => {
                 if let Some(id) = id {
                     insert("id", &id.to_string());
                 }
                 insert("error", reason);
             }
-            Said::Removed => insert("role", "removed"),
+            Answer::Removed => insert("role", "removed"),
         }
         Value::Object(object)
     });
@@ -287,18 +357,18 @@ pub(super) fn pairs(line: &str) -> Vec<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn row(server: &str, said: Said, members: &str) -> Row {
+    fn row(server: &str, answer: Answer, members: &str) -> Row {
         let members = (!members.is_empty()).then(|| MembersLine::parse(members).unwrap());
-        Row { server: server.to_owned(), said, members }
+        Row { server: server.to_owned(), answer, members }
     }
 
-    fn status(line: &str) -> Said {
-        Said::Status(line.to_owned())
+    fn status(line: &str) -> Answer {
+        Answer::Status(line.to_owned())
     }
 
     fn silent(server: &str) -> Row {
         let reason = format!("{server}: no answer in time");
-        row(server, Said::Silent { reason, id: None }, "")
+        row(server, Answer::Silent { reason, id: None, is_running: false }, "")
     }
 
     fn rows() -> [Row; 3] {
@@ -341,8 +411,8 @@ b:1             2   follower  7
         assert_eq!(unasked(&rows), ["c:1"]);
         rows.push(row("c:1", status("id=3"), &line.replace("id=1 ", "id=3 ")));
         assert_eq!(unasked(&rows), [""; 0]);
-        explain_silence(&mut rows);
-        assert!(matches!(rows[1].said, Said::Silent { id: Some(NodeId(2)), .. }), "{rows:?}");
+        identify_silent(&mut rows);
+        assert!(matches!(rows[1].answer, Answer::Silent { id: Some(NodeId(2)), .. }), "{rows:?}");
     }
 
     #[test]
@@ -351,8 +421,8 @@ b:1             2   follower  7
         let first = || row("a:1", status("id=1"), line);
         let second = || row("b:1", status("id=2"), &line.replace("id=1 ", "id=2 "));
         let is_removed = |mut rows: Vec<Row>| {
-            explain_silence(&mut rows);
-            matches!(rows[0].said, Said::Removed)
+            identify_silent(&mut rows);
+            matches!(rows[0].answer, Answer::Removed)
         };
         assert!(is_removed(vec![silent("c:1"), first(), second()]));
         // It may be the second one, behind a mapped port.
@@ -365,9 +435,24 @@ b:1             2   follower  7
     #[test]
     fn nobody_leads_when_servers_say_so_and_not_when_none_answers() {
         let row = |line: &str| row("a:1", status(line), "");
-        assert!(nobody_leads(&[silent("b:1"), row("id=1 role=candidate leader=none")]));
-        assert!(!nobody_leads(&[row("id=1 leader=none"), row("id=2 leader=3")]));
-        assert!(!nobody_leads(&[silent("b:1")]));
+        assert!(has_no_leader(&[silent("b:1"), row("id=1 role=candidate leader=none")]));
+        assert!(!has_no_leader(&[row("id=1 leader=none"), row("id=2 leader=3")]));
+        assert!(!has_no_leader(&[silent("b:1")]));
+    }
+
+    #[test]
+    fn restore_is_advised_only_for_a_lost_quorum() {
+        let line = "id=1 member=1=a:1/a:2 member=2=b:1/b:2 member=3=c:1/c:2 cluster=7 index=1";
+        let advises = |term: u64, uptime, is_running| {
+            let second = Answer::Silent { reason: String::new(), id: Some(NodeId(2)), is_running };
+            let first = status(&format!("id=1 term={term} leader=none"));
+            let rows = [row("a:1", first, line), row("b:1", second, ""), silent("c:1")];
+            no_leader_message(&rows, uptime).contains(RESTORE_ADVICE)
+        };
+        assert!(advises(3, STARTUP_SECONDS, false));
+        assert!(!advises(0, STARTUP_SECONDS, false), "a new cluster");
+        assert!(!advises(3, 5, false), "a restart");
+        assert!(!advises(3, STARTUP_SECONDS, true), "a voter rejects the password");
     }
 
     #[test]

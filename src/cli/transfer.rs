@@ -15,7 +15,7 @@ use crate::client::Client;
 pub(super) struct TransferFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// The voter that is to lead [default: the one whose log is furthest]
+    /// The new leader [default: the voter with the most up-to-date log]
     #[arg(long, value_name = "ID")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     to: Option<u16>,
@@ -51,7 +51,7 @@ pub(super) fn run(flags: &TransferFlags) -> Result<(), Error> {
         }
         newest = newest.max(now);
         if Instant::now() >= deadline {
-            return Err(Error::NotMoved(newest.map(|newest| newest.to_string())));
+            return Err(Error::TransferTimeout(newest.map(|newest| newest.to_string())));
         }
         pause();
     }

@@ -7,9 +7,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use serde_json::json;
 
 use super::Error;
 use super::access::{PasswordError, ask_for_password, read_password};
+use super::json::JsonFlag;
 use super::servers::{ClientError, ClientFlags};
 use crate::client::Value;
 
@@ -20,33 +22,42 @@ const NOT_ADMIN: [&str; 4] = ["-@admin", "-@dangerous", "+info", "+role"];
 pub(super) enum UserCommand {
     /// Add a user
     ///
-    /// Without --read, --write and --admin it may read and write all keys, and change nothing else.
+    /// Without --read, --write or --admin, the user can read and write all keys, but cannot run
+    /// administrative commands.
     Add(AddFlags),
-    /// Show the users and their rules
-    List(ClientFlags),
-    /// Change a user by rules as those of Redis's ACL SETUSER, such as +@read ~app:*
+    /// List the users and their ACL rules
+    List(ListFlags),
+    /// Change a user with the rules of ACL SETUSER, such as +@read ~app:*
     Set(SetFlags),
     /// Remove a user, and close its connections
     Remove(RemoveFlags),
 }
 
 #[derive(Debug, clap::Args)]
+pub(super) struct ListFlags {
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    client: ClientFlags,
+}
+
+#[derive(Debug, clap::Args)]
 pub(super) struct AddFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Keys that it may read, such as app:*; repeatable
+    /// Allow reading the keys that match this pattern, such as app:*; repeatable
     #[arg(long, value_name = "PATTERN")]
     read: Vec<String>,
-    /// Keys that it may read and write; repeatable
+    /// Allow reading and writing the keys that match this pattern; repeatable
     #[arg(long, value_name = "PATTERN")]
     write: Vec<String>,
-    /// It may do everything
+    /// Allow all commands on all keys and channels
     #[arg(long, conflicts_with_all = ["read", "write"])]
     admin: bool,
-    /// File with its password [default: the terminal is asked]
+    /// File that contains the new user's password [default: prompt for it]
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
-    /// Its name
+    /// The user name
     name: String,
 }
 
@@ -54,12 +65,12 @@ pub(super) struct AddFlags {
 pub(super) struct SetFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// File with another password for it
+    /// File that contains an additional password for the user
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
-    /// Its name
+    /// The user name
     name: String,
-    /// What changes: flags stand before the name
+    /// The ACL rules; flags must come before the user name
     #[arg(allow_hyphen_values = true, trailing_var_arg = true,
           value_parser = OsStringValueParser::new().try_map(rule))]
     rules: Vec<OsString>,
@@ -68,7 +79,7 @@ pub(super) struct SetFlags {
 /// Rejects a flag after the user name, where every argument is a rule. No rule starts with `--`.
 fn rule(word: OsString) -> Result<OsString, String> {
     match word.to_str().filter(|word| word.starts_with("--")) {
-        Some(flag) => Err(format!("{flag}: flags stand before the name of the user")),
+        Some(flag) => Err(format!("{flag}: flags must come before the user name")),
         None => Ok(word),
     }
 }
@@ -77,7 +88,7 @@ fn rule(word: OsString) -> Result<OsString, String> {
 pub(super) struct RemoveFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Its name
+    /// The user name
     name: String,
 }
 
@@ -85,19 +96,22 @@ pub(super) fn run(command: &UserCommand) -> Result<(), Error> {
     match command {
         UserCommand::Add(flags) => add(flags),
         UserCommand::List(flags) => {
-            let Value::Array(users) = call(flags, &[b"ACL", b"LIST"])? else { return Ok(()) };
-            let mut out = io::stdout().lock();
-            for line in users.iter().filter_map(Value::as_bytes) {
-                writeln!(out, "{}", shown(&String::from_utf8_lossy(line)))?;
-            }
-            Ok(())
+            let users = call(&flags.client, &[b"ACL", b"LIST"])?;
+            let Value::Array(users) = users else { return Ok(()) };
+            let lines = users.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy);
+            let lines: Vec<String> = lines.map(|line| hide_hashes(&line)).collect();
+            let users = lines.iter().map(|line| {
+                let (name, rules) = line.split_once(' ').unwrap_or((line, ""));
+                json!({ "name": name, "rules": rules })
+            });
+            Ok(flags.json.print(lines.join("\n"), &users.collect())?)
         }
         UserCommand::Set(flags) => set(flags),
         UserCommand::Remove(flags) => {
             let removed = call(&flags.client, &[b"ACL", b"DELUSER", flags.name.as_bytes()])?;
             match removed.as_integer() {
                 Some(0) => Err(Error::NotFound),
-                _ => Ok(writeln!(io::stdout(), "{} is no user any more", flags.name)?),
+                _ => Ok(writeln!(io::stdout(), "removed user {}", flags.name)?),
             }
         }
     }
@@ -109,7 +123,7 @@ fn call(flags: &ClientFlags, words: &[&[u8]]) -> Result<Value, Error> {
 }
 
 /// Hides the password hashes in a line of `ACL LIST`.
-fn shown(line: &str) -> String {
+fn hide_hashes(line: &str) -> String {
     let line = line.strip_prefix("user ").unwrap_or(line);
     let words = line.split(' ').map(|word| if word.starts_with('#') { "#..." } else { word });
     words.collect::<Vec<_>>().join(" ")
@@ -122,14 +136,14 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     }
     let password = password(flags.new_password_file.as_ref(), &flags.name)?;
     let mut rules = vec!["on".to_owned(), format!(">{password}")];
-    rules.extend(rights(flags));
+    rules.extend(permissions(flags));
     let words = [b"ACL", &b"SETUSER"[..], flags.name.as_bytes()];
     let words: Vec<&[u8]> = words.into_iter().chain(rules.iter().map(String::as_bytes)).collect();
     call(&flags.client, &words)?;
     Ok(writeln!(io::stdout(), "{} can log in", flags.name)?)
 }
 
-fn rights(flags: &AddFlags) -> Vec<String> {
+fn permissions(flags: &AddFlags) -> Vec<String> {
     if flags.admin {
         return ["~*", "&*", "+@all"].map(Into::into).into();
     }
@@ -160,7 +174,7 @@ fn set(flags: &SetFlags) -> Result<(), Error> {
     Ok(())
 }
 
-/// The first line of the file, or what is typed at the terminal.
+/// Reads the password from the file, or prompts for it.
 fn password(file: Option<&PathBuf>, name: &str) -> Result<String, Error> {
     let password = match file {
         Some(file) => read_password(file),
@@ -179,6 +193,6 @@ mod tests {
     #[test]
     fn no_hash_is_shown() {
         let line = "user ada on #12ab #$argon2id$x ~a* -@all";
-        assert_eq!(shown(line), "ada on #... #... ~a* -@all");
+        assert_eq!(hide_hashes(line), "ada on #... #... ~a* -@all");
     }
 }

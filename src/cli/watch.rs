@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex, Response};
+use serde_json::json;
 use signal_hook::consts::SIGTERM;
 use signal_hook::low_level::emulate_default_handler;
 
 use super::Error;
+use super::json::with_bytes;
+use super::list::warn_if_pattern;
 use super::servers::{ClientError, ClientFlags};
 use super::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
 use crate::client::{WatchEvent, WatchFrom};
@@ -24,14 +27,17 @@ const VARIABLE_BYTES_MAX: usize = 100_000;
 pub(super) struct WatchFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Begin with what came behind this version; 0: with all keys that there are
+    /// Start with the changes after this version; 0 starts with all existing keys
     #[arg(long, value_name = "N")]
     from: Option<u64>,
+    /// Print each change as one line of JSON
+    #[arg(long, conflicts_with = "command")]
+    json: bool,
     #[command(flatten)]
     grace: GraceFlag,
-    /// What the keys begin with; '' for all keys
+    /// The key prefix; '' matches all keys
     prefix: OsString,
-    /// Run this for each change, one after the other, instead of printing it
+    /// Run this command for each change, one at a time, instead of printing it
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -42,6 +48,7 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
         Some(0) => WatchFrom::AllKeys,
         Some(version) => WatchFrom::Version(LogIndex(version)),
     };
+    warn_if_pattern("watch", &flags.prefix);
     let client = flags.client.client()?;
     let mut watch = client.watch_from(flags.prefix.as_bytes(), from).map_err(ClientError::Call)?;
     let handler = (!flags.command.is_empty()).then(|| Handler::start(flags)).transpose()?;
@@ -58,6 +65,7 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
         let Some(event) = next else { return Ok(()) };
         let Some(change) = Change::of(&event) else { continue };
         match &handler {
+            None if flags.json => writeln!(out, "{}", change.json())?,
             None => change.print(&mut out)?,
             Some(handler) => handler.run(&change)?,
         }
@@ -82,6 +90,23 @@ impl<'a> Change<'a> {
             _ => return None,
         };
         Some(Change::Key(KeyChange { version: *version, kind, key, value, is_last: true }))
+    }
+
+    fn kind(&self) -> &'static str {
+        let Change::Key(change) = self else { return "reset" };
+        match change.kind {
+            ChangeKind::Set => "set",
+            ChangeKind::Deleted => "deleted",
+            ChangeKind::Expired => "expired",
+            ChangeKind::Evicted => "evicted",
+        }
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let Change::Key(change) = self else { return json!({ "kind": self.kind() }) };
+        let mut fields = vec![("key", change.key)];
+        fields.extend((change.kind == ChangeKind::Set).then_some(("value", change.value)));
+        with_bytes(json!({ "kind": self.kind(), "version": change.version.0 }), &fields)
     }
 
     /// Prints it as the text protocol does.
@@ -133,8 +158,8 @@ impl<'a> Handler<'a> {
         let failed = |source| Error::Start { program: program.clone(), source };
         let version;
         let mut variables = Vec::new();
-        let (kind, value): (_, &[u8]) = match change {
-            Change::Reset => ("reset", &[]),
+        let value: &[u8] = match change {
+            Change::Reset => &[],
             Change::Key(change) => {
                 version = change.version.to_string();
                 variables.push(("WATCH_VERSION", version.as_bytes()));
@@ -143,16 +168,10 @@ impl<'a> Handler<'a> {
                         variables.push((name, bytes));
                     }
                 }
-                let kind = match change.kind {
-                    ChangeKind::Set => "set",
-                    ChangeKind::Deleted => "deleted",
-                    ChangeKind::Expired => "expired",
-                    ChangeKind::Evicted => "evicted",
-                };
-                (kind, change.value)
+                change.value
             }
         };
-        variables.push(("WATCH_KIND", kind.as_bytes()));
+        variables.push(("WATCH_KIND", change.kind().as_bytes()));
         let (stdin, mut input) = io::pipe().map_err(failed)?;
         self.supervisor.run(self.command, &variables, stdin.as_fd());
         drop(stdin);

@@ -135,9 +135,9 @@ fn who_does_not_get_in_hears_why_at_once() {
     let right = access.options();
     for (server, options, expected) in [
         (&server, Options { tls: None, ..right.clone() }, "nothing but TLS is spoken here"),
-        (&server, Options { tls: Some(unknown), ..right.clone() }, "authority that is not trusted"),
-        (&server, Options { tls: Some(elsewhere), ..right.clone() }, "is not for db.example"),
-        (&plain, right.clone(), "does not speak TLS"),
+        (&server, Options { tls: Some(unknown), ..right.clone() }, "is signed by an untrusted CA"),
+        (&server, Options { tls: Some(elsewhere), ..right.clone() }, "is not valid for db.example"),
+        (&plain, right.clone(), "is not using TLS"),
     ] {
         let began = Instant::now();
         let error = Client::connect([server.address()], options.clone()).unwrap_err();
@@ -251,7 +251,7 @@ fn a_server_may_want_a_certificate() {
     let path = |name: &str| -> PathBuf { access.certificates.path(name) };
     let options = Options { tls: Some(access.tls()), ..Options::default() };
     let error = Client::connect([server.address()], options.clone()).unwrap_err();
-    assert!(error.to_string().contains("it wants a certificate"), "{error}");
+    assert!(error.to_string().contains("it requires a certificate"), "{error}");
     let identity = Some(Identity { certificate: path("ada.crt"), key: path("ada.key") });
     let tls = Some(Tls { identity, ..access.tls() });
     let client = Client::connect([server.address()], Options { tls, ..options }).unwrap();

@@ -53,14 +53,14 @@ fn wrong_usage_and_configuration_exit_with_2() {
         ),
         (
             &["serve", "--config", text(&file)],
-            "node.toml:2: lissen is not a setting: is it listen?",
+            "node.toml:2: lissen is not a setting; did you mean listen?",
         ),
         (&["serve", "--config", "/does/not/exist"], "/does/not/exist"),
     ] {
         refuses(&run(arguments), 2, expected);
     }
     let output = kvorum().env("KVORUM_LISSEN", "a:1").output_in_time().unwrap();
-    refuses(&output, 2, "KVORUM_LISSEN is not a setting: is it KVORUM_LISTEN?");
+    refuses(&output, 2, "KVORUM_LISSEN is not a setting; did you mean KVORUM_LISTEN?");
     let output = kvorum().env("KVORUM_CONNECTIONS_MAX", "none").output_in_time().unwrap();
     refuses(&output, 2, "KVORUM_CONNECTIONS_MAX: 'none'");
 }
@@ -71,13 +71,13 @@ fn peers_are_served_to_other_machines_only_with_a_secret() {
         ["--member", "1=127.0.0.1:6381/127.0.0.1:7381", "--member", "2=[::1]:6382/[::1]:7382"];
     let open = ["serve", "--peer-listen", "0.0.0.0:7381"];
     let output = run(&[&open[..], &members[..]].concat());
-    refuses(&output, 2, "--peer-listen: peers are not served on 0.0.0.0:7381");
+    refuses(&output, 2, "--peer-listen: the peer address 0.0.0.0:7381 is reachable");
     let more = ["serve", "--member", "3=10.0.0.1:6381/10.0.0.1:7381", "--id", "3"];
     let output = run(&[&more[..], &members[..]].concat());
     refuses(&output, 2, "give all nodes the same --cluster-secret-file");
     let missing = ["serve", "--cluster-secret-file", "does/not/exist"];
     let output = run(&[&missing[..], &members[..]].concat());
-    refuses(&output, 1, "does/not/exist: can not read the cluster secret");
+    refuses(&output, 1, "cannot read the cluster secret from does/not/exist");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_start_says_where_the_data_is_and_whether_there_is_any() {
     let first = start();
     assert!(first.contains(&format!("{place}new and empty; ")), "{first}");
     let second = start();
-    assert!(second.contains(&format!("{place}its data ends with log index ")), "{second}");
+    assert!(second.contains(&format!("{place}last log index ")), "{second}");
 }
 
 #[test]
@@ -423,7 +423,9 @@ fn a_voter_without_its_data_is_told_the_way_back_also_after_members_have_changed
     fs::remove_dir_all(cluster.data(wiped)).unwrap();
     let exit = cluster.start_in_vain(wiped);
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let way = format!("one with a new id (kvorum member remove {wiped}, then kvorum member add)");
+    let way = format!(
+        "replace the node with a new id (kvorum member remove {wiped}, then kvorum member add)"
+    );
     assert!(exit.last_words().contains(&way), "{}", exit.last_words());
 }
 
@@ -444,7 +446,7 @@ fn shells_and_man_learn_the_commands_from_the_program() {
     let output = run(&["man", text(directory.path())]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let page = fs::read_to_string(directory.path().join("kvorum-transfer.1")).unwrap();
-    assert!(page.contains("Hand leadership over"), "{page}");
+    assert!(page.contains("Transfer leadership"), "{page}");
     let file = directory.path().join("kvorum.1");
     refuses(&run(&["man", text(&file)]), 1, text(&file));
 }
@@ -564,7 +566,7 @@ fn a_damaged_log_is_refused_by_verify_and_by_serve_and_left_as_it_is() {
 #[test]
 fn wal_commands_on_what_is_no_log_say_so() {
     let empty = tempfile::tempdir().unwrap();
-    let line = format!("{}: it is not the data directory of a node", text(empty.path()));
+    let line = format!("{}: not a kvorum data directory", text(empty.path()));
     refuses(&run(&["wal", "verify", text(empty.path())]), 1, &line);
     refuses(&run(&["wal", "dump", text(empty.path())]), 1, &line);
     refuses(&run(&["wal", "verify", "/does/not/exist"]), 1, "/does/not/exist");

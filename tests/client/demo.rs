@@ -111,7 +111,7 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
     let line = demo.line_with(" leads in term ");
     assert!(line.contains(&format!(" ms after node {leader} died")), "{line}");
     // The new leader has a successor, too, once the dead one is back.
-    let line = demo.line_with(&format!("node {leader} starts again (pid "));
+    let line = demo.line_with(&format!("node {leader} restarted (pid "));
     let again = line.trim_end_matches(')').rsplit(' ').next().unwrap().parse().unwrap();
     demo.line_with(&format!("node {leader} follows node "));
     demo.pids.push(again);
@@ -128,7 +128,7 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
     let second = kvorum().args(["demo", "--port", &port.to_string()]).output_in_time().unwrap();
     assert_eq!(second.status.code(), Some(1), "{second:?}");
     let words = String::from_utf8(second.stderr).unwrap();
-    assert!(words.starts_with(&format!("kvorum: port {port} of this machine: ")), "{words}");
+    assert!(words.starts_with(&format!("kvorum: cannot listen on port {port}: ")), "{words}");
     demo.signal(Signal::HUP);
     assert_eq!(demo.child.wait().unwrap().code(), Some(0));
     assert!(demo.pids.iter().all(|&pid| is_gone(pid)), "{:?}", demo.pids);

@@ -1,12 +1,15 @@
 //! Authentication from the library and the command line, and its error messages.
 
 use std::fs;
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use kvorum::client::{Cause, Client, ErrorKind, Login, Options, PipelineOptions};
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::child::Ends as _;
+use crate::support::child::{Ends as _, Watchdog};
+use crate::support::client::Text;
 use crate::support::cluster::Cluster;
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
@@ -83,12 +86,33 @@ fn commands_take_the_password_from_a_file_a_variable_or_a_terminal() {
     assert!(get(&[]).contains("LOGIN_REQUIRED log in with --user"));
     assert_eq!(get(&[("KVORUM_PASSWORD", PASSWORD)]), "NOT_FOUND\n");
     assert_eq!(get(&[("KVORUM_PASSWORD_FILE", &file)]), "NOT_FOUND\n");
+    assert_eq!(get(&[("KVORUM_CLIENT_PASSWORD_FILE", &file)]), "NOT_FOUND\n");
     let mut command = Command::new("setsid");
     command.args(["--ctty", "--wait"]).arg(kvorum().get_program());
     command.args(["get", "k", "--user", "default", "--servers", server.address()]);
     let mut terminal = Terminal::start(&mut command);
-    terminal.expect("password of default: ");
+    terminal.expect("Password for default: ");
     terminal.press(&format!("{PASSWORD}\r"));
     assert!(!terminal.expect("NOT_FOUND").contains(PASSWORD));
     assert_eq!(terminal.end().0, Some(1));
+}
+
+#[test]
+fn only_the_shared_variable_sets_the_password_of_a_server_and_that_is_logged() {
+    let (directory, file) = password_file();
+    for (variable, is_set) in
+        [("KVORUM_PASSWORD_FILE", true), ("KVORUM_CLIENT_PASSWORD_FILE", false)]
+    {
+        let mut serve = kvorum();
+        serve.current_dir(&directory).args(["--listen", "127.0.0.1:0"]).env(variable, &file);
+        let mut child = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let _watchdog = Watchdog::over(&child);
+        let mut ready = String::new();
+        BufReader::new(child.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+        let reply = Text::connect(ready.trim_end().rsplit('=').next().unwrap()).ask("GET k");
+        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+        let log = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+        assert_eq!(reply.starts_with("ERROR LOGIN_REQUIRED"), is_set, "{reply}");
+        assert_eq!(log.contains("KVORUM_PASSWORD_FILE sets the password"), is_set, "{log}");
+    }
 }

@@ -2,9 +2,11 @@
 //! generator and the demo.
 
 mod access;
+mod addresses;
 mod bench;
 mod cli;
 mod demo;
+mod habits;
 mod library;
 mod list;
 mod lock;

@@ -28,8 +28,13 @@ fn cli(servers: &str, state: &Path) -> Command {
 
 /// What comes of these lines from a pipe.
 fn script(servers: &str, lines: &[u8]) -> Output {
+    script_with(servers, &[], lines)
+}
+
+fn script_with(servers: &str, arguments: &[&str], lines: &[u8]) -> Output {
     let state = tempfile::tempdir().unwrap();
     let mut child = cli(servers, state.path())
+        .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -92,7 +97,7 @@ fn a_key_in_quotes_may_have_spaces() {
     terminal.expect("> ");
     for (keys, expected) in [
         ("GET \"my key\"\r", "\x1b[2mVALUE\x1b[0m from the shell"),
-        ("SET \"my key\r", "\x1b[31mERROR\x1b[0m BAD_REQUEST usage: SET \"my key\""),
+        ("SET \"my key\r", "\x1b[31mERROR\x1b[0m BAD_REQUEST unbalanced quotes"),
     ] {
         terminal.press(keys);
         terminal.expect(expected);
@@ -136,12 +141,69 @@ fn every_command_that_reads_or_changes_data_works_at_the_prompt() {
     assert_eq!(expected, all);
     for (error, start) in errors.iter().zip([
         "ERROR BAD_REQUEST value is not an integer",
-        "ERROR BAD_REQUEST a word in quotes has no end",
+        "ERROR BAD_REQUEST unbalanced quotes",
         "ERROR UNKNOWN_COMMAND 'SELECT'",
     ]) {
         assert!(error.starts_with(start), "{error}");
     }
     assert_eq!((errors.len(), output.status.code()), (3, Some(1)));
+}
+
+#[test]
+fn a_typed_line_is_parsed_as_by_redis_cli() {
+    let server = Server::start(&[]);
+    let state = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::start(cli(server.address(), state.path()).env("NO_COLOR", "1"));
+    terminal.expect("> ");
+    for (line, expected) in [
+        ("SET session:1 abc EX 600", "OK"),
+        ("SET lock \"me\" NX", "OK"),
+        ("SET lock you NX", "NOT_SET"),
+        ("SET lock two words", "ERROR BAD_REQUEST syntax error"),
+        ("SELECT 1", "ERROR UNKNOWN_COMMAND 'SELECT'"),
+        ("info", "\nredis_version:"),
+        ("help set", "KEEPTTL"),
+        ("help transfer", "transfer leadership"),
+    ] {
+        terminal.press(&format!("{line}\r"));
+        terminal.expect(expected);
+        terminal.expect("> ");
+    }
+    terminal.press("exit\r");
+    assert_eq!(terminal.end().0, Some(0));
+    let mut text = server.text();
+    assert_eq!([text.ask("GET session:1"), text.ask("GET lock")], ["VALUE abc", "VALUE me"]);
+    assert_ne!(text.ask("TTL session:1"), "TTL none");
+}
+
+#[test]
+fn piped_set_options_are_part_of_the_value_unless_redis_is_given() {
+    let server = Server::start(&[]);
+    let lines = b"SET k abc EX 600\nGET k\nSET 'q' 'you NX'\n";
+    let output = script(server.address(), lines);
+    says(&output, 0, "OK\nVALUE abc EX 600\nOK\n");
+    let warning = "kvorum: warning: line 1: EX is stored as part of the value; to use it as an \
+                   option of SET, add --redis\n";
+    assert_eq!(String::from_utf8_lossy(&output.stderr), warning);
+    let output = script_with(server.address(), &["--redis"], &[b"\n", &lines[..]].concat());
+    says(&output, 0, "OK\nVALUE abc\nOK\n");
+    assert!(output.stderr.is_empty(), "{output:?}");
+}
+
+#[test]
+fn the_arguments_are_one_command() {
+    let server = Server::start(&[]);
+    let run = |arguments: &[&str]| script_with(server.address(), arguments, b"");
+    says(&run(&["SET", "k", "a b", "EX", "600"]), 0, "OK\n");
+    says(&run(&["GET", "k", "--timeout-ms", "30000"]), 0, "VALUE a b\n");
+    says(&run(&["incrby", "n", "-5"]), 0, "VALUE -5\n");
+    says(&run(&["--json", "MGET", "k", "absent"]), 0, "[\"a b\",null]\n");
+    says(&run(&["--json", "TTL", "n"]), 0, "-1\n");
+    let too_large = run(&["GET", &"k".repeat(70_000)]);
+    assert!(too_large.stdout.starts_with(b"ERROR TOO_LARGE "), "{too_large:?}");
+    let error = "BAD_REQUEST value is not an integer or out of range";
+    says(&run(&["INCRBY", "k", "1"]), 1, &format!("ERROR {error}\n"));
+    says(&run(&["--json", "INCR", "k"]), 1, &format!("{{\"error\":\"{error}\"}}\n"));
 }
 
 #[test]
@@ -157,7 +219,7 @@ fn a_script_with_a_request_that_failed_exits_with_1() {
         assert!(reply.starts_with(&format!("ERROR {code} ")), "{reply}");
     }
     assert_eq!(replies[4], "PONG", "it goes on behind a failure");
-    assert_eq!(output.stderr, b"kvorum: 4 requests have failed\n");
+    assert_eq!(output.stderr, b"kvorum: 4 requests failed\n");
 }
 
 #[test]
@@ -193,7 +255,7 @@ fn a_write_goes_to_the_leader_and_what_follows_stays_there() {
     assert!(before.starts_with(&format!("STATUS id={follower} role=follower ")), "{before}");
     assert_eq!((set, get), ("OK", "VALUE v"));
     assert!(behind.starts_with(&format!("STATUS id={leader} role=leader ")), "{behind}");
-    let news = format!("moved to {leads}: {follows} does not lead\n");
+    let news = format!("moved to {leads}: {follows} is not the leader\n");
     assert_eq!(String::from_utf8_lossy(&output.stderr), news);
     assert_eq!(output.status.code(), Some(0));
 }
@@ -206,12 +268,12 @@ fn a_person_has_colours_completion_hints_and_help() {
     let mut terminal = Terminal::start(&mut cli(server.address(), state.path()));
     terminal.expect(&prompt);
     for (keys, expected) in [
-        ("SET k a value\r", "\x1b[32mOK\x1b[0m"),
+        ("SET k 'a value'\r", "\x1b[32mOK\x1b[0m"),
         // The verb is completed, and the cursor stands behind a space.
         ("ge\tk\r", "\x1b[2mVALUE\x1b[0m a value"),
         ("GET absent\r", "\x1b[33mNOT_FOUND\x1b[0m"),
-        ("SET k\r", "\x1b[31mERROR\x1b[0m BAD_REQUEST usage: SET key value"),
-        ("help\r", "removes a key"),
+        ("SET k\r", "\x1b[31mERROR\x1b[0m BAD_REQUEST wrong number of arguments for 'set'"),
+        ("help\r", "delete a key"),
         // The only voter leads already.
         ("TRANSFER \t\r", "\x1b[32mOK\x1b[0m"),
         // Ctrl-C throws the line away, an empty one is none.
@@ -225,7 +287,7 @@ fn a_person_has_colours_completion_hints_and_help() {
     }
     // The hint is there before the line is ended.
     terminal.press("SET x ");
-    terminal.expect("\x1b[2mvalue\x1b[0m");
+    terminal.expect("\x1b[2mvalue [NX|XX] [EX seconds]\x1b[0m");
     terminal.press("y\r");
     terminal.expect("OK");
     terminal.expect(&prompt);
@@ -272,7 +334,7 @@ fn the_history_survives_and_is_nobody_elses() {
     let state = tempfile::tempdir().unwrap();
     let mut first = Terminal::start(&mut cli(server.address(), state.path()));
     first.expect("> ");
-    for line in ["SET k remembered\r", " SET secret forgotten\r"] {
+    for line in ["SET k remembered\r", " SET secret forgotten\r", "acl setuser u >forgotten\r"] {
         first.press(line);
         first.expect("OK");
         first.expect("> ");
@@ -287,7 +349,7 @@ fn the_history_survives_and_is_nobody_elses() {
     let mut second = Terminal::start(&mut cli(server.address(), state.path()));
     second.expect("> ");
     assert_eq!(server.text().ask("DELETE k"), "OK");
-    // The arrow upwards.
+    // The up arrow.
     second.press("\x1b[A\r");
     second.expect("OK");
     second.expect("> ");

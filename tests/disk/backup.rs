@@ -92,7 +92,7 @@ fn what_is_imported_backed_up_and_restored_is_the_same() {
 
     let exported = lines.path("exported.json");
     works(&["export", "--from", text(&backup), text(&exported)]);
-    refuses(&["export", "--from", text(&backup), text(&exported)], 1, "is there already");
+    refuses(&["export", "--from", text(&backup), text(&exported)], 1, "the file already exists");
     assert_eq!(fs::read_to_string(&exported).unwrap().lines().count(), lines.sorted.len());
     server.terminate();
 
@@ -222,9 +222,9 @@ fn a_wrong_file_is_not_restored() {
     let restore = ["restore", text(&wrong), "--data", text(&data)];
     refuses(&restore, 1, "check the path");
     for (contents, expected) in [
-        (b"no snapshot at all".to_vec(), "is no snapshot of kvorum"),
+        (b"no snapshot at all".to_vec(), "is not a kvorum snapshot"),
         (bytes[..bytes.len() - 4096].to_vec(), "is corrupt at offset"),
-        (bytes[..100].to_vec(), "is no snapshot of kvorum"),
+        (bytes[..100].to_vec(), "is not a kvorum snapshot"),
         (flipped(&bytes, bytes.len() / 2), "is corrupt at offset"),
         (flipped(&bytes, 40), "is corrupt at offset 0"),
         (of_version(&bytes, 9), "has format version 9"),
@@ -275,14 +275,18 @@ fn a_backup_is_whole_or_not_there() {
     let address = server.address();
     let backup = lines.path("backup");
     fs::write(&backup, "mine").unwrap();
-    refuses(&["backup", "--servers", address, text(&backup)], 1, "is there already");
+    refuses(&["backup", "--servers", address, text(&backup)], 1, "the file already exists");
     assert_eq!(fs::read(&backup).unwrap(), b"mine");
     let backup = lines.path("no/such/directory");
     refuses(&["backup", "--servers", address, text(&backup)], 1, "check the path");
-    refuses(&["backup", "--servers", address, "-"], 2, "not standard output");
+    refuses(&["backup", "--servers", address, "-"], 2, "cannot be written to standard output");
     let backup = lines.path("other");
     let nobody = Place::free().client;
-    refuses(&["backup", "--servers", &nobody, text(&backup)], 1, "no server gives its data");
+    refuses(
+        &["backup", "--servers", &nobody, text(&backup)],
+        1,
+        "cannot read the data from any server",
+    );
     assert!(!backup.exists());
     // The first server that answers is enough.
     works(&["backup", "--servers", &format!("{nobody},{address}"), text(&backup)]);
@@ -331,7 +335,7 @@ fn a_backup_whose_snapshot_is_replaced_begins_again() {
             assert!(client.ask("SNAPSHOT").starts_with("SNAPSHOT index="));
         }
     };
-    let begins_again = "a newer snapshot has taken the place of this one, beginning again";
+    let begins_again = "a newer snapshot replaced this one; restarting";
     let times = Arc::new(AtomicUsize::new(1));
     let left = Arc::clone(&times);
     let address = behind_proxy(&server, move || {
@@ -353,7 +357,7 @@ fn a_backup_whose_snapshot_is_replaced_begins_again() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(stderr.matches(begins_again).count(), 4, "{stderr}");
-    assert!(stderr.lines().last().unwrap().contains("newer snapshots have taken the place of 5"));
+    assert!(stderr.lines().last().unwrap().contains("replaced the one being downloaded 5 times"));
     assert!(!other.exists() && !lines.path("other.partial").exists());
 }
 
@@ -376,7 +380,7 @@ fn what_a_killed_backup_has_left_is_taken_over() {
         .unwrap();
     arrives.recv().unwrap();
     let again = ["backup", "--servers", server.address(), text(&backup)];
-    refuses(&again, 1, "backup.partial: another process writes it");
+    refuses(&again, 1, "backup.partial: another process is writing this file");
     first.kill().unwrap();
     first.wait().unwrap();
     drop(go);
@@ -420,10 +424,10 @@ fn an_import_names_the_line_that_is_wrong() {
     refuses(&import, 1, "check the path");
     let good = r#"{"key":"a","value":"1"}"#;
     for (line, expected) in [
-        ("nonsense", "wrong.json:2: it is no pair"),
-        (r#"{"key":"b"}"#, "wrong.json:2: it is no pair"),
-        (r#"{"key":"b","key":"c","value":"2"}"#, "it names its key twice at column"),
-        (r#"{"key_base64":"?","value":"2"}"#, "key_base64 is no base64"),
+        ("nonsense", "wrong.json:2: expected an object such as"),
+        (r#"{"key":"b"}"#, "wrong.json:2: expected an object such as"),
+        (r#"{"key":"b","key":"c","value":"2"}"#, "duplicate key at column"),
+        (r#"{"key_base64":"?","value":"2"}"#, "key_base64 is not valid base64"),
     ] {
         fs::write(&file, format!("{good}\n{line}\n{good}\n")).unwrap();
         refuses(&import, 1, expected);
@@ -436,7 +440,7 @@ fn an_import_names_the_line_that_is_wrong() {
     let longer = long.replace(&"v".repeat(2000), &"v".repeat(9 << 20));
     fs::write(&file, format!("{good}\n{good}\n{longer}\n{good}\n")).unwrap();
     refuses(&import, 1, &format!("wrong.json:3: {address}: TOO_LARGE"));
-    refuses(&import, 1, "limit of 1048588; 2 pairs are stored: it is safe to import again");
+    refuses(&import, 1, "limit of 1048588; 2 pairs are stored; it is safe to import again");
     fs::write(&file, "").unwrap();
     assert_eq!(works(&import), "imported 0 pairs\n");
     refuses(&["import", "--servers", &address, text(lines.directory.path())], 1, "directory");
@@ -490,12 +494,15 @@ fn an_import_takes_files_as_people_have_them() {
     }
     let good = "{\"key\":\"k\",\"value\":\"v\"}";
     for (form, expected) in [
-        (b"key,value\nk,v\n".to_vec(), "people.json:1: it seems to be a table (CSV)"),
+        (b"key,value\nk,v\n".to_vec(), "people.json:1: the input seems to be CSV"),
         (b"\x1f\x8b\x08\0".to_vec(), "gunzip"),
         (b"{\"greeting\":\"hello\"}\n".to_vec(), "jq 'to_entries'"),
         (b"{\"key\":\"k\",\"value\":\"\xe4\"}\n".to_vec(), "not UTF-8"),
-        (b"[\n{\"key\":\"k\",\"value\":\"\xe4\"}]\n".to_vec(), "people.json:2: it is no pair"),
-        (format!("[{good},\n{good},\n{{}}]").into(), "people.json:3: it is no pair"),
+        (
+            b"[\n{\"key\":\"k\",\"value\":\"\xe4\"}]\n".to_vec(),
+            "people.json:2: expected an object such as",
+        ),
+        (format!("[{good},\n{good},\n{{}}]").into(), "people.json:3: expected an object such as"),
         (format!("[{good},\n{good},\n{{}}]").into(), "; 2 pairs are stored"),
         (format!("[{good}").into(), "EOF"),
         (

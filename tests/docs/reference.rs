@@ -53,7 +53,7 @@ fn every_setting_is_in_the_manual() {
 
 #[test]
 fn every_subcommand_is_in_the_manual() {
-    let output = kvorum().arg("-h").output_in_time().expect("the binary runs");
+    let output = kvorum().arg("help").output_in_time().expect("the binary runs");
     let help = String::from_utf8(output.stdout).expect("UTF-8");
     let commands = help.split("Commands:\n").nth(1).expect("it lists them");
     let mut table = String::from("| command | what it does |\n|---|---|\n");

@@ -26,23 +26,23 @@ const NODES: u16 = 3;
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 /// How long the nodes may take to stop before they are killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the introduction waits for a leader.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct DemoFlags {
-    /// The first node serves clients here, the others at the next two ports, and all of them their
-    /// peers 1000 above and a page 2000 above [default: 6381, or any that are free]
+    /// Client port of the first node; the others use the next two ports. Each node's peer port is
+    /// 1000 higher, and its HTTP port 2000 higher [default: 6381, or any free ports]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(node::PORT_MAX)))]
     port: Option<u16>,
 }
 
-/// Something for the main thread.
+/// An event for the main thread.
 enum Event {
     /// A node's status changed; `None` if it stopped answering.
-    Heard(u16, Option<Seen>),
+    Status(u16, Option<Seen>),
     /// [`SIGCHLD`], or one that ends the demo: [`SIGHUP`] when its terminal closes.
     Signal(i32),
 }
@@ -53,7 +53,7 @@ struct Demo {
     story: Story,
     start: Instant,
     /// Event lines held back until the introduction is printed.
-    untold: Option<String>,
+    pending: Option<String>,
     /// The time and node id of each pending restart.
     restarts: Vec<(Instant, u16)>,
     events: Receiver<Event>,
@@ -67,8 +67,8 @@ pub(super) fn run(flags: &DemoFlags) -> Result<(), Error> {
     let members = nodes.iter().map(Node::member).collect();
     let story = Story::new(usize::from(NODES));
     let start = Instant::now();
-    let (untold, restarts) = (Some(String::new()), Vec::new());
-    let mut demo = Demo { nodes, members, story, start, untold, restarts, events };
+    let (pending, restarts) = (Some(String::new()), Vec::new());
+    let mut demo = Demo { nodes, members, story, start, pending, restarts, events };
     let result = demo.run(&sender);
     demo.stop();
     result
@@ -96,16 +96,16 @@ impl Demo {
         }
         loop {
             match self.next_event() {
-                Some(Event::Heard(id, seen)) => {
-                    let lines = self.story.heard(self.start.elapsed(), id, seen);
-                    lines.iter().try_for_each(|line| self.tell(line))?;
+                Some(Event::Status(id, seen)) => {
+                    let lines = self.story.on_status(self.start.elapsed(), id, seen);
+                    lines.iter().try_for_each(|line| self.print_event(line))?;
                     if self.story.leader().is_some() {
                         self.introduce()?;
                     }
                 }
-                Some(Event::Signal(SIGCHLD)) => self.bury()?,
+                Some(Event::Signal(SIGCHLD)) => self.reap()?,
                 Some(Event::Signal(_)) => return Ok(()),
-                None if self.untold.is_some() => self.introduce()?,
+                None if self.pending.is_some() => self.introduce()?,
                 None => self.restart()?,
             }
         }
@@ -114,17 +114,17 @@ impl Demo {
     /// Waits for an event. Returns `None` when a timer fires: first for the introduction, later for
     /// a restart.
     fn next_event(&self) -> Option<Event> {
-        let at = match &self.untold {
-            Some(_) => Some(self.start + LEADER_PATIENCE),
+        let at = match &self.pending {
+            Some(_) => Some(self.start + LEADER_TIMEOUT),
             None => self.restarts.first().map(|(at, _)| *at),
         };
         let Some(at) = at else {
-            return Some(self.events.recv().expect("the signals are there to the end"));
+            return Some(self.events.recv().expect("the signal thread never exits"));
         };
         match self.events.recv_timeout(at.saturating_duration_since(Instant::now())) {
             Ok(event) => Some(event),
             Err(RecvTimeoutError::Timeout) => None,
-            Err(RecvTimeoutError::Disconnected) => unreachable!("the signals are there to the end"),
+            Err(RecvTimeoutError::Disconnected) => unreachable!("the signal thread never exits"),
         }
     }
 
@@ -140,17 +140,17 @@ impl Demo {
     }
 
     /// Reports the nodes that have exited and schedules their restart.
-    fn bury(&mut self) -> Result<(), Error> {
+    fn reap(&mut self) -> Result<(), Error> {
         for id in 1..=NODES {
             let Some(status) = self.node(id).take_exit()? else { continue };
-            if !self.story.was_heard(id) {
-                return Err(Error::Demo { id, last_words: self.node(id).last_words() });
+            if !self.story.has_answered(id) {
+                return Err(Error::Demo { id, last_line: self.node(id).last_line() });
             }
             let now = self.start.elapsed();
             let line = self.story.ended(now, id, &how(status), RESTART_AFTER);
-            self.tell(&line)?;
+            self.print_event(&line)?;
             if let Some(line) = self.story.majority() {
-                self.tell(&line)?;
+                self.print_event(&line)?;
             }
             self.restarts.push((Instant::now() + RESTART_AFTER, id));
         }
@@ -160,15 +160,15 @@ impl Demo {
     fn restart(&mut self) -> Result<(), Error> {
         let (_, id) = self.restarts.remove(0);
         let pid = self.start_node(id)?;
-        self.tell(&format!("node {id} starts again (pid {pid})"))?;
+        self.print_event(&format!("node {id} restarted (pid {pid})"))?;
         self.story.majority();
         Ok(())
     }
 
-    fn tell(&mut self, line: &str) -> io::Result<()> {
+    fn print_event(&mut self, line: &str) -> io::Result<()> {
         let line = format!("[{:8.3} s] {line}\n", self.start.elapsed().as_secs_f64());
-        if let Some(untold) = &mut self.untold {
-            untold.push_str(&line);
+        if let Some(pending) = &mut self.pending {
+            pending.push_str(&line);
             return Ok(());
         }
         let mut out = io::stdout().lock();
@@ -179,9 +179,9 @@ impl Demo {
     /// Prints the nodes and example commands, once. The examples use the leader, which accepts
     /// writes.
     fn introduce(&mut self) -> io::Result<()> {
-        let Some(untold) = self.untold.take() else { return Ok(()) };
+        let Some(pending) = self.pending.take() else { return Ok(()) };
         let mut out = io::stdout().lock();
-        writeln!(out, "Three nodes on this machine; their data is removed at the end.\n")?;
+        writeln!(out, "Started three nodes on this machine. Their data is deleted on exit.\n")?;
         for node in &self.nodes {
             writeln!(
                 out,
@@ -194,16 +194,17 @@ impl Demo {
             )?;
         }
         let leader = self.story.leader();
-        let leads = &self.nodes[usize::from(leader.unwrap_or(1)) - 1].client;
-        let (host, port) = leads.rsplit_once(':').expect("host:port");
-        let who_leads = leader.map(|leader| format!(" (node {leader} leads)")).unwrap_or_default();
+        let address = &self.nodes[usize::from(leader.unwrap_or(1)) - 1].client;
+        let (host, port) = address.rsplit_once(':').expect("host:port");
+        let leader_note =
+            leader.map(|leader| format!(" (node {leader} is the leader)")).unwrap_or_default();
         let servers: Vec<&str> = self.nodes.iter().map(|node| node.client.as_str()).collect();
         let servers = servers.join(",");
         let kvorum = std::env::args().next().unwrap_or_else(|| "kvorum".to_owned());
-        writeln!(out, "\nWatch them in a browser: http://{}/", self.nodes[0].page)?;
+        writeln!(out, "\nStatus page: http://{}/", self.nodes[0].page)?;
         write!(
             out,
-            "\nTalk to them, from another terminal{who_leads}:\n
+            "\nConnect from another terminal{leader_note}:\n
   nc {host} {port}        then: SET greeting hello, GET greeting, WHO_IS_LEADER, STATUS, HELP
   redis-cli -p {port}        then: SET greeting hello, GET greeting, INFO replication
 
@@ -213,16 +214,16 @@ impl Demo {
   {kvorum} status
   {kvorum} transfer
 
-Every node answers reads; one that does not lead answers a write with the leader's address. Kill the
-leader (the lines below name its process): another is elected, and what was acknowledged is still
-there. Ctrl-C stops everything.\n\n{untold}"
+Every node serves reads. A follower rejects a write with the leader's address.
+Kill the leader (its pid is below): another node is elected, and no acknowledged
+write is lost. Press Ctrl-C to stop the demo.\n\n{pending}"
         )?;
         out.flush()
     }
 
     /// Stops all nodes; those that do not stop are killed.
     fn stop(&mut self) {
-        let deadline = Instant::now() + STOP_PATIENCE;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         self.nodes.iter().for_each(Node::terminate);
         // Each exit arrives as a SIGCHLD event.
         while self.any_is_left() {

@@ -26,10 +26,10 @@ const PAGE_PORTS_ABOVE: u16 = 2000;
 /// The highest first port for which all derived ports are valid.
 pub(super) const PORT_MAX: u16 = u16::MAX - PAGE_PORTS_ABOVE - super::NODES + 1;
 
-/// A node of the demo, as its processes come to see it.
+/// The flags of a demo node process.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct NodeFlags {
-    /// The process that this one must not outlive
+    /// Exit when this process exits
     #[arg(long, value_name = "PID")]
     parent: i32,
     #[command(flatten)]
@@ -167,9 +167,9 @@ impl Node {
     }
 
     /// Returns the last line of the node's log, which usually explains its exit.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn last_line(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
-        log.lines().last().unwrap_or("it said nothing").to_owned()
+        log.lines().last().unwrap_or("its log is empty").to_owned()
     }
 }
 
@@ -177,9 +177,9 @@ impl Node {
 pub(super) fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (_, Some(9)) => "was killed (signal 9)".to_owned(),
-        (_, Some(signal)) => format!("was ended by signal {signal}"),
-        (Some(0), _) => "has stopped as it was asked to".to_owned(),
-        (code, _) => format!("has stopped with exit code {}", code.unwrap_or_default()),
+        (_, Some(signal)) => format!("was terminated by signal {signal}"),
+        (Some(0), _) => "shut down".to_owned(),
+        (code, _) => format!("exited with code {}", code.unwrap_or_default()),
     }
 }
 

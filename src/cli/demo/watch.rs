@@ -24,7 +24,7 @@ pub(super) fn watch(id: u16, address: String, events: Sender<Event>) {
         loop {
             match look(&mut connection, &address) {
                 Ok(seen) => {
-                    if seen != told && events.send(Event::Heard(id, seen.clone())).is_err() {
+                    if seen != told && events.send(Event::Status(id, seen.clone())).is_err() {
                         return;
                     }
                     told = seen;

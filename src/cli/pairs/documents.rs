@@ -19,7 +19,7 @@ pub(super) enum Stop<E> {
     NoPair {
         /// The line number, from 1.
         line: u64,
-        /// What is wrong.
+        /// The error message.
         what: String,
     },
     /// The callback failed.
@@ -74,7 +74,7 @@ impl<R: Read> Read for Input<'_, R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(out)?;
         let Some(bytes_left) = self.place.bytes_left.get().checked_sub(read) else {
-            let what = format!("something is longer than {PAIR_BYTES_MAX} bytes, so it is no pair");
+            let what = format!("an element is longer than {PAIR_BYTES_MAX} bytes");
             return Err(io::Error::new(ErrorKind::InvalidData, what));
         };
         self.place.bytes_left.set(bytes_left);
@@ -95,7 +95,7 @@ impl<F: FnMut(u64, Pair) -> Result<(), E>, E> Taker<'_, F, E> {
         self.place.bytes_left.set(PAIR_BYTES_MAX);
         (self.take)(self.place.line.get(), pair).map_err(|refusal| {
             self.refusal = Some(refusal);
-            J::custom("a pair was not taken")
+            J::custom("a pair was not stored")
         })
     }
 }
@@ -161,9 +161,13 @@ mod tests {
     #[test]
     fn what_is_no_pair_is_named_with_its_line() {
         for (text, expected, what) in [
-            ("[{\"key\":\"a\",\"value\":\"1\"},\n{\"key\":\"b\"}]", "a@1 ", "2: it is no pair"),
+            (
+                "[{\"key\":\"a\",\"value\":\"1\"},\n{\"key\":\"b\"}]",
+                "a@1 ",
+                "2: expected an object such as",
+            ),
             ("[{\"key\":\"a\",\"value\":\"1\"},\n", "a@1 ", "EOF"),
-            ("[[\"a\",\"1\"]]", "", "1: it is no pair"),
+            ("[[\"a\",\"1\"]]", "", "1: expected an object such as"),
             ("[{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"1\"}]", "a@1 ", "2: "),
             ("[{\"key\":\"a\",\"value\":\"refused\"},{}]", "a@1 ", "no"),
             ("{\n\"a\":\"1\"}", "", "to_entries"),

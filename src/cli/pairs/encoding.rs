@@ -23,7 +23,7 @@ pub(super) fn utf8<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRe
         | [0, 0, 0xFE, 0xFF]
         | [b'{' | b'[', 0, 0, 0]
         | [0, 0, 0, b'{' | b'['] => {
-            return Err(invalid("it is UTF-32: save it as UTF-8"));
+            return Err(invalid("the input is UTF-32; save it as UTF-8"));
         }
         [0xEF, 0xBB, 0xBF, ..] => (3, None),
         [0xFF, 0xFE, ..] => (2, Some(little)),
@@ -64,7 +64,7 @@ impl<R: BufRead> Utf16<R> {
         }
         let mut bytes = [0; 2];
         self.input.read_exact(&mut bytes).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => invalid("it is UTF-16 that ends within a character"),
+            ErrorKind::UnexpectedEof => invalid("the UTF-16 input ends within a character"),
             _ => error,
         })?;
         Ok(Some((self.unit)(bytes)))
@@ -79,7 +79,7 @@ impl<R: BufRead> Utf16<R> {
         let units = [Some(first), second].into_iter().flatten();
         match char::decode_utf16(units).next() {
             Some(Ok(char)) => Ok(Some(char)),
-            _ => Err(invalid("it is UTF-16 with half a character: save it as UTF-8")),
+            _ => Err(invalid("the UTF-16 input has an unpaired surrogate; save it as UTF-8")),
         }
     }
 }
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named_behind_what_is() {
+    fn invalid_text_is_reported_after_the_valid_part() {
         for (bytes, expected) in [
             (&b"\xff\xfe\0\0{\0\0\0"[..], "UTF-32"),
             (b"{\0\0\0\"\0\0\0", "UTF-32"),
             (b"\xff\xfea\0b", "ends within a character"),
-            (b"\xff\xfea\0\x00\xd8", "half a character"),
-            (b"\xff\xfea\0\x00\xdcb\0", "half a character"),
+            (b"\xff\xfea\0\x00\xd8", "an unpaired surrogate"),
+            (b"\xff\xfea\0\x00\xdcb\0", "an unpaired surrogate"),
         ] {
             let error = read(bytes).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidData);

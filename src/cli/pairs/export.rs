@@ -10,7 +10,7 @@ use kvorum_protocol::{ErrorCode, LogTimeMs};
 
 use super::STANDARD;
 use crate::cli::Error;
-use crate::cli::backup::{self, BackupError, SNAPSHOT_PATIENCE, refusal};
+use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, refusal};
 use crate::cli::partial::{PartialFile, refuse_existing};
 use crate::cli::progress::Progress;
 use crate::cli::servers::ClientFlags;
@@ -28,7 +28,7 @@ pub(in crate::cli) struct ExportFlags {
     /// Also export locks and other leased keys, with the expiry time of their lease
     #[arg(long)]
     include_leased: bool,
-    /// Write no expires_at_ms, for programs that reject this field
+    /// Omit expires_at_ms, for programs that reject this field
     #[arg(long)]
     no_expiry: bool,
     /// The file to write, which must not exist; - for standard output
@@ -47,11 +47,11 @@ pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
     match backup::first_of_servers(&flags.client, |connection| begin(connection, options))? {
         Source::Server(connection) => download(connection, &flags.client, &mut output)?,
         Source::Snapshot { refusal } => {
-            let beside = match output.file {
+            let temporary = match output.file {
                 Some(_) => flags.file.with_added_extension("snapshot"),
                 None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
             };
-            let mut fetched = PartialFile::create(&beside)?;
+            let mut fetched = PartialFile::create(&temporary)?;
             let result = backup::fetch(&flags.client, &mut fetched, "export: reading");
             result.map_err(|error| refusal.map_or(error, BackupError::Denied))?;
             let path = fetched.partial_path().to_owned();
@@ -69,7 +69,7 @@ enum Source {
 }
 
 fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, String> {
-    let deadline = Instant::now() + SNAPSHOT_PATIENCE;
+    let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
     let mut scratch = Vec::new();
     let request = ExportCommand::Begin(options).request(&mut scratch);
     let reply = connection.call(RequestHead::default(), &request, deadline);

@@ -2,31 +2,33 @@
 
 use crate::snapshot::MAGIC;
 
-const WANTED: &str = r#"pairs are JSON, {"key":"k","value":"v"}, one a line or in an array"#;
+const CONVERT: &str = r#"convert it to JSON lines such as {"key":"k","value":"v"}"#;
 
 /// Guesses a file's format from its first line, which is not a pair, and returns an error message.
 pub(super) fn name(line: &[u8]) -> Option<String> {
     let text = str::from_utf8(line).unwrap_or_default().trim_end();
     let has = |separator: char| text.contains(separator);
-    let (form, way_out) = match line {
-        [0x1F, 0x8B, ..] => ("packed with gzip", "unpack it with gunzip"),
-        [0x28, 0xB5, 0x2F, 0xFD, ..] => ("packed with zstd", "unpack it with unzstd"),
-        [0xFD, b'7', b'z', b'X', b'Z', ..] => ("packed with xz", "unpack it with unxz"),
-        [b'B', b'Z', b'h', b'1'..=b'9', ..] => ("packed with bzip2", "unpack it with bunzip2"),
-        [b'P', b'K', 3, 4, ..] => ("a ZIP archive", "unpack it"),
-        _ if line.starts_with(&MAGIC) => {
-            ("a backup of kvorum", "kvorum export --from reads it, kvorum restore starts from it")
+    let (form, remedy) = match line {
+        [0x1F, 0x8B, ..] => ("compressed with gzip", "decompress it with gunzip"),
+        [0x28, 0xB5, 0x2F, 0xFD, ..] => ("compressed with zstd", "decompress it with unzstd"),
+        [0xFD, b'7', b'z', b'X', b'Z', ..] => ("compressed with xz", "decompress it with unxz"),
+        [b'B', b'Z', b'h', b'1'..=b'9', ..] => {
+            ("compressed with bzip2", "decompress it with bunzip2")
         }
-        _ if line.starts_with(b"REDIS") => ("an RDB file of Redis", WANTED),
-        [b'*', b'0'..=b'9', ..] => ("a file of Redis commands (AOF)", WANTED),
+        [b'P', b'K', 3, 4, ..] => ("a ZIP archive", "extract it"),
+        _ if line.starts_with(&MAGIC) => {
+            ("a kvorum backup", "use kvorum restore, or convert it with kvorum export --from")
+        }
+        _ if line.starts_with(b"REDIS") => ("a Redis RDB file", CONVERT),
+        [b'*', b'0'..=b'9', ..] => ("a file of Redis commands (AOF)", CONVERT),
         [b'{' | b'[' | b'"', ..] => return None,
         _ if text.starts_with("---") || text.contains(": ") || text.ends_with(':') => {
-            ("YAML", WANTED)
+            ("YAML", CONVERT)
         }
-        _ if has(',') || has(';') || has('\t') => ("a table (CSV)", WANTED),
+        _ if has(',') || has(';') || has('\t') => ("CSV", CONVERT),
         _ => return None,
     };
-    Some(format!("it seems to be {form}, which is no list of pairs: {way_out}"))
+    Some(format!("the input seems to be {form}, which cannot be imported; {remedy}"))
 }
 
 #[cfg(test)]

@@ -18,24 +18,24 @@ use crate::cli::servers::{ClientError, ClientFlags};
 use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
 
 /// The maximum number of writes in flight.
-const WRITES_UNDER_WAY: usize = 4096;
+const WRITES_IN_FLIGHT: usize = 4096;
 
 /// Larger values are sent alone. A server closes the connection on an oversized request, which
 /// would leave the outcome of other requests on it unknown.
 const PIPELINED_BYTES_MAX: usize = 1 << 20;
 
-/// A batch is sent when its keys and values have this many bytes, or [`WRITES_UNDER_WAY`] pairs.
+/// A batch is sent when its keys and values have this many bytes, or [`WRITES_IN_FLIGHT`] pairs.
 const BATCH_BYTES: usize = 256 << 10;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Where the pairs come from, in JSON: one a line, or an array; - for standard input
+    /// A file with JSON lines or a JSON array; - for standard input
     file: PathBuf,
 }
 
-/// Why not all pairs were imported.
+/// The reason that an import stopped.
 #[derive(Debug)]
 pub(in crate::cli) enum ImportError {
     /// The file cannot be read.
@@ -51,7 +51,7 @@ pub(in crate::cli) enum ImportError {
         path: PathBuf,
         /// The line number, from 1; `None` if it is unknown.
         line: Option<u64>,
-        /// What is wrong.
+        /// The error message.
         what: String,
         /// How many pairs are stored.
         stored: u64,
@@ -62,14 +62,14 @@ impl fmt::Display for ImportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ImportError::File { path, source } => {
-                write!(f, "{}: {source}: check the path", path.display())
+                write!(f, "{}: {source}; check the path", path.display())
             }
             ImportError::Line { path, line, what, stored } => {
                 write!(f, "{}", path.display())?;
                 if let Some(line) = line {
                     write!(f, ":{line}")?;
                 }
-                write!(f, ": {what}; {stored} pairs are stored: it is safe to import again")
+                write!(f, ": {what}; {stored} pairs are stored; it is safe to import again")
             }
         }
     }
@@ -171,7 +171,7 @@ impl Import<'_> {
             }
             let pair = match line.len() {
                 ..=PAIR_BYTES_MAX => parse_pair(&line),
-                _ => Err(format!("it is longer than {PAIR_BYTES_MAX} bytes, so it is no pair")),
+                _ => Err(format!("the line is longer than {PAIR_BYTES_MAX} bytes")),
             };
             let pair = pair.map_err(|what| match forms::name(&line) {
                 Some(form) if is_first => form,
@@ -206,14 +206,14 @@ impl Import<'_> {
             return match self.pipeline.set(&pair.key, &pair.value) {
                 Ok(ticket) => {
                     self.lines.insert(ticket, line);
-                    self.take_answers(WRITES_UNDER_WAY)
+                    self.take_answers(WRITES_IN_FLIGHT)
                 }
                 Err(error) => Err(self.stop_at(line, error.to_string())),
             };
         }
         self.batch_bytes += pair.key.len() + pair.value.len();
         self.batch.push((line, pair));
-        let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= WRITES_UNDER_WAY;
+        let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= WRITES_IN_FLIGHT;
         if is_full { self.flush() } else { Ok(()) }
     }
 
@@ -258,7 +258,7 @@ impl Import<'_> {
         let mut failed: Option<(u64, client::Error)> = None;
         while failed.is_some() || self.pipeline.in_flight() + self.pipeline.ready() > under_way {
             let Some((ticket, answer)) = self.pipeline.next() else { break };
-            let line = self.lines.remove(&ticket).expect("each pair on its way has a line");
+            let line = self.lines.remove(&ticket).expect("each pair in flight has a line");
             match answer {
                 Ok(_) => self.stored += 1,
                 Err(error) if failed.as_ref().is_none_or(|(first, _)| line < *first) => {

@@ -18,13 +18,13 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use super::style::Style;
 use super::words;
 
-/// Lines to remember.
+/// The maximum length of the history.
 const HISTORY_LINES_MAX: usize = 1000;
 
 /// The interactive line editor.
 pub(super) struct LineEditor {
     editor: Editor<Assistant, FileHistory>,
-    /// `None` where no history can be kept: the prompt works without one.
+    /// `None` if the history cannot be saved.
     history: Option<PathBuf>,
 }
 
@@ -54,7 +54,7 @@ impl LineEditor {
         Ok(LineEditor { editor, history })
     }
 
-    /// Reads a line; `voters` are what TRANSFER may be completed with.
+    /// Reads a line; `voters` are the completions for TRANSFER.
     pub(super) fn read(
         &mut self,
         prompt: &str,
@@ -74,11 +74,10 @@ impl LineEditor {
         }
     }
 
-    /// Appends the line to the history file immediately, so that a crash does not lose it. `AUTH`
-    /// lines are never saved, because they contain a password.
+    /// Appends the line to the history file immediately, so that a crash does not lose it. Lines
+    /// that may contain a password are never saved.
     fn remember(&mut self, line: &str) {
-        let verb = line.split_whitespace().next();
-        if verb.is_none_or(|verb| verb.eq_ignore_ascii_case("AUTH")) {
+        if line.trim().is_empty() || line.lines().any(may_hold_password) {
             return;
         }
         // History errors are not worth reporting.
@@ -87,6 +86,12 @@ impl LineEditor {
             let _ = self.editor.append_history(history);
         }
     }
+}
+
+fn may_hold_password(line: &str) -> bool {
+    let mut words = line.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+    let mut next = || words.next().unwrap_or_default().to_ascii_uppercase();
+    matches!((&*next(), &*next()), ("AUTH" | "HELLO", _) | ("ACL", "SETUSER") | ("CONFIG", "SET"))
 }
 
 /// Returns `$XDG_STATE_HOME/kvorum/history` or its default, creating it if necessary; `None` on

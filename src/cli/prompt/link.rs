@@ -26,7 +26,7 @@ const IDLE_MAX: Duration = Duration::from_millis(500);
 /// A cluster, through one connection at a time.
 pub(super) struct Link {
     router: Router,
-    /// The cluster that this prompt began with.
+    /// The identity of the first cluster that replied.
     home: Home,
     timeout: Duration,
     /// The server that has answered last: the next request goes there.
@@ -36,11 +36,11 @@ pub(super) struct Link {
     read_quorum: Option<Quorum>,
     voters: Vec<NodeId>,
     /// A description of the last failure.
-    trouble: String,
+    last_failure: String,
     /// The login error, if that was the last failure.
     refused: Option<(ErrorCode, String)>,
     /// A pending notice about a change of server.
-    news: Option<String>,
+    notice: Option<String>,
 }
 
 struct Open {
@@ -49,7 +49,7 @@ struct Open {
     used_at: Instant,
 }
 
-/// Why a server has not answered.
+/// The reason that a server did not reply.
 enum Missed {
     /// The server was unreachable or belongs to another cluster. No request was sent.
     Unreachable(client::Failure),
@@ -87,9 +87,9 @@ impl Link {
             write_quorum: None,
             read_quorum: None,
             voters: Vec::new(),
-            trouble: String::new(),
+            last_failure: String::new(),
             refused: None,
-            news: None,
+            notice: None,
         })
     }
 
@@ -104,8 +104,8 @@ impl Link {
     }
 
     /// Takes the pending notice about a change of server.
-    pub(super) fn take_news(&mut self) -> Option<String> {
-        self.news.take()
+    pub(super) fn take_notice(&mut self) -> Option<String> {
+        self.notice.take()
     }
 
     /// Sends a request, failing over to other servers until the timeout.
@@ -115,7 +115,7 @@ impl Link {
     pub(super) fn ask(&mut self, request: &Request<'_>) -> Result<Reply, Failure> {
         if let Request::Auth { user, password } = request {
             let [user, password] = [user, password.0].map(String::from_utf8_lossy);
-            return self.log_in(Login::new(user, password));
+            return self.authenticate(Login::new(user, password));
         }
         let deadline = Instant::now() + self.timeout;
         let (kind, level) = match request {
@@ -143,7 +143,7 @@ impl Link {
                 Step::Fail(end) => return Err(self.failure(end)),
             };
             let answer = self.send(node, head, request, deadline);
-            if let Some(result) = self.judge(&mut course, node, answer) {
+            if let Some(result) = self.evaluate(&mut course, node, answer) {
                 if let (Ok(Reply::Ok), Request::Quorum { write, read }) = (&result, request) {
                     self.write_quorum = write.or(self.write_quorum);
                     self.read_quorum = read.or(self.read_quorum);
@@ -154,7 +154,7 @@ impl Link {
     }
 
     /// Switches to another user on all servers. Keeps the current user if authentication fails.
-    fn log_in(&mut self, login: Login) -> Result<Reply, Failure> {
+    fn authenticate(&mut self, login: Login) -> Result<Reply, Failure> {
         let other = self.home.as_user(login);
         let before = std::mem::replace(&mut self.home, other);
         let connection = self.open.take();
@@ -166,7 +166,7 @@ impl Link {
     }
 
     /// Evaluates an attempt. Returns the final result, or `None` to retry.
-    fn judge(
+    fn evaluate(
         &mut self,
         course: &mut Course,
         node: NodeIndex,
@@ -177,23 +177,27 @@ impl Link {
             Ok(reply) => {
                 match reply {
                     Reply::NotLeader { .. } => {
-                        self.trouble = format!("{} does not lead", self.router.address(node));
+                        self.last_failure =
+                            format!("{} is not the leader", self.router.address(node));
                     }
-                    Reply::Error { message, .. } => self.trouble.clone_from(message),
+                    Reply::Error { message, .. } => self.last_failure.clone_from(message),
                     _ => {}
                 }
                 course.heard(&mut self.router, node, &Heard::from(reply), None, now)
             }
             Err(Missed::Unreachable(failure)) => {
                 self.refused = failure.refused_login();
-                self.trouble = format!("{}: {failure}", self.router.address(node));
+                self.last_failure = format!("{}: {failure}", self.router.address(node));
                 match failure.is_lasting() {
                     true => course.met_stranger(&mut self.router, node, now),
                     false => course.lost(&mut self.router, node, false, now),
                 }
             }
+            Err(Missed::Lost(ConnectionError::WrongUsage(error))) => {
+                return Some(Err(Failure { code: error.code().word(), words: error.to_string() }));
+            }
             Err(Missed::Lost(error)) => {
-                self.trouble = error.to_string();
+                self.last_failure = error.to_string();
                 if let ConnectionError::Lost { reason: Reason::Deadline, .. } = error {
                     Verdict::Fail(course.late(&mut self.router, node))
                 } else {
@@ -204,29 +208,30 @@ impl Link {
         match verdict {
             Verdict::Again => None,
             Verdict::Done => {
-                self.settle(node, course.deadline());
+                self.stay_with(node, course.deadline());
                 answer.ok().map(Ok)
             }
             Verdict::Fail(end) => {
                 let is_answered = answer.is_ok();
                 let failure = self.failure(end);
                 if is_answered {
-                    self.settle(node, course.deadline());
+                    self.stay_with(node, course.deadline());
                 }
                 Some(Err(failure))
             }
-            Verdict::NewSession => unreachable!("nothing is numbered here"),
+            Verdict::NewSession => unreachable!("the prompt uses no session"),
         }
     }
 
     /// Stays with the server that has answered.
-    fn settle(&mut self, node: NodeIndex, deadline: Instant) {
+    fn stay_with(&mut self, node: NodeIndex, deadline: Instant) {
         let before = self.at.replace(node);
         if before == Some(node) {
             return;
         }
         if before.is_some() {
-            self.news = Some(format!("moved to {}: {}", self.router.address(node), self.trouble));
+            self.notice =
+                Some(format!("moved to {}: {}", self.router.address(node), self.last_failure));
         }
         self.learn_members(deadline);
     }
@@ -274,22 +279,23 @@ impl Link {
     }
 
     fn failure(&self, end: End) -> Failure {
-        let trouble = &self.trouble;
+        let last_failure = &self.last_failure;
         let open = if end.is_open { "; the write may or may not have been applied" } else { "" };
         let (code, words) = match end.reason {
-            EndReason::Refused(code) => (code.word(), trouble.clone()),
+            EndReason::Refused(code) => (code.word(), last_failure.clone()),
             EndReason::NoLeaderFound => {
                 ("NO_LEADER", "the servers do not agree on a leader; nothing was applied".into())
             }
             EndReason::Unreachable if self.refused.is_some() => {
-                let (code, words) = self.refused.clone().expect("it is looked at");
+                let (code, words) = self.refused.clone().expect("checked by the guard");
                 (code.word(), words)
             }
-            EndReason::Unreachable => {
-                ("NO_SERVER", format!("no server could be reached; nothing was applied: {trouble}"))
-            }
-            EndReason::Lost => ("CONNECTION_LOST", format!("{trouble}{open}")),
-            EndReason::Late => ("TIMEOUT", format!("{trouble}{open}")),
+            EndReason::Unreachable => (
+                "NO_SERVER",
+                format!("no server could be reached; nothing was applied: {last_failure}"),
+            ),
+            EndReason::Lost => ("CONNECTION_LOST", format!("{last_failure}{open}")),
+            EndReason::Late => ("TIMEOUT", format!("{last_failure}{open}")),
         };
         Failure { code, words }
     }

@@ -1,37 +1,51 @@
-//! `kvorum cli`: text protocol commands at an interactive prompt, or line by line from a pipe.
+//! `kvorum cli`: runs commands from an interactive prompt, from a pipe or from the arguments.
 //!
-//! Input and output follow section 7 of `protocol/SPEC.md`. The wire protocol is the binary one, so
+//! Typed input has the syntax of redis-cli. Piped input has the syntax of the text protocol
+//! (section 7 of `protocol/SPEC.md`), as do the replies. The wire protocol is the binary one, so
 //! that every failure shows whether a write may have been applied.
 //!
-//! Reading order: `link` (the connection), `quotes` (keys with spaces), `table` (Redis commands
-//! that the text protocol lacks), `words` and `style`, then `editor` (interactive input).
+//! Reading order: `link` (the connection), `redis` and `quotes` (the two syntaxes), `table` (Redis
+//! commands), `words`, `help` and `style`, then `editor` (interactive input).
 
 mod editor;
+mod help;
 mod link;
 mod quotes;
+mod redis;
 mod style;
 mod table;
 mod words;
 
-use std::io::{self, IsTerminal as _, Read as _, Write};
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
+use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_protocol::text::{self, Call, Escaped, Line, LineError, Shape};
-use kvorum_protocol::{Limits, Request, Response};
+use kvorum_protocol::{Command, Limits, Op, Request, Response};
 use rustyline::error::ReadlineError;
+use serde_json::json;
 
-use super::Error;
 use super::servers::{ClientError, ClientFlags};
+use super::{Error, json};
 use crate::client::{Reply, Value};
 use editor::{Entered, LineEditor};
 use link::Link;
 use quotes::Quoted;
+use redis::Parsed;
 use style::Style;
-
-/// The minimum read size for standard input.
-const READ_BYTES: usize = 64 << 10;
+pub(super) use table::is_supported as is_redis_command;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PromptFlags {
+    /// Parse piped input as redis-cli does: with quotes, and with options after the value of SET
+    #[arg(long)]
+    redis: bool,
+    /// Print each reply as one line of JSON; implies --redis
+    #[arg(long)]
+    json: bool,
+    /// Run this command and exit; put -- before it if an argument starts with a dash
+    #[arg(allow_negative_numbers = true)]
+    command: Vec<OsString>,
     #[command(flatten)]
     client: ClientFlags,
 }
@@ -41,12 +55,17 @@ pub(super) fn run(flags: &PromptFlags) -> Result<(), Error> {
     let mut prompt = Prompt {
         link: Link::new(&flags.client)?,
         style: Style::of(io::stderr().is_terminal()),
+        prints_json: flags.json,
         failed: 0,
     };
-    if io::stdin().is_terminal() && io::stdout().is_terminal() {
-        return prompt.talk();
+    let is_typed = io::stdin().is_terminal();
+    if !flags.command.is_empty() {
+        return prompt.run_arguments(&flags.command);
     }
-    prompt.read_lines()?;
+    if is_typed && io::stdout().is_terminal() {
+        return prompt.run_interactive();
+    }
+    prompt.run_piped(is_typed || flags.redis || flags.json)?;
     if prompt.failed == 0 { Ok(()) } else { Err(Error::Failed(prompt.failed)) }
 }
 
@@ -55,27 +74,43 @@ struct Prompt {
     link: Link,
     /// The style of standard error, where notices are printed.
     style: Style,
+    prints_json: bool,
     /// How many requests have failed.
     failed: u64,
 }
 
 /// The result of one input line.
-enum Told {
+enum Output {
     /// A reply in the text protocol, with its line end.
     Reply(Vec<u8>),
+    /// Any number of lines that are printed without colours.
+    Text(String),
     Help,
     Quit,
 }
 
 impl Prompt {
+    fn run_arguments(&mut self, arguments: &[OsString]) -> Result<(), Error> {
+        let words: Vec<&[u8]> = arguments.iter().map(|word| word.as_bytes()).collect();
+        let mut out = io::stdout().lock();
+        match self.execute_words(&words) {
+            Output::Reply(reply) if out.is_terminal() => out.write_all(&escape_controls(reply))?,
+            Output::Reply(reply) => out.write_all(&reply)?,
+            Output::Text(text) => out.write_all(text.as_bytes())?,
+            Output::Help => out.write_all(words::help().as_bytes())?,
+            Output::Quit => {}
+        }
+        if self.failed == 0 { Ok(()) } else { Err(Error::Exited(1)) }
+    }
+
     /// Runs the interactive prompt until the user quits.
-    fn talk(&mut self) -> Result<(), Error> {
+    fn run_interactive(&mut self) -> Result<(), Error> {
         let style = Style::of(true);
         let mut editor = LineEditor::new(style).map_err(terminal)?;
         if let Err(failure) = self.link.ask(&Request::Ping) {
             println!("{}", style.reply(&failure.to_string()));
         } else {
-            println!("{}", style.dim("HELP lists the verbs, TAB completes them, Ctrl-D ends"));
+            println!("{}", style.dim("HELP lists the commands, TAB completes them, Ctrl-D exits"));
         }
         loop {
             let prompt = format!("{}> ", self.link.address().unwrap_or("not connected"));
@@ -84,12 +119,14 @@ impl Prompt {
                 Entered::Nothing => continue,
                 Entered::End => return Ok(()),
             };
-            // What was pasted may be several lines.
-            for line in line.trim_start().split_inclusive('\n').filter(|line| *line != "\n") {
-                match self.line_of_a_person(line) {
-                    Told::Quit => return Ok(()),
-                    Told::Help => print!("{}", words::help()),
-                    Told::Reply(reply) => {
+            // Pasted input may have several lines.
+            for line in line.lines() {
+                match self.execute_redis_line(line.as_bytes()) {
+                    Output::Quit => return Ok(()),
+                    Output::Help => print!("{}", words::help()),
+                    Output::Text(text) => print!("{text}"),
+                    Output::Reply(reply) => {
+                        let reply = escape_controls(reply);
                         let reply = String::from_utf8_lossy(&reply);
                         println!("{}", style.reply(reply.trim_end_matches('\n')));
                     }
@@ -99,147 +136,230 @@ impl Prompt {
         }
     }
 
-    /// Executes an interactive line, and escapes control characters in the reply.
-    fn line_of_a_person(&mut self, line: &str) -> Told {
-        let line = format!("{}\n", line.trim_end_matches('\n'));
-        let parsed = text::parse(line.as_bytes(), 0, &Limits::MAX);
-        let told = match parsed {
-            Ok(Some((parsed, _))) => self.answer(line.as_bytes(), parsed),
-            Ok(None) => unreachable!("a line has its end"),
-            Err(error) => Told::Reply(format!("ERROR BAD_REQUEST {error}\n").into_bytes()),
-        };
-        match told {
-            Told::Reply(reply) => Told::Reply(harmless(reply)),
-            told => told,
-        }
-    }
-
-    /// Lines from a pipe or a file: one reply line for each.
-    fn read_lines(&mut self) -> Result<(), Error> {
+    /// Executes the lines of a pipe or a file.
+    fn run_piped(&mut self, has_redis_syntax: bool) -> Result<(), Error> {
         // Fail early, or every line would wait for its own timeout.
         if let Err(failure) = self.link.ask(&Request::Ping) {
             return Err(Error::NotConnected(failure.to_string()));
         }
         let (mut input, mut out) = (io::stdin().lock(), io::stdout().lock());
-        let (mut buffer, mut length, mut scanned) = (Vec::new(), 0, 0);
-        loop {
-            let mut at = 0;
-            while let Some((line, bytes)) =
-                match text::parse(&buffer[at..length], scanned, &Limits::MAX) {
-                    Ok(parsed) => parsed,
-                    Err(error) => {
-                        self.failed += 1;
-                        return Ok(writeln!(out, "ERROR BAD_REQUEST {error}")?);
-                    }
-                }
-            {
-                let typed = &buffer[at..at + bytes];
-                (at, scanned) = (at + bytes, 0);
-                match self.answer(typed, line) {
-                    Told::Reply(reply) => out.write_all(&reply)?,
-                    Told::Help => {
-                        let mut help = Vec::new();
-                        text::encode_help(&mut help);
-                        out.write_all(&help)?;
-                    }
-                    Told::Quit => return Ok(out.flush()?),
-                }
-                out.flush()?;
+        let mut raw = Vec::new();
+        for number in 1.. {
+            raw.clear();
+            let mut limited = input.by_ref().take(Limits::MAX.request_bytes_max() as u64);
+            if limited.read_until(b'\n', &mut raw).map_err(ClientError::Input)? == 0 {
+                break;
             }
-            buffer.copy_within(at..length, 0);
-            length -= at;
-            scanned = length;
-            buffer.resize(length + length.max(READ_BYTES), 0);
-            match input.read(&mut buffer[length..]) {
-                Ok(0) => break,
-                Ok(read) => length += read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(ClientError::Input(error).into()),
+            let (output, is_last) = match text::parse(&raw, 0, &Limits::MAX) {
+                Ok(Some(_)) if has_redis_syntax => (self.execute_redis_line(&raw), false),
+                Ok(Some((line, _))) => (self.execute_text_line(number, &raw, line), false),
+                // The producer may have died in the middle of the value.
+                Ok(None) => (self.reject("the last line has no newline, so it was not sent"), true),
+                Err(error) => (self.reject(&error.to_string()), true),
+            };
+            match output {
+                Output::Reply(reply) => out.write_all(&reply)?,
+                Output::Text(text) => out.write_all(text.as_bytes())?,
+                Output::Help => {
+                    let mut help = Vec::new();
+                    text::encode_help(&mut help);
+                    out.write_all(&help)?;
+                }
+                Output::Quit => break,
             }
-        }
-        if length > 0 {
-            // The producer may have died in the middle of the value.
-            self.failed += 1;
-            writeln!(out, "ERROR BAD_REQUEST the last line has no line end: it was not sent")?;
+            out.flush()?;
+            if is_last {
+                break;
+            }
         }
         Ok(())
     }
 
-    /// Executes the raw line `typed`. `line` is its parse in the text protocol.
-    fn answer(&mut self, typed: &[u8], line: Result<Line<'_>, LineError<'_>>) -> Told {
-        let (mut reply, mut scratch) = (Vec::new(), Vec::new());
-        let quoted = Quoted::read(typed);
+    /// Executes a line in the syntax of redis-cli.
+    fn execute_redis_line(&mut self, line: &[u8]) -> Output {
+        match quotes::words(line) {
+            Some(words) if words.is_empty() => Output::Text(String::new()),
+            Some(words) => self.execute_words(&words.iter().map(Vec::as_slice).collect::<Vec<_>>()),
+            None => self.reject(quotes::UNBALANCED),
+        }
+    }
+
+    fn execute_words(&mut self, words: &[&[u8]]) -> Output {
+        match redis::parse(words, self.prints_json, &mut Vec::new()) {
+            Parsed::Text(line) => self.execute(line),
+            Parsed::Redis => self.execute_redis(words),
+            Parsed::HelpFor(command) => self.help_for(command),
+            Parsed::Unknown => {
+                let name = Escaped(&words[0][..words[0].len().min(NAME_BYTES_SHOWN)]);
+                self.reply(format!(
+                    "ERROR UNKNOWN_COMMAND '{name}' is unknown or not supported at this prompt; \
+                     see HELP, and use redis-cli for MULTI, SELECT, SUBSCRIBE or CONFIG\n"
+                ))
+            }
+        }
+    }
+
+    /// Executes the line `raw` in the syntax of the text protocol, which parses it as `line`.
+    fn execute_text_line(
+        &mut self,
+        number: u64,
+        raw: &[u8],
+        line: Result<Line<'_>, LineError<'_>>,
+    ) -> Output {
+        let quoted = Quoted::read(raw);
         let line = match &quoted {
             Some(Ok(quoted)) => quoted.line(),
             Some(Err(error)) => Err(*error),
             None => line,
         };
         match line {
-            Ok(Line::Quit) => return Told::Quit,
-            Ok(Line::Help) => return Told::Help,
-            Ok(Line::Request(request)) => {
-                self.ask(&request, Printed::Line(Shape::of(&request)), &mut reply);
+            Ok(Line::Request(Request::Write(Command { op: Op::Set { value, .. }, .. }))) => {
+                // A quoted value is unambiguous, and ends in its quote in the raw line.
+                let is_unquoted = raw.trim_ascii_end().ends_with(value.trim_ascii_end());
+                if let Some(option) = redis::trailing_set_option(value).filter(|_| is_unquoted) {
+                    self.notify(&format!(
+                        "kvorum: warning: line {number}: {option} is stored as part of the value; \
+                         to use it as an option of SET, add --redis"
+                    ));
+                }
             }
-            Ok(Line::Call(Call::Watch { .. })) => {
-                reply = b"ERROR BAD_REQUEST to watch keys, run `kvorum watch`\n".to_vec();
+            Err(LineError::UnknownVerb(name)) if table::is_data_command(name) => {
+                let Some(words) = quotes::piped_words(raw) else {
+                    return self.reject(quotes::UNBALANCED);
+                };
+                return self.execute_redis(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
             }
+            _ => {}
+        }
+        self.execute(line)
+    }
+
+    /// Executes a command of the text protocol.
+    fn execute(&mut self, line: Result<Line<'_>, LineError<'_>>) -> Output {
+        match line {
+            Ok(Line::Quit) => Output::Quit,
+            Ok(Line::Help) => Output::Help,
+            Ok(Line::Request(request)) => self.send(&request, Format::Line(Shape::of(&request))),
+            Ok(Line::Call(Call::Watch { .. })) => self.reject("to watch keys, run `kvorum watch`"),
             Ok(Line::Call(call)) => {
-                let request = call.request(&mut scratch);
-                self.ask(&request, Printed::Call(call.shape()), &mut reply);
+                self.send(&call.request(&mut Vec::new()), Format::Call(call.shape()))
             }
-            Err(error @ LineError::UnknownVerb(_)) => match table::request(typed, &mut scratch) {
-                Some(Ok(request)) => self.ask(&request, Printed::Value, &mut reply),
-                Some(Err(words)) => reply = format!("ERROR BAD_REQUEST {words}\n").into_bytes(),
-                None => text::encode_line_error(&mut reply, &error),
-            },
-            Err(error) => text::encode_line_error(&mut reply, &error),
+            Err(error) => {
+                let mut reply = Vec::new();
+                text::encode_line_error(&mut reply, &error);
+                self.reply(reply)
+            }
         }
-        if let Some(news) = self.link.take_news() {
-            // Ignore a closed standard error.
-            let _ = writeln!(io::stderr(), "{}", self.style.dim(&news));
-        }
-        if reply.starts_with(b"ERROR ") {
-            self.failed += 1;
-        }
-        Told::Reply(reply)
     }
 
-    /// Sends a request and formats its reply or error into `reply`.
-    fn ask(&mut self, request: &Request<'_>, printed: Printed, reply: &mut Vec<u8>) {
-        match self.link.ask(request) {
-            Ok(answer) => print(&answer, printed, reply),
-            Err(failure) => *reply = format!("{failure}\n").into_bytes(),
+    fn execute_redis(&mut self, words: &[&[u8]]) -> Output {
+        let value = match self.call(words) {
+            Ok(value) => value,
+            Err(line) => return self.reply(line),
+        };
+        let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        let returns_old_value = || words.iter().skip(3).any(|option| is(option, "GET"));
+        match value {
+            value if self.prints_json && !matches!(value, Value::Error(_)) => {
+                Output::Text(format!("{}\n", json::of_reply(&value)))
+            }
+            Value::Bytes(info) if is(words[0], "INFO") => {
+                Output::Text(String::from_utf8_lossy(&info).replace('\r', ""))
+            }
+            Value::Null if is(words[0], "SET") && !returns_old_value() => self.reply("NOT_SET\n"),
+            value => {
+                let mut reply = Vec::new();
+                table::show(&value, &mut reply);
+                self.reply(reply)
+            }
         }
+    }
+
+    /// Describes a command, from the server's `COMMAND DOCS` and the prompt's own list.
+    fn help_for(&mut self, command: &[&[u8]]) -> Output {
+        let name = command.join(&b'|');
+        let docs = self.call(&[b"COMMAND", b"DOCS", &name]);
+        let from_server = docs.as_ref().map(help::of_docs).ok().filter(|text| !text.is_empty());
+        match (from_server.or_else(|| words::help_for(command[0])), docs) {
+            (Some(text), _) => Output::Text(text),
+            (None, Err(line)) => self.reply(line),
+            (None, Ok(_)) => self.reject("no command has this name; HELP lists the commands"),
+        }
+    }
+
+    /// Sends a Redis command. The error is a line of the text protocol.
+    fn call(&mut self, words: &[&[u8]]) -> Result<Value, Vec<u8>> {
+        let reply = self.ask(&table::request(words, &mut Vec::new()))?;
+        let value = match &reply {
+            Reply::Value { value, .. } => Value::decode(value),
+            _ => None,
+        };
+        value.ok_or_else(|| encode(&reply, Format::Line(Shape::Done)))
+    }
+
+    fn send(&mut self, request: &Request<'_>, format: Format) -> Output {
+        let line = self.ask(request).map_or_else(|line| line, |reply| encode(&reply, format));
+        self.reply(line)
+    }
+
+    /// Sends a request, and reports a change of server. The error is a line of the text protocol.
+    fn ask(&mut self, request: &Request<'_>) -> Result<Reply, Vec<u8>> {
+        let result = self.link.ask(request);
+        if let Some(notice) = self.link.take_notice() {
+            self.notify(&notice);
+        }
+        result.map_err(|failure| format!("{failure}\n").into_bytes())
+    }
+
+    fn notify(&self, notice: &str) {
+        // Ignore a closed standard error.
+        let _ = writeln!(io::stderr(), "{}", self.style.dim(notice));
+    }
+
+    fn reject(&mut self, reason: &str) -> Output {
+        self.reply(format!("ERROR BAD_REQUEST {reason}\n"))
+    }
+
+    /// Counts a reply line that is an error, and converts the line to JSON if that is requested.
+    fn reply(&mut self, line: impl Into<Vec<u8>>) -> Output {
+        let line = line.into();
+        self.failed += u64::from(line.starts_with(b"ERROR "));
+        if !self.prints_json {
+            return Output::Reply(line);
+        }
+        let line = String::from_utf8_lossy(line.trim_ascii_end());
+        let json = line.strip_prefix("ERROR ").map_or(json!(line), |it| json!({ "error": it }));
+        Output::Text(format!("{json}\n"))
     }
 }
 
-/// How an answer is to be printed.
+/// How many bytes of an unknown command's name an error shows.
+const NAME_BYTES_SHOWN: usize = 32;
+
+/// The text protocol format of a reply.
 #[derive(Clone, Copy)]
-enum Printed {
-    /// As the text protocol does.
+enum Format {
+    /// The reply to a [`Line::Request`].
     Line(Shape),
-    /// As the text protocol does for a data command.
+    /// The reply to a [`Line::Call`].
     Call(Shape),
-    /// As `table` does.
-    Value,
 }
 
-fn print(answer: &Reply, printed: Printed, reply: &mut Vec<u8>) {
-    let response = match (printed, answer) {
-        (Printed::Call(shape), Reply::Value { version, value: reply }) => {
-            Some((shape, Response::Reply { version: *version, reply }))
+/// Formats a reply as a line of the text protocol.
+fn encode(reply: &Reply, format: Format) -> Vec<u8> {
+    let response = match (format, reply) {
+        (Format::Call(shape), Reply::Value { version, value }) => {
+            Some((shape, Response::Reply { version: *version, reply: value }))
         }
-        (Printed::Value, Reply::Value { value, .. }) => match Value::decode(value) {
-            Some(value) => return table::show(&value, reply),
-            None => None,
-        },
-        (Printed::Line(shape), answer) => response(answer).map(|response| (shape, response)),
-        (_, answer) => response(answer).map(|response| (Shape::Done, response)),
+        (Format::Line(shape), _) => response(reply).map(|response| (shape, response)),
+        (Format::Call(_), _) => response(reply).map(|response| (Shape::Done, response)),
     };
+    let mut line = Vec::new();
     match response {
-        Some((shape, response)) => text::encode(reply, shape, &response),
-        None => *reply = format!("ERROR WRONG_ANSWER {answer:?}\n").into_bytes(),
+        Some((shape, response)) => text::encode(&mut line, shape, &response),
+        None => line = format!("ERROR WRONG_ANSWER {reply:?}\n").into_bytes(),
     }
+    line
 }
 
 /// Converts a reply for the text encoder; `None` for replies that the text protocol lacks.
@@ -261,7 +381,7 @@ fn response(reply: &Reply) -> Option<Response<'_>> {
 }
 
 /// Escapes a value with control characters or invalid UTF-8, which a terminal might interpret.
-fn harmless(reply: Vec<u8>) -> Vec<u8> {
+fn escape_controls(reply: Vec<u8>) -> Vec<u8> {
     let Some(value) = reply.strip_prefix(b"VALUE ").and_then(|rest| rest.strip_suffix(b"\n"))
     else {
         return reply;
@@ -292,7 +412,7 @@ mod tests {
             (b"VALUE_ESCAPED a\\nb\n", b"VALUE_ESCAPED a\\nb\n"),
             (b"OK\n", b"OK\n"),
         ] {
-            assert_eq!(harmless(reply.to_vec()), shown);
+            assert_eq!(escape_controls(reply.to_vec()), shown);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Quoted keys, as in `redis-cli`, so that a key can contain spaces.
+//! The quotes of `redis-cli`, and quoted keys in piped input, so that a key can contain spaces.
 //!
 //! Double quotes support the escapes `\n \r \t \a \b \xHH`, and a backslash before any other
 //! character yields that character. Single quotes support only `\'`. A quoted value follows the
@@ -88,8 +88,27 @@ impl Quoted {
     }
 }
 
-/// Splits a line into optionally quoted words; `None` if a quote is not closed properly.
+/// The error message for a line that cannot be split into words.
+pub(super) const UNBALANCED: &str = "unbalanced quotes; a closing quote must end the argument";
+
+/// Splits a line into words as redis-cli does; `None` if the quotes are unbalanced.
 pub(super) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    while !rest.is_empty() {
+        let ends = |byte: &u8| byte.is_ascii_whitespace() || b"\"'".contains(byte);
+        let (plain, after) = rest.split_at(rest.iter().position(ends).unwrap_or(rest.len()));
+        let (quoted, after) = if starts_quoted(after) { take(after)? } else { (Vec::new(), after) };
+        if after.first().is_some_and(|byte| !byte.is_ascii_whitespace()) {
+            return None;
+        }
+        words.push([plain, &quoted].concat());
+        rest = after.trim_ascii_start();
+    }
+    Some(words)
+}
+
+/// Splits a line of piped input, in which only a quote at the start of a word is special.
+pub(super) fn piped_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
     while !rest.is_empty() {
         let word;
@@ -136,11 +155,11 @@ fn value(rest: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Parses the arguments of any other verb. `SETEX` and `CAS` have a word between key and value.
-fn call(verb: &[u8], behind: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn call(verb: &[u8], after: &[u8]) -> Option<Vec<Vec<u8>>> {
     if ![&b"SETEX"[..], b"CAS"].iter().any(|name| verb.eq_ignore_ascii_case(name)) {
-        return words(behind);
+        return piped_words(after);
     }
-    let (key, rest) = take(behind)?;
+    let (key, rest) = take(after)?;
     let rest = rest.strip_prefix(b" ")?.trim_ascii_start();
     let (word, rest) = rest.split_at(rest.iter().position(|byte| *byte == b' ')?);
     Some(vec![key, word.to_vec(), value(&rest[1..])?])
@@ -151,21 +170,21 @@ fn take(words: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (quote, mut rest) = words.split_first()?;
     let mut word = Vec::new();
     loop {
-        let (byte, behind) = match *rest {
+        let (byte, after) = match *rest {
             [] => return None,
-            [byte, ref behind @ ..] if byte == *quote => return Some((word, behind)),
-            [b'\\', b'\'', ref behind @ ..] => (b'\'', behind),
-            [b'\\', b'x', high, low, ref behind @ ..] if *quote == b'"' => {
+            [byte, ref after @ ..] if byte == *quote => return Some((word, after)),
+            [b'\\', b'\'', ref after @ ..] => (b'\'', after),
+            [b'\\', b'x', high, low, ref after @ ..] if *quote == b'"' => {
                 match (hex(high), hex(low)) {
-                    (Some(high), Some(low)) => (high << 4 | low, behind),
+                    (Some(high), Some(low)) => (high << 4 | low, after),
                     _ => (b'x', &rest[2..]),
                 }
             }
-            [b'\\', escaped, ref behind @ ..] if *quote == b'"' => (unescaped(escaped), behind),
-            [byte, ref behind @ ..] => (byte, behind),
+            [b'\\', escaped, ref after @ ..] if *quote == b'"' => (unescaped(escaped), after),
+            [byte, ref after @ ..] => (byte, after),
         };
         word.push(byte);
-        rest = behind;
+        rest = after;
     }
 }
 
@@ -212,6 +231,14 @@ mod tests {
         let key = b"a b".to_vec();
         assert_eq!(Quoted::read(b"GET 'a b'"), Some(Ok(Quoted::Get { key: key.clone() })));
         assert_eq!(Quoted::read(b"delete \"a b\""), Some(Ok(Quoted::Delete { key })));
+    }
+
+    #[test]
+    fn a_quote_inside_a_word_is_special_only_for_redis_cli() {
+        let line = b"SET\tk a'b c' \"\"";
+        assert_eq!(words(line).unwrap(), [&b"SET"[..], b"k", b"ab c", b""]);
+        assert_eq!((words(b"SET k it's"), words(b"SET k 'a'b")), (None, None));
+        assert_eq!(piped_words(b"APPEND k it's").unwrap(), [&b"APPEND"[..], b"k", b"it's"]);
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl Style {
         let colour = match word {
             "ERROR" | "NOT_LEADER" => RED,
             "OK" | "PONG" => GREEN,
-            "NOT_FOUND" | "NO_LEADER" => YELLOW,
+            "NOT_FOUND" | "NOT_SET" | "NO_LEADER" => YELLOW,
             _ => DIM,
         };
         if self.has_colours { format!("{colour}{word}{PLAIN}{rest}").into() } else { line.into() }

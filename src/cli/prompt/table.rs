@@ -1,5 +1,4 @@
-//! Redis commands (`docs/redis.md`) at the prompt: parsed as by redis-cli, with each reply printed
-//! on one line.
+//! Redis commands (`docs/redis.md`) at the prompt, with each reply printed on one line.
 
 use std::fmt::{self, Write as _};
 
@@ -9,28 +8,31 @@ use kvorum_protocol::command::{Call, Command, Op};
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
-use super::quotes;
 use crate::client::Value;
 
-/// Encodes a line as a request in `scratch`. Returns `None` for an unknown command, and an error
-/// for an unterminated quote.
-pub(super) fn request<'s>(
-    line: &[u8],
-    scratch: &'s mut Vec<u8>,
-) -> Option<Result<Request<'s>, &'static str>> {
-    let line = line.trim_ascii();
-    let name = line.split(|byte| *byte == b' ').next()?;
-    if !data_commands().any(|(command, _)| name.eq_ignore_ascii_case(command.as_bytes())) {
-        return None;
-    }
-    let Some(words) = quotes::words(line) else { return Some(Err("a word in quotes has no end")) };
-    scratch.clear();
-    Call::encode(0, words.iter().map(Vec::as_slice), scratch);
+/// The commands without keys that the binary protocol also executes.
+const SERVER_COMMANDS: [&str; 6] = ["command", "echo", "hotkeys", "info", "ping", "publish"];
+
+/// Whether this command reads or writes keys.
+pub(super) fn is_data_command(name: &[u8]) -> bool {
+    data_commands().any(|(command, _)| name.eq_ignore_ascii_case(command.as_bytes()))
+}
+
+/// Whether the prompt can send this command. `SELECT` and `MULTI`, for example, need the state of a
+/// RESP connection.
+pub(in crate::cli) fn is_supported(name: &[u8]) -> bool {
+    is_data_command(name)
+        || SERVER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
+}
+
+/// Encodes a command as a request in `scratch`.
+pub(super) fn request<'s>(words: &[&[u8]], scratch: &'s mut Vec<u8>) -> Request<'s> {
+    Call::encode(0, words.iter().copied(), scratch);
     let call = Call::written(scratch);
-    Some(Ok(match is_read(call) {
+    match is_read(call) {
         true => Request::Read(Read::Call(call)),
         false => Request::Write(Command::new(Op::Call(call))),
-    }))
+    }
 }
 
 /// Appends a command's reply as one line.
@@ -148,17 +150,12 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_of_the_table_are_asked_for() {
-        let mut scratch = Vec::new();
-        for line in ["", "nonsense", "select 3", "MULTI", "config get x", "gets k"] {
-            assert!(request(line.as_bytes(), &mut scratch).is_none(), "{line}");
+    fn commands_with_connection_state_are_not_supported() {
+        for name in ["", "nonsense", "select", "MULTI", "subscribe", "gets"] {
+            assert!(!is_supported(name.as_bytes()), "{name}");
         }
-        let Some(Ok(Request::Write(_))) = request(b"append k  \"a b\"\r\n", &mut scratch) else {
-            panic!("it is a command");
-        };
-        let words: Vec<_> = Call::written(&scratch).iter().map(<[u8]>::to_vec).collect();
-        assert_eq!(words, [&b"append"[..], b"k", b"a b"]);
-        assert!(matches!(request(b"STRLEN k", &mut scratch), Some(Ok(Request::Read(_)))));
-        assert!(matches!(request(b"STRLEN \"k", &mut scratch), Some(Err(_))));
+        assert!(is_supported(b"append") && is_supported(b"INFO"));
+        assert!(matches!(request(&[b"append", b"k", b"v"], &mut Vec::new()), Request::Write(_)));
+        assert!(matches!(request(&[b"STRLEN", b"k"], &mut Vec::new()), Request::Read(_)));
     }
 }

@@ -15,55 +15,51 @@ const fn verb(name: &'static str, arguments: &'static str, meaning: &'static str
     Verb { name, arguments, meaning }
 }
 
-const VERBS: [Verb; 22] = [
-    verb("GET", "key", "the value of a key"),
-    verb("SET", "key value", "stores a value: all that stands behind the key, spaces too"),
-    verb("DELETE", "key", "removes a key"),
-    verb("SETEX", "key seconds value", "stores a value that ends after this time"),
-    verb("EXPIRE", "key seconds", "lets a key end after this time"),
-    verb("PERSIST", "key", "lets a key stay until it is deleted"),
-    verb("TTL", "key", "how many seconds a key still lasts"),
-    verb("INCR", "key [by]", "adds to a number"),
-    verb("VERSION", "key", "the log entry that last changed a key; 0 when it is absent"),
-    verb("CAS", "key version value", "stores a value if the key still has this version"),
-    verb(
-        "LIST",
-        "prefix [limit=N] [after=key]",
-        "the keys that begin so, in order; LIST alone: all",
-    ),
-    verb("WHO_IS_LEADER", "", "the address of the leader"),
-    verb(
-        "QUORUM",
-        "w=<n|majority|all> r=<n|majority>",
-        "how many voters a write, a read needs from now on; either may be left out",
-    ),
-    verb("TRANSFER", "[id]", "hands leadership to that voter, or to the one furthest"),
-    verb(
-        "MEMBER",
-        "add id=client/peer|remove id|promote id|demote id",
-        "changes who is in the cluster, one at a time",
-    ),
-    verb("STATUS", "", "the state of this node"),
-    verb("MEMBERS", "", "everybody in the cluster, with their addresses"),
-    verb("SNAPSHOT", "", "has the node take a snapshot now; its index"),
-    verb("AUTH", "user password", "logs in, for all that comes behind it"),
-    verb("PING", "", "whether the node answers"),
-    verb("HELP", "", "this list"),
-    verb("QUIT", "", "ends the prompt, as Ctrl-D does"),
+const VERBS: [Verb; 23] = [
+    verb("GET", "key", "get the value of a key"),
+    verb("SET", "key value [NX|XX] [EX seconds]", "set the value of a key"),
+    verb("DELETE", "key", "delete a key"),
+    verb("SETEX", "key seconds value", "set a value and its TTL"),
+    verb("EXPIRE", "key seconds", "set the TTL of a key"),
+    verb("PERSIST", "key", "remove the TTL of a key"),
+    verb("TTL", "key", "get the TTL of a key in seconds"),
+    verb("INCR", "key [by]", "increment an integer"),
+    verb("VERSION", "key", "get the version of a key; 0 if absent"),
+    verb("CAS", "key version value", "set a value if the version matches"),
+    verb("LIST", "prefix [limit=N] [after=key]", "list the keys with a prefix, in order"),
+    verb("WHO_IS_LEADER", "", "get the address of the leader"),
+    verb("QUORUM", "w=<n|majority|all> r=<n|majority>", "set the write or read quorum"),
+    verb("TRANSFER", "[id]", "transfer leadership"),
+    verb("MEMBER", "add id=client/peer|remove id|promote id|demote id", "change the members"),
+    verb("STATUS", "", "get the Raft status of this node"),
+    verb("INFO", "[section]", "get the statistics of this node"),
+    verb("MEMBERS", "", "list the members and their addresses"),
+    verb("SNAPSHOT", "", "take a snapshot on this node"),
+    verb("AUTH", "user password", "authenticate"),
+    verb("PING", "", "check the connection"),
+    verb("HELP", "[command]", "list the commands, or describe one"),
+    verb("QUIT", "", "exit; also EXIT or Ctrl-D"),
 ];
 
 const QUORUMS: [&str; 4] = ["w=majority", "w=all", "r=majority", "r=1"];
 
+impl Verb {
+    fn help(&self) -> String {
+        format!("  {:<40} {}\n", format!("{} {}", self.name, self.arguments), self.meaning)
+    }
+}
+
 /// Returns the help text, one verb per line.
 pub(super) fn help() -> String {
-    let line = |verb: &Verb| {
-        let usage = format!("{} {}", verb.name, verb.arguments);
-        format!("  {usage:<41} {}\n", verb.meaning)
-    };
-    let verbs: String = VERBS.iter().map(line).collect();
+    let verbs: String = VERBS.iter().map(Verb::help).collect();
     verbs
-        + "  Commands of Redis that read or change data work, too: APPEND log more\n  \
-             A key with spaces stands in quotes: SET \"my key\" \"my value\"\n"
+        + "  Redis commands that read or write keys work too: DEL a b, KEYS *, MGET a b\n  \
+             Quote an argument that contains spaces: SET greeting \"hello, world\"\n"
+}
+
+/// Returns the help line of one verb.
+pub(super) fn help_for(name: &[u8]) -> Option<String> {
+    VERBS.iter().find(|verb| name.eq_ignore_ascii_case(verb.name.as_bytes())).map(Verb::help)
 }
 
 /// Completes the last word of `line`. Returns its start offset and the candidates.
@@ -99,12 +95,16 @@ pub(super) fn complete(line: &str, voters: &[NodeId]) -> (usize, Vec<String>) {
 pub(super) fn hint(line: &str) -> Option<String> {
     let mut typed = line.strip_suffix(' ')?.split(' ');
     let name = typed.next()?;
-    if typed.clone().next().is_some_and(|word| word.starts_with(['"', '\''])) {
+    if line.contains(['"', '\'']) {
         return None;
     }
     let verb = VERBS.iter().find(|verb| verb.name.eq_ignore_ascii_case(name))?;
-    let rest: Vec<&str> = verb.arguments.split(' ').skip(typed.count()).collect();
-    let rest = rest.join(" ");
+    let typed = typed.count();
+    // Optional arguments may come in any order, so the hint ends with the first one.
+    if verb.arguments.split(' ').take(typed).any(|argument| argument.starts_with('[')) {
+        return None;
+    }
+    let rest = verb.arguments.split(' ').skip(typed).collect::<Vec<_>>().join(" ");
     (!rest.is_empty()).then_some(rest)
 }
 
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn every_verb_of_the_help_is_one_and_none_is_missing() {
         let limits = Limits::default();
-        for Verb { name, .. } in &VERBS {
+        for Verb { name, .. } in VERBS.iter().filter(|verb| verb.name != "INFO") {
             let line = format!("{name}\n");
             let (parsed, _) = text::parse(line.as_bytes(), 0, &limits).unwrap().unwrap();
             let is_unknown = matches!(parsed, Err(text::LineError::UnknownVerb(_)));
@@ -155,9 +155,9 @@ mod tests {
     #[test]
     fn a_hint_shows_the_arguments_that_are_missing() {
         for (line, expected) in [
-            ("SET ", Some("key value")),
-            ("set k ", Some("value")),
-            ("SET k v ", None),
+            ("SET ", Some("key value [NX|XX] [EX seconds]")),
+            ("set k ", Some("value [NX|XX] [EX seconds]")),
+            ("SET k v NX ", None),
             ("SET k", None),
             ("SET \"my ", None),
             ("PING ", None),

@@ -15,7 +15,7 @@ use kvorum_protocol::{ClusterId, LogIndex, Lsn, Member, MemberList, NodeId, Role
 use super::Error;
 use super::progress::Progress;
 use super::snapshot::FileOfDisk;
-use crate::config::LISTEN_DEFAULT;
+use crate::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
 use crate::core::state::store::VERSION_END;
 use crate::core::{LogEnd, Record, SnapshotHead};
 use crate::disk::{Disk, DiskError, advice};
@@ -35,22 +35,24 @@ const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
-    /// A backup; or the data directory of a stopped node, when there is nothing better: it is only
-    /// read, and what is damaged in it is left out
+    /// A backup file, or a stopped node's data directory, which is not modified and is restored up
+    /// to the first damage
     #[arg(value_name = "FILE|DIR")]
     source: PathBuf,
-    /// The data directory that is made; it must be missing or empty
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-    /// The node that it is for
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
-    id: u16,
-    /// The voters of the new cluster, as for `kvorum serve`; the same list for every node. Without
-    /// any it is a cluster of one
+    /// The node's TOML file, as for `kvorum serve`; provides data, id, member and learner
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The data directory to create; it must be empty or not exist
+    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    data: Option<PathBuf>,
+    /// The node's id [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    id: Option<u16>,
+    /// A voter of the new cluster; repeat it, with the same list for every node [default: a
+    /// single-node cluster]
     #[arg(long = "member", value_name = "ID=CLIENT/PEER", value_parser = voter)]
     members: Vec<Member>,
-    /// Its learners
+    /// A learner of the new cluster; repeatable
     #[arg(long = "learner", value_name = "ID=CLIENT/PEER", value_parser = learner)]
     learners: Vec<Member>,
     /// Treat the log entry at this index as a no-op, because applying it crashes the node; may be
@@ -71,7 +73,7 @@ fn learner(text: &str) -> Result<Member, String> {
     Member::parse(text, Role::Learner).map_err(|error| error.to_string())
 }
 
-/// Why nothing was restored.
+/// The reason that a restore failed.
 #[derive(Debug)]
 pub(super) enum RestoreError {
     /// The member list is invalid, or does not include this node.
@@ -120,46 +122,44 @@ impl fmt::Display for RestoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RestoreError::Members(what) => f.write_str(what),
-            RestoreError::NotEmpty(path) => write!(
-                f,
-                "{}: is not empty: choose another --data, nothing is overwritten",
-                path.display()
-            ),
+            RestoreError::NotEmpty(path) => {
+                write!(f, "{}: the directory is not empty; choose another --data", path.display())
+            }
             RestoreError::Interrupted(path) => write!(
                 f,
-                "{}: holds only what a restore that was interrupted has left: empty it, or choose \
-                 another --data",
+                "{}: the directory contains the files of an interrupted restore; empty it, or \
+                 choose another --data",
                 path.display()
             ),
             RestoreError::Directory { path, source } => {
-                write!(f, "{}: {source}: {}", path.display(), advice(source))
+                write!(f, "{}: {source}; {}", path.display(), advice(source))
             }
             RestoreError::Disk(error) => error.fmt(f),
             RestoreError::Running(path) => write!(
                 f,
-                "{}: a node is running there: take a backup of it (kvorum backup), or stop it",
+                "{}: a node is running there; stop it, or use `kvorum backup`",
                 path.display()
             ),
             RestoreError::Nothing { path, notes } => {
-                write!(f, "{}: has nothing that can be restored", path.display())?;
+                write!(f, "{}: no data to restore", path.display())?;
                 notes.iter().try_for_each(|note| write!(f, "; {note}"))?;
-                f.write_str(": give a backup, or the data directory of a stopped node")
+                f.write_str("; give a backup, or the data directory of a stopped node")
             }
             RestoreError::NoSuchEntry { index, snapshot, last } => write!(
                 f,
                 "--skip-entry {index}: only entries after index {snapshot} and up to index {last} \
-                 can be skipped in this directory: check the index, or use the directory of the \
+                 can be skipped in this directory; check the index, or use the directory of the \
                  node that reported it"
             ),
             RestoreError::NoLog(path) => write!(
                 f,
-                "--skip-entry: {} is a backup and has no log entries: give the data directory of a \
+                "--skip-entry: {} is a backup and has no log entries; give the data directory of a \
                  stopped node",
                 path.display()
             ),
             RestoreError::Margin { max } => write!(
                 f,
-                "--version-margin: the version counter would run out: give a margin of at most \
+                "--version-margin: the version counter would run out; give a margin of at most \
                  {max}"
             ),
         }
@@ -191,14 +191,14 @@ impl Origin {
 }
 
 pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
-    let members = members(flags)?;
+    let node = NewNode::of(flags)?;
     if flags.source.is_dir() {
-        let target = Target::lock(&flags.data)?;
+        let target = Target::lock(&node.data)?;
         crate::crash::install(false);
-        let stopped = Stopped::read(&flags.source, &members, &flags.skipped)?;
+        let stopped = Stopped::read(&flags.source, &node.members, &flags.skipped)?;
         let origin = stopped.origin(flags.version_margin)?;
-        stopped.tell()?;
-        return restore(flags, &members, target, &origin, |disk, cluster| {
+        stopped.print()?;
+        return restore(flags, &node, target, &origin, |disk, cluster| {
             stopped.write(disk, cluster, origin.end)
         });
     }
@@ -208,17 +208,17 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
         return Err(RestoreError::NoLog(flags.source.clone()).into());
     }
     let total_bytes = file.disk.path(&file.name).metadata()?.len();
-    let target = Target::lock(&flags.data)?;
+    let target = Target::lock(&node.data)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
-    restore(flags, &members, target, &origin, |disk, cluster| {
+    restore(flags, &node, target, &origin, |disk, cluster| {
         let change = |head: &mut SnapshotHead| {
             head.end = origin.end;
-            head.members = members.clone();
+            head.members = node.members.clone();
             head.members_index = LogIndex(0);
         };
         let mut progress = Progress::new("restore", "MiB");
-        let told = |bytes: u64| progress.at(bytes >> 20, Some(total_bytes >> 20));
-        let info = snapshot::copy(reader, disk, cluster, change, told)?;
+        let report = |bytes: u64| progress.at(bytes >> 20, Some(total_bytes >> 20));
+        let info = snapshot::copy(reader, disk, cluster, change, report)?;
         progress.end();
         Ok(info)
     })
@@ -227,25 +227,27 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
 /// Writes the snapshot with `write`, then a log that continues after it.
 fn restore(
     flags: &RestoreFlags,
-    members: &MemberList,
+    node: &NewNode,
     target: Target,
     origin: &Origin,
     write: impl FnOnce(Arc<dyn Disk>, ClusterId) -> Result<SnapshotInfo, SnapshotError>,
 ) -> Result<(), Error> {
-    let cluster = cluster(origin, members);
+    let cluster = cluster(origin, &node.members);
     // Snapshot first: a node with a log but no snapshot would start empty.
     write(target.disk(), cluster)?;
-    begin_log(flags, target.disk(), cluster, origin.end)?;
+    begin_log(node.id, target.disk(), cluster, origin.end)?;
     target.keep();
     let mut out = io::stdout().lock();
-    let (data, index) = (flags.data.display(), origin.index);
+    let (data, index) = (node.data.display(), origin.index);
     writeln!(out, "restored {data}: index={index} cluster={:016x}", cluster.0)?;
     writeln!(out, "new versions and fencing tokens are higher than {}", origin.end.index)?;
     let listed = flags.members.iter().map(|member| format!(" --member {member}"));
     let learners = flags.learners.iter().map(|member| format!(" --learner {member}"));
     let listed: String = listed.chain(learners).collect();
-    writeln!(out, "start it: kvorum serve --id {} --data {data}{listed}", flags.id)?;
-    if members.members().len() > 1 {
+    let config = flags.config.as_ref().map(|file| format!(" --config {}", file.display()));
+    let (config, id) = (config.unwrap_or_default(), node.id);
+    writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{listed}")?;
+    if node.members.members().len() > 1 {
         let source = if flags.source.is_dir() { "directory" } else { "file" };
         writeln!(out, "restore the other members from the same {source}, with the same flags")?;
     }
@@ -253,12 +255,12 @@ fn restore(
 }
 
 fn begin_log(
-    flags: &RestoreFlags,
+    id: NodeId,
     disk: Arc<dyn Disk>,
     cluster: ClusterId,
     end: LogEnd,
 ) -> Result<(), WalError> {
-    let identity = Identity::random(NodeId(flags.id), Some(cluster));
+    let identity = Identity::random(id, Some(cluster));
     let config = WalConfig { snapshot_index: end.index, ..WalConfig::new(identity) };
     let (mut log, _) = wal::open(disk, config, &mut ())?;
     // The log records that it continues after the snapshot, so that it is not mistaken for the
@@ -271,11 +273,39 @@ fn begin_log(
     Ok(())
 }
 
+/// The node that the data directory is created for.
+struct NewNode {
+    id: NodeId,
+    data: PathBuf,
+    members: MemberList,
+}
+
+impl NewNode {
+    /// Merges the flags and the configuration file. The environment is ignored, because it may
+    /// describe a node of the old cluster.
+    fn of(flags: &RestoreFlags) -> Result<NewNode, Error> {
+        if flags.config.is_none() {
+            let id = NodeId(flags.id.unwrap_or(1));
+            let listed = flags.members.iter().chain(&flags.learners).cloned().collect();
+            let data = flags.data.clone().expect("required without --config");
+            return Ok(NewNode { id, data, members: members(id, listed)? });
+        }
+        let serve = ServeFlags {
+            config: flags.config.clone(),
+            id: flags.id.map(|id| id.to_string()),
+            member: flags.members.iter().map(Member::to_string).collect(),
+            learner: flags.learners.iter().map(Member::to_string).collect(),
+            ..ServeFlags::default()
+        };
+        let Config { id, data, members: list, .. } = Config::new(&RawConfig::gather(&serve, [])?)?;
+        let members = list.map_or_else(|| members(id, Vec::new()), Ok)?;
+        Ok(NewNode { id, data: flags.data.clone().unwrap_or(data), members })
+    }
+}
+
 /// Returns the new cluster's initial member list.
-fn members(flags: &RestoreFlags) -> Result<MemberList, RestoreError> {
+fn members(id: NodeId, listed: Vec<Member>) -> Result<MemberList, RestoreError> {
     let wrong = |what: String| RestoreError::Members(what);
-    let id = NodeId(flags.id);
-    let listed: Vec<Member> = flags.members.iter().chain(&flags.learners).cloned().collect();
     let members = match listed.is_empty() {
         true => MemberList::lone(id, LISTEN_DEFAULT),
         false => MemberList::new(listed),

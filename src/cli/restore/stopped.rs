@@ -72,19 +72,22 @@ impl Stopped {
             notes.push(format!("skipped: {}", description.as_ref().ok_or(missing)?));
         }
         if let Some(last) = last.filter(|last| *last > index) {
-            notes.push(format!("missing: index {} to {last}, which it once held", index.next()));
+            notes.push(format!(
+                "missing: index {} to {last}, which this node once stored",
+                index.next()
+            ));
         }
         if remains.decided < index {
             notes.push(format!(
-                "index {} to {index} are restored, too: they were written, and perhaps never \
+                "index {} to {index} are restored too, although they may never have been \
                  acknowledged",
                 remains.decided.next()
             ));
         }
         if !was_alone {
             notes.push(
-                "missing: what was acknowledged and only other nodes have; of several directories \
-                 that are left, restore the one with the highest term and index"
+                "missing: acknowledged writes that only other nodes have; if several directories \
+                 remain, restore the one with the highest term and index"
                     .to_owned(),
             );
         }
@@ -93,7 +96,7 @@ impl Stopped {
     }
 
     /// Prints what was recovered and what is missing.
-    pub(super) fn tell(&self) -> io::Result<()> {
+    pub(super) fn print(&self) -> io::Result<()> {
         let (mut out, path) = (io::stdout().lock(), self.directory.display());
         let SalvagedState { head, state, .. } = &self.remains;
         let (index, term, keys) = (head.end.index, head.end.term, state.store.keys());
@@ -105,7 +108,7 @@ impl Stopped {
         Origin::new(self.cluster, &self.remains.head, margin)
     }
 
-    /// Writes all of it as a snapshot of the new cluster, whose log starts after `end`.
+    /// Writes the state as a snapshot of the new cluster, whose log starts after `end`.
     pub(super) fn write(
         mut self,
         disk: Arc<dyn Disk>,
@@ -115,8 +118,8 @@ impl Stopped {
         let SalvagedState { head, state, .. } = &mut self.remains;
         head.end = end;
         let mut progress = Progress::new("restore", "keys");
-        let told = |keys| progress.at(keys, Some(head.keys));
-        let info = snapshot::write(disk, cluster, head, state, told)?;
+        let report = |keys| progress.at(keys, Some(head.keys));
+        let info = snapshot::write(disk, cluster, head, state, report)?;
         progress.end();
         Ok(info)
     }
@@ -133,7 +136,7 @@ fn load_newest(
     for info in snapshot::list(disk)? {
         match snapshot::load(disk, &info, cluster, threads, secret, SessionBounds::default()) {
             Ok((head, state)) => return Ok(Some((info, Recovery::from_snapshot(head, state)))),
-            Err(error) => notes.push(format!("passed over: {error}")),
+            Err(error) => notes.push(format!("snapshot ignored: {error}")),
         }
     }
     Ok(None)
@@ -141,11 +144,11 @@ fn load_newest(
 
 fn note_damage(salvaged: &Salvaged, notes: &mut Vec<String>) {
     if let Some(damage) = &salvaged.damage {
-        notes.push(format!("cut off, with all that follows: {}", damage.finding()));
+        notes.push(format!("truncated at the first damage: {}", damage.finding()));
     }
     if let Some(torn) = &salvaged.torn {
         notes.push(format!(
-            "cut off: {} has an unfinished write at offset {} ({}), which was never acknowledged",
+            "truncated: {} has an unfinished write at offset {} ({}), which was never acknowledged",
             torn.path.display(),
             torn.offset,
             torn.fault

@@ -57,7 +57,7 @@ pub(in crate::cli) enum Report {
     Closed,
 }
 
-/// What the supervisor reads from its socket.
+/// A message that the supervisor reads from its socket.
 pub(super) enum Received {
     Run(Box<Command>, OwnedFd),
     Order(Order),

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use kvorum_protocol::text::Escaped;
 
-use super::sample::{Said, Sample};
+use super::sample::{Sample, Stats};
 
 /// The size of the screen.
 #[derive(Clone, Copy, Debug)]
@@ -25,14 +25,14 @@ pub fn draw(before: &Sample, now: &Sample, size: Size) -> Vec<String> {
     lines.push(String::new());
     let commands = commands(before, now, seconds);
     let keys = hot_keys(now);
-    let room = size.rows.saturating_sub(lines.len() + 1).max(1);
-    let keys_title = match now.said().any(|said| said.hot_keys.is_none()) {
-        true => "HOT KEY (NEEDS THE RIGHT TO HOTKEYS)",
-        false => "HOT KEY (SAMPLED)       A SECOND",
+    let rows_left = size.rows.saturating_sub(lines.len() + 1).max(1);
+    let keys_title = match now.stats().any(|stats| stats.hot_keys.is_none()) {
+        true => "HOT KEY (NEEDS THE +hotkeys PERMISSION)",
+        false => "HOT KEY (SAMPLED)     REQUESTS/S",
     };
-    let commands_title = "COMMAND                 A SECOND";
+    let commands_title = "COMMAND               REQUESTS/S";
     lines.push(format!("{commands_title:<COMMANDS_COLUMNS$}{keys_title}"));
-    for row in 0..commands.len().max(keys.len()).min(room) {
+    for row in 0..commands.len().max(keys.len()).min(rows_left) {
         let cell = |list: &[(String, u64)]| {
             list.get(row).map_or_else(String::new, |(name, rate)| format!("{name:<23} {rate:>8}"))
         };
@@ -49,13 +49,13 @@ fn rate(before: u64, now: u64, seconds: f64) -> u64 {
     (now.saturating_sub(before) as f64 / seconds).round() as u64
 }
 
-fn earlier<'s>(before: &'s Sample, server: &str) -> Option<&'s Said> {
+fn earlier<'s>(before: &'s Sample, server: &str) -> Option<&'s Stats> {
     let member = before.members.iter().find(|member| member.server == server)?;
-    member.said.as_ref().ok()
+    member.stats.as_ref().ok()
 }
 
 fn members(before: &Sample, now: &Sample, seconds: f64) -> Vec<String> {
-    let commit = now.said().map(|said| said.number("commit")).max().unwrap_or(0);
+    let commit = now.stats().map(|stats| stats.number("commit")).max().unwrap_or(0);
     let width = now.members.iter().map(|member| member.server.len()).max().unwrap_or(0).max(6);
     let mut lines = vec![format!(
         "{:<3} {:<width$}  {:<9} {:>8} {:>10} {:>9} {:>11}",
@@ -63,24 +63,24 @@ fn members(before: &Sample, now: &Sample, seconds: f64) -> Vec<String> {
     )];
     for member in &now.members {
         let server = &member.server;
-        let said = match &member.said {
-            Ok(said) => said,
+        let stats = match &member.stats {
+            Ok(stats) => stats,
             Err(error) => {
                 lines.push(format!("{:<3} {server:<width$}  silent: {}", "-", error.cause()));
                 continue;
             }
         };
-        let requests = |said: &Said| said.number("total_commands_processed");
-        let earlier = earlier(before, server).map_or_else(|| requests(said), requests);
-        let word = |name: &str| said.status.get(name).map_or("-", String::as_str);
+        let requests = |stats: &Stats| stats.number("total_commands_processed");
+        let earlier = earlier(before, server).map_or_else(|| requests(stats), requests);
+        let word = |name: &str| stats.status.get(name).map_or("-", String::as_str);
         lines.push(format!(
             "{:<3} {server:<width$}  {:<9} {:>8} {:>10} {:>9} {:>11}",
             word("id"),
             word("role"),
-            commit.saturating_sub(said.number("applied")),
-            rate(earlier, requests(said), seconds),
-            said.info.get("used_memory_human").map_or("-", String::as_str),
-            said.number("connected_clients"),
+            commit.saturating_sub(stats.number("applied")),
+            rate(earlier, requests(stats), seconds),
+            stats.info.get("used_memory_human").map_or("-", String::as_str),
+            stats.number("connected_clients"),
         ));
     }
     lines
@@ -90,10 +90,12 @@ fn members(before: &Sample, now: &Sample, seconds: f64) -> Vec<String> {
 fn commands(before: &Sample, now: &Sample, seconds: f64) -> Vec<(String, u64)> {
     let mut rates: BTreeMap<&str, u64> = BTreeMap::new();
     for member in &now.members {
-        let (Ok(said), earlier) = (&member.said, earlier(before, &member.server)) else { continue };
+        let (Ok(stats), earlier) = (&member.stats, earlier(before, &member.server)) else {
+            continue;
+        };
         let Some(earlier) = earlier else { continue };
         let known: BTreeMap<&str, u64> = earlier.commands().collect();
-        for (name, calls) in said.commands() {
+        for (name, calls) in stats.commands() {
             let earlier = known.get(name).copied().unwrap_or(0);
             *rates.entry(name).or_default() += rate(earlier, calls, seconds);
         }
@@ -104,7 +106,7 @@ fn commands(before: &Sample, now: &Sample, seconds: f64) -> Vec<(String, u64)> {
 /// Returns the key rates summed over all members, highest first.
 fn hot_keys(now: &Sample) -> Vec<(String, u64)> {
     let mut rates: BTreeMap<(u8, &[u8]), u64> = BTreeMap::new();
-    for (database, key, rate) in now.said().flat_map(|said| said.hot_keys.iter().flatten()) {
+    for (database, key, rate) in now.stats().flat_map(|stats| stats.hot_keys.iter().flatten()) {
         *rates.entry((*database, key)).or_default() += rate;
     }
     hottest(rates.into_iter().map(|((database, key), rate)| {
@@ -147,8 +149,8 @@ mod tests {
             ("cmdstat_get", format!("calls={gets},usec=0")),
         ];
         let hot_keys = Some(vec![(0, b"k\n".to_vec(), 9), (2, b"x".to_vec(), 10)]);
-        let said = Said { status: pairs(&status), info: pairs(&info), hot_keys };
-        Member { server: server.to_owned(), said: Ok(said) }
+        let stats = Stats { status: pairs(&status), info: pairs(&info), hot_keys };
+        Member { server: server.to_owned(), stats: Ok(stats) }
     }
 
     #[test]
@@ -156,7 +158,7 @@ mod tests {
         let at = Instant::now();
         let error = Client::new([""; 0], Options::default()).unwrap_err();
         let words = format!("-   b:1     silent: {}", error.cause());
-        let silent = Member { server: "b:1".into(), said: Err(error) };
+        let silent = Member { server: "b:1".into(), stats: Err(error) };
         let before = Sample { at, members: vec![member("a:1", 1000, 500)] };
         let now = Sample {
             at: at + Duration::from_secs(2),
@@ -170,7 +172,7 @@ mod tests {
                 "1   a:1     leader          10       1000     1.50M           3",
                 &words,
                 "",
-                "COMMAND                 A SECOND        HOT KEY (SAMPLED)       A SECOND",
+                "COMMAND               REQUESTS/S        HOT KEY (SAMPLED)     REQUESTS/S",
                 "get                          500        x (db 2)                      10",
                 "                                        k\\n                            9",
             ]

@@ -20,7 +20,7 @@ use frame::{Size, draw};
 use sample::{Sample, members};
 use screen::Screen;
 
-/// How often members are asked.
+/// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The frame size for plain text output.
@@ -30,12 +30,15 @@ const PLAIN_SIZE: Size = Size { columns: usize::MAX, rows: 40 };
 pub(super) struct TopFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// Print one frame as plain text, and end; as when there is no terminal
+    /// Print one frame as plain text and exit; the default without a terminal
     #[arg(long)]
     once: bool,
+    /// Print each member's status, INFO fields and hot keys as JSON, and exit
+    #[arg(long)]
+    json: bool,
 }
 
-/// What happens while the screen is shown.
+/// An event for the display loop.
 enum Event {
     /// The previous sample and a new one.
     Sampled(Box<[Sample; 2]>),
@@ -53,6 +56,9 @@ pub(super) fn run(flags: &TopFlags) -> Result<(), Error> {
     if let Some(error) = first.failure() {
         return Err(ClientError::Call(error.clone()).into());
     }
+    if flags.json {
+        return Ok(writeln!(io::stdout(), "{}", first.json())?);
+    }
     if flags.once || !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         pause_until(first.at + INTERVAL);
         let second = Sample::take(&client, &servers);
@@ -66,15 +72,15 @@ pub(super) fn run(flags: &TopFlags) -> Result<(), Error> {
     // Catch signals before changing the terminal, so that it is always restored.
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(Error::Terminal)?;
     let screen = Screen::open().map_err(Error::Terminal)?;
-    let told = sender.clone();
+    let signal_sender = sender.clone();
     thread::spawn(move || {
         if signals.forever().next().is_some() {
-            let _ = told.send(Event::End);
+            let _ = signal_sender.send(Event::End);
         }
     });
-    let told = sender.clone();
+    let signal_sender = sender.clone();
     thread::spawn(move || {
-        screen::read_keys(|key| told.send(key.map_or(Event::End, Event::Key)).is_ok())
+        screen::read_keys(|key| signal_sender.send(key.map_or(Event::End, Event::Key)).is_ok())
     });
     thread::spawn(move || ask(&client, servers, first, &sender));
     for event in events {

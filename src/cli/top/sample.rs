@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use serde_json::{Value as Json, json};
+
+use crate::cli::json::{number_or_string, with_bytes};
 use crate::cli::servers::ask_all;
 use crate::cli::status::pairs;
 use crate::client::{Cause, Client, Error, Value};
@@ -17,15 +20,15 @@ pub struct Sample {
     pub members: Vec<Member>,
 }
 
-/// The answers of one of them.
+/// The answers of one member.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub server: String,
-    pub said: Result<Said, Error>,
+    pub stats: Result<Stats, Error>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Said {
+pub struct Stats {
     /// Its STATUS line.
     pub status: BTreeMap<String, String>,
     /// INFO, with the counters of its commands.
@@ -36,24 +39,48 @@ pub struct Said {
 }
 
 impl Sample {
-    /// Asks these servers, all at once.
+    /// Queries these servers in parallel.
     pub fn take(client: &Client, servers: &[String]) -> Sample {
         let at = Instant::now();
-        let answers = ask_all(servers.to_vec(), |server| Said::ask(client, server));
-        let members = answers.into_iter().map(|(server, said)| Member { server, said });
+        let answers = ask_all(servers.to_vec(), |server| Stats::ask(client, server));
+        let members = answers.into_iter().map(|(server, stats)| Member { server, stats });
         Sample { at, members: members.collect() }
     }
 
+    /// Returns an array with one object per member.
+    pub fn json(&self) -> Json {
+        let object = |fields: &BTreeMap<String, String>| -> Json {
+            fields.iter().map(|(name, value)| (name.clone(), number_or_string(value))).collect()
+        };
+        let hot_key = |(database, key, rate): &(u8, Vec<u8>, u64)| {
+            with_bytes(
+                json!({ "database": database, "requests_per_second": rate }),
+                &[("key", key)],
+            )
+        };
+        let array = |keys: &[_]| keys.iter().map(hot_key).collect::<Json>();
+        let member = |Member { server, stats }: &Member| match stats {
+            Ok(Stats { status, info, hot_keys }) => json!({
+                "server": server,
+                "status": object(status),
+                "info": object(info),
+                "hot_keys": hot_keys.as_deref().map(array),
+            }),
+            Err(error) => json!({ "server": server, "error": error.to_string() }),
+        };
+        self.members.iter().map(member).collect()
+    }
+
     /// Returns the successful answers.
-    pub fn said(&self) -> impl Iterator<Item = &Said> {
-        self.members.iter().filter_map(|member| member.said.as_ref().ok())
+    pub fn stats(&self) -> impl Iterator<Item = &Stats> {
+        self.members.iter().filter_map(|member| member.stats.as_ref().ok())
     }
 
     /// Returns an error if no member answered.
     pub fn failure(&self) -> Option<&Error> {
-        match self.said().next() {
+        match self.stats().next() {
             Some(_) => None,
-            None => self.members.iter().find_map(|member| member.said.as_ref().err()),
+            None => self.members.iter().find_map(|member| member.stats.as_ref().err()),
         }
     }
 }
@@ -64,8 +91,8 @@ pub fn members(client: &Client) -> Option<Vec<String>> {
     Some(line.members.members().iter().map(|member| member.client.clone()).collect())
 }
 
-impl Said {
-    fn ask(client: &Client, server: &str) -> Result<Said, Error> {
+impl Stats {
+    fn ask(client: &Client, server: &str) -> Result<Stats, Error> {
         let status = client.status(server)?;
         let status = pairs(&status).into_iter();
         let status = status.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -79,7 +106,7 @@ impl Said {
             Err(error) if matches!(error.cause(), Cause::Denied) => None,
             Err(error) => return Err(error),
         };
-        Ok(Said { status, info, hot_keys })
+        Ok(Stats { status, info, hot_keys })
     }
 
     pub fn number(&self, name: &str) -> u64 {

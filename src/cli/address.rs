@@ -1,0 +1,180 @@
+//! Parses `--servers`: a comma-separated list of addresses and `redis://` URLs.
+//!
+//! An error never quotes the input, which may contain a password.
+
+use crate::config::LISTEN_DEFAULT;
+
+const SCHEMES: [(&str, bool); 2] = [("redis://", false), ("rediss://", true)];
+
+const EXPECTED: &str = "expected HOST:PORT, HOST, PORT or redis[s]://[USER:PASSWORD@]HOST[:PORT]";
+
+/// The connection settings that a URL contains.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct UrlSettings {
+    pub has_tls: bool,
+    pub user: Option<String>,
+    pub password: Option<String>,
+}
+
+impl std::fmt::Debug for UrlSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let UrlSettings { has_tls, user, .. } = self;
+        write!(f, "UrlSettings {{ has_tls: {has_tls}, user: {user:?}, .. }}")
+    }
+}
+
+/// Returns the servers as `HOST:PORT`, and the settings of the URLs. `port` is the value of `-p`.
+pub(super) fn parse_servers(
+    list: &str,
+    port: Option<u16>,
+) -> Result<(Vec<String>, UrlSettings), &'static str> {
+    let (mut servers, mut settings) = (Vec::new(), None);
+    for group in split_before_urls(list) {
+        let addresses = match scheme(group) {
+            Some((rest, has_tls)) => {
+                let (addresses, parsed) = parse_url(rest, has_tls)?;
+                if *settings.get_or_insert_with(|| parsed.clone()) != parsed {
+                    return Err("all URLs must have the same scheme, user and password");
+                }
+                addresses
+            }
+            None if group.contains(['@', '/']) => return Err(EXPECTED),
+            None if group.split(',').any(str::is_empty) => return Err(EXPECTED),
+            None => group,
+        };
+        for address in addresses.split(',') {
+            servers.push(parse_address(address.trim(), port)?);
+        }
+    }
+    Ok((servers, settings.unwrap_or_default()))
+}
+
+/// Splits only at commas that precede a URL, because a password may contain commas.
+fn split_before_urls(list: &str) -> Vec<&str> {
+    let (mut groups, mut start) = (Vec::new(), 0);
+    for (comma, _) in list.match_indices(',').filter(|(at, _)| scheme(&list[at + 1..]).is_some()) {
+        groups.push(&list[start..comma]);
+        start = comma + 1;
+    }
+    groups.push(&list[start..]);
+    groups
+}
+
+/// Returns the text after the scheme, and whether the scheme selects TLS.
+fn scheme(url: &str) -> Option<(&str, bool)> {
+    SCHEMES.into_iter().find_map(|(scheme, has_tls)| {
+        let (start, rest) = url.trim_start().split_at_checked(scheme.len())?;
+        start.eq_ignore_ascii_case(scheme).then_some((rest, has_tls))
+    })
+}
+
+/// Parses the text after the scheme, and returns its addresses.
+fn parse_url(url: &str, has_tls: bool) -> Result<(&str, UrlSettings), &'static str> {
+    let (credentials, rest) = url.rsplit_once('@').unwrap_or(("", url));
+    // As in redis-cli, a single word is the password.
+    let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+    if rest.contains(['?', '#']) {
+        return Err("a URL cannot have parameters; use flags instead");
+    }
+    let (addresses, database) = rest.split_once('/').unwrap_or((rest, ""));
+    if !["", "0"].contains(&database) {
+        return Err("only database 0 is supported; use redis-cli for the other databases");
+    }
+    let decode = |text: &str| (!text.is_empty()).then(|| percent_decode(text)).transpose();
+    Ok((addresses, UrlSettings { has_tls, user: decode(user)?, password: decode(password)? }))
+}
+
+fn percent_decode(text: &str) -> Result<String, &'static str> {
+    const INVALID: &str = "invalid percent-encoding in the user or password; write % as %25";
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let is_hex = |(hex, _): &(&str, &str)| hex.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let (hex, rest) = part.split_at_checked(2).filter(is_hex).ok_or(INVALID)?;
+        bytes.push(u8::from_str_radix(hex, 16).expect("two hexadecimal digits"));
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(bytes).map_err(|_| INVALID)
+}
+
+/// Completes an address to `HOST:PORT`.
+fn parse_address(address: &str, port_flag: Option<u16>) -> Result<String, &'static str> {
+    let (host_default, port_default) = LISTEN_DEFAULT.rsplit_once(':').expect("HOST:PORT");
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let bracketed;
+    let (host, port) = match address.rsplit_once(':') {
+        None if is_number(address) => ("", Some(address)),
+        None => (address, None),
+        Some(_) if address.ends_with(']') => (address, None),
+        Some((host, _)) if host.contains(':') && !host.ends_with(']') => {
+            bracketed = format!("[{address}]");
+            (&*bracketed, None)
+        }
+        Some((host, port)) => (host, Some(port)),
+    };
+    // The resolver would take a number for an IPv4 address: 6379 is 0.0.24.235.
+    if is_number(host) && host != "0" {
+        return Err(EXPECTED);
+    }
+    let port = match (port.map(str::parse::<u16>), port_flag) {
+        (Some(Err(_) | Ok(0)), _) => return Err("the port must be a number from 1 to 65535"),
+        (Some(Ok(port)), Some(flag)) if port != flag => return Err("the port differs from -p"),
+        (Some(Ok(port)), _) | (None, Some(port)) => port.to_string(),
+        (None, None) => port_default.to_owned(),
+    };
+    Ok(format!("{}:{port}", if host.is_empty() { host_default } else { host }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn servers(list: &str, port: Option<u16>) -> Result<String, &'static str> {
+        parse_servers(list, port).map(|(servers, _)| servers.join(","))
+    }
+
+    #[test]
+    fn the_host_or_the_port_may_be_omitted() {
+        for (list, expected) in [
+            ("6379", "127.0.0.1:6379"),
+            ("6381,:6382", "127.0.0.1:6381,127.0.0.1:6382"),
+            ("db.example", "db.example:6379"),
+            ("::1", "[::1]:6379"),
+            ("[::1]", "[::1]:6379"),
+            ("[::1]:7000, a:1", "[::1]:7000,a:1"),
+            ("redis://", "127.0.0.1:6379"),
+            ("redis://a/0", "a:6379"),
+            ("a:1,REDIS://u:p,q@b:2,c:3,redis://u:p,q@[::1]:4/", "a:1,b:2,c:3,[::1]:4"),
+        ] {
+            assert_eq!(servers(list, None).as_deref(), Ok(expected));
+        }
+        assert_eq!(servers("a,b:7000", Some(7000)).as_deref(), Ok("a:7000,b:7000"));
+        assert!(servers("a:1", Some(7000)).is_err());
+    }
+
+    #[test]
+    fn a_url_has_a_user_a_password_and_tls() {
+        for (url, has_tls, user, password) in [
+            ("redis://a", false, None, None),
+            ("rediss://ada:p%40ss:/@x@a:1", true, Some("ada"), Some("p@ss:/@x")),
+            ("redis://:secret@a", false, None, Some("secret")),
+            ("redis://secret@a", false, None, Some("secret")),
+            ("redis://ada:@a", false, Some("ada"), None),
+        ] {
+            let (user, password) = (user.map(String::from), password.map(String::from));
+            assert_eq!(
+                parse_servers(url, None).unwrap().1,
+                UrlSettings { has_tls, user, password }
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_servers_are_rejected() {
+        let invalid = "0 70000 a:99999 a:0 a:b a: a,,b 6379:6379 http://a u:p@a redis://a/1 \
+                       redis://a?db=0 redis://:%zz@a redis://u:p redis://a,rediss://b";
+        for list in invalid.split(' ').chain([""]) {
+            assert!(servers(list, None).is_err(), "{list}");
+        }
+    }
+}

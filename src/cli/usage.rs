@@ -1,0 +1,275 @@
+//! Parses the command line: the overview help, connection flags before the subcommand, and usage
+//! errors.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, Args as _, Command, CommandFactory as _, FromArgMatches as _};
+
+use super::Cli;
+use super::json::JsonFlag;
+use super::prompt::is_redis_command;
+use super::servers::ClientFlags;
+use crate::config::{closest_name, setting_of_redis};
+
+/// The output of `kvorum --help`. It fits a terminal of 80 by 24.
+const OVERVIEW: &str = "\
+{about}
+
+Usage: kvorum [CONNECTION FLAGS] COMMAND [ARGUMENTS]
+       kvorum [SERVER FLAGS]                  the same as `kvorum serve`
+
+Commands:
+  Server     serve, demo
+  Keys       get, set, delete, incr, expire, ttl, list, keys, watch, lock
+  Prompt     cli
+  Cluster    ping, status, top, member, transfer
+  Security   user, certificates
+  Data       backup, restore, export, import, snapshot, wal, repair
+  Tools      bench, completions, man
+
+Common connection flags:
+  -u, --servers LIST   HOST:PORT or a redis:// URL [default: 127.0.0.1:6379]
+  -p, --port PORT      Server port
+
+`kvorum help` describes each command in one line. `kvorum COMMAND --help` lists
+a command's flags. `kvorum --version` prints the version.
+";
+
+pub(super) fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let mut root = Cli::command();
+    if words.get(1..).is_none_or(|arguments| arguments != ["help"]) {
+        root = root.help_template(OVERVIEW);
+    }
+    let (words, command) = move_connection_flags(&root, words)?;
+    let command = command.clone();
+    let matches = root.try_get_matches_from_mut(words);
+    let matches = matches.map_err(|error| improve_suggestion(error, &command))?;
+    Cli::from_arg_matches(&matches)
+}
+
+/// Moves connection flags and `--json` from before a subcommand to after it. Also returns that
+/// subcommand.
+fn move_connection_flags(
+    root: &Command,
+    words: Vec<OsString>,
+) -> Result<(Vec<OsString>, &Command), clap::Error> {
+    let connection = ClientFlags::augment_args(JsonFlag::augment_args(Command::new("connection")));
+    let (mut command, mut at) = (root, 1);
+    let (mut path, mut moved, mut flags) = (Vec::new(), Vec::new(), Vec::new());
+    while let Some(word) = words.get(at).filter(|_| command.has_subcommands()) {
+        let start = at;
+        at += 1;
+        if let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
+            path.push(word.clone());
+        } else if let Some((flag, has_value)) = find_flag(&connection, &word.to_string_lossy()) {
+            let takes_value = flag.get_action().takes_values() && !flag.is_require_equals_set();
+            at += usize::from(takes_value && !has_value && at < words.len());
+            moved.extend_from_slice(&words[start..at]);
+            flags.push(flag);
+        } else {
+            at = start;
+            break;
+        }
+    }
+    let accepts = |flag: &&Arg| command.get_arguments().any(|it| it.get_long() == flag.get_long());
+    let connects = command.get_arguments().any(|flag| flag.get_id() == "servers");
+    let rest = words.get(at..).unwrap_or_default();
+    let is_name = |word: &OsString| !word.as_encoded_bytes().starts_with(b"-");
+    let moved = match flags
+        .iter()
+        .find(|flag| !accepts(flag) || !connects && flag.get_long() != Some("json"))
+    {
+        None => moved,
+        // The unknown subcommand is the actual mistake, so let clap report that.
+        Some(flag) if command.has_subcommands() && !accepts(flag) => match rest.first() {
+            Some(word) if is_name(word) => Vec::new(),
+            _ => moved,
+        },
+        Some(_) if path.is_empty() => moved,
+        Some(flag) => {
+            let (command, flag) = (path.join(" ".as_ref()), flag.get_long().unwrap_or_default());
+            let message = format!("--{flag} cannot precede `{}`", command.display());
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+        }
+    };
+    let program = words.first().cloned();
+    Ok((
+        program.into_iter().chain(path).chain(moved).chain(rest.iter().cloned()).collect(),
+        command,
+    ))
+}
+
+/// Returns the flag that `word` names, and whether the word includes its value.
+fn find_flag<'c>(command: &'c Command, word: &str) -> Option<(&'c Arg, bool)> {
+    let mut flags = command.get_arguments();
+    if let Some(long) = word.strip_prefix("--") {
+        let name = long.split('=').next();
+        return Some((flags.find(|flag| flag.get_long() == name)?, long.contains('=')));
+    }
+    let mut letters = word.strip_prefix('-')?.chars();
+    let letter = letters.next()?;
+    Some((flags.find(|flag| flag.get_short() == Some(letter))?, letters.next().is_some()))
+}
+
+/// Replaces clap's suggestions, which include names that are only vaguely similar.
+fn improve_suggestion(mut error: clap::Error, command: &Command) -> clap::Error {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let tip = match error.kind() {
+        ErrorKind::UnknownArgument => {
+            let takes_dashes = text(ContextKind::Suggested).contains("as a value");
+            let tip = flag_tip(&text(ContextKind::InvalidArg), command);
+            if tip.is_none() && takes_dashes {
+                error.remove(ContextKind::SuggestedArg);
+                return error;
+            }
+            tip
+        }
+        ErrorKind::InvalidSubcommand => command_tip(&text(ContextKind::InvalidSubcommand), command),
+        _ => return error,
+    };
+    for kind in [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand] {
+        error.remove(kind);
+    }
+    let tips = tip.into_iter().map(Into::into).collect();
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    error
+}
+
+fn flag_tip(flag: &str, command: &Command) -> Option<String> {
+    let names: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
+    let (serves, connects) = (names.contains(&"listen"), names.contains(&"servers"));
+    if command.get_name() == "set" && ["EX", "PX", "NX", "XX"].contains(&&*flag.to_uppercase()) {
+        return Some("use --ttl and --if-absent, or `kvorum cli SET ...`".to_owned());
+    }
+    let name = flag.strip_prefix('-')?.trim_start_matches('-');
+    let tip = match name {
+        "servers" | "u" if serves => {
+            "it belongs to client commands such as `kvorum get`; a server takes --listen HOST:PORT"
+        }
+        "p" if serves => {
+            "a server takes --listen HOST:PORT; for a prompt, run `kvorum cli -p PORT`"
+        }
+        "port" | "host" | "bind" if serves => "use --listen HOST:PORT",
+        "port" | "host" | "endpoints" if connects => "use --servers HOST:PORT",
+        "a" | "pass" | "password" if serves || connects => "use --password-file FILE",
+        "cacert" | "cert" | "key" if connects => {
+            "use --tls-ca-cert-file, --tls-cert-file and --tls-key-file"
+        }
+        _ => {
+            let of_redis = setting_of_redis(name).filter(|_| serves);
+            let name = of_redis.or_else(|| closest_name(name, &names))?;
+            return Some(format!("did you mean --{}?", name.replace('_', "-")));
+        }
+    };
+    Some(tip.to_owned())
+}
+
+fn command_tip(name: &str, parent: &Command) -> Option<String> {
+    let visible = parent.get_subcommands().filter(|command| !command.is_hide_set());
+    let names: Vec<&str> = visible.map(Command::get_name).collect();
+    let is_own = names.iter().any(|own| own.eq_ignore_ascii_case(name));
+    if names.contains(&"cli") && !is_own && is_redis_command(name.as_bytes()) {
+        return Some(format!("to run a Redis command, use `kvorum cli {name} ...`"));
+    }
+    closest_name(name, &names).map(|name| format!("did you mean '{name}'?"))
+}
+
+/// Condenses clap's message to one line: the error, the tips and a pointer to `--help`.
+pub(super) fn one_line(error: &clap::Error) -> String {
+    let message = error.render().to_string();
+    let (problem, usage) = message.split_once("Usage:").unwrap_or((&message, "kvorum"));
+    let lines = problem.lines().map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("For more information"));
+    let problem = lines.collect::<Vec<_>>().join(" ").replace(" tip:", "; tip:");
+    let is_name = |word: &&str| word.starts_with(|first: char| first.is_ascii_lowercase());
+    let usage = usage.trim_start().lines().next().unwrap_or_default();
+    let command = usage.split(' ').take_while(is_name).collect::<Vec<_>>().join(" ");
+    format!("{} (see '{command} --help')", problem.strip_prefix("error: ").unwrap_or(&problem))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<OsString> {
+        format!("kvorum {line}").split(' ').map(OsString::from).collect()
+    }
+
+    fn usage_error(line: &str) -> String {
+        let error = parse(words(line)).unwrap_err();
+        assert!(error.use_stderr());
+        one_line(&error)
+    }
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_overview_names_every_command() {
+        let listed: Vec<&str> = OVERVIEW.split([' ', ',', '\n']).collect();
+        for command in Cli::command().get_subcommands().filter(|it| !it.is_hide_set()) {
+            assert!(listed.contains(&command.get_name()), "{}", command.get_name());
+        }
+    }
+
+    #[test]
+    fn the_word_serve_may_be_left_out() {
+        let cli = parse(words("--tls required --password-file get --listen a:1")).unwrap();
+        assert_eq!(cli.serve.listen.as_deref(), Some("a:1"));
+        assert_eq!(cli.serve.password_file.as_deref(), Some("get"));
+        assert_eq!(cli.serve.tls.as_deref(), Some("required"));
+        assert!(cli.command.is_none());
+        assert!(parse(words("--listen a:1 get k")).is_err());
+    }
+
+    #[test]
+    fn connection_flags_may_precede_the_subcommand() {
+        for (line, expected) in [
+            ("-p 7000 --tls get k", "get -p 7000 --tls k"),
+            ("-p7000 member --user=ada list", "member list -p7000 --user=ada"),
+            ("-u get del get", "del -u get get"),
+            ("--json -p 7000 get k", "get --json -p 7000 k"),
+            ("--servers a snapshot", "snapshot --servers a"),
+            ("--servers a bench -p 16", "bench --servers a -p 16"),
+        ] {
+            let root = Cli::command();
+            assert_eq!(move_connection_flags(&root, words(line)).unwrap().0, words(expected));
+            parse(words(line)).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_usage_error_is_one_line() {
+        for (line, expected) in [
+            ("--lissen a:1", "unexpected argument '--lissen' found; tip: did you mean --listen?"),
+            ("--port 7000", "tip: use --listen HOST:PORT"),
+            ("serve --port=7000", "tip: use --listen HOST:PORT (see 'kvorum serve --help')"),
+            ("--servers a:1", "tip: it belongs to client commands"),
+            ("serve --maxmemory 1gb", "tip: did you mean --memory-max?"),
+            ("get k --server a", "tip: did you mean --servers?"),
+            ("get k -a secret", "tip: use --password-file FILE"),
+            ("bench --port 7000", "tip: use --servers HOST:PORT"),
+            ("-p 7000 bench", "--port cannot precede `bench`"),
+            ("-p 7000 demo", "--port cannot precede `demo`"),
+            ("-p 7000 mget a b", "tip: to run a Redis command, use `kvorum cli mget ...`"),
+            ("set k v EX 10", "tip: use --ttl"),
+            ("member", "requires a subcommand"),
+            ("get", "<KEY>"),
+            ("serve --id", "--id <N>"),
+            ("serve --id 1 --id 2", "cannot be used multiple times"),
+            ("stauts", "unrecognized subcommand 'stauts'; tip: did you mean 'status'?"),
+            ("GET k", "tip: did you mean 'get'?"),
+        ] {
+            let error = usage_error(line);
+            assert!(!error.contains('\n') && error.contains(expected), "{error}");
+        }
+        for line in ["serve --save 60", "--peers a", "start", "member lend"] {
+            let error = usage_error(line);
+            assert!(!error.contains("tip"), "{error}");
+        }
+    }
+}
