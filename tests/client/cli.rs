@@ -184,7 +184,7 @@ fn full_memory_is_logged_once_with_the_way_out() {
     }
     let log = server.terminate().stderr;
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("--memory-max 20000")).collect();
-    assert!(lines.len() == 1 && lines[0].contains("delete keys, or start"), "{log}");
+    assert!(lines.len() == 1 && lines[0].contains("delete keys, or restart"), "{log}");
 }
 
 #[test]
