@@ -241,7 +241,7 @@ impl Connection {
         }
     }
 
-    /// Keeps the partial reply at `assignment` in `buffer` for the next
+    /// Keeps the partial reply at `range` in `buffer` for the next
     /// [`receive`](Connection::receive). A long one swaps buffers, to avoid two copies per read.
     pub(crate) fn keep(&mut self, buffer: &mut Vec<u8>, range: Range<usize>) {
         self.kept = range.len();

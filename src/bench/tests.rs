@@ -299,7 +299,7 @@ fn writes_are_done_when_enough_replicas_hold_them() {
         let [get, set, _] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
         assert_eq!((get.errors, set.count(), get.count() + set.errors), (0, 0, 200));
         let first = measured.recorder.first_error().unwrap();
-        assert!(first.contains(&format!("counts {copies} replicas")), "{first}");
+        assert!(first.contains(&format!("returned only {copies} replicas")), "{first}");
     }
 }
 

@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "a:1: the connection was lost: the server closed the connection; the write may or may \
-             not be applied"
+             not have been applied"
         );
         let wrong = Error::from(DecodeError::TooLarge { what: "key", limit: 7 });
         assert_eq!(wrong.to_string(), "TOO_LARGE: key is over the limit of 7");

@@ -266,7 +266,7 @@ fn an_untrusted_peer_gets_the_reason() {
         (
             files.client(None, "example.com"),
             files.server(false),
-            "is not for example.com, but for localhost, 127.0.0.1, ::1",
+            "is not valid for example.com, only for localhost, 127.0.0.1, ::1",
         ),
         (others.client(None, "localhost"), files.server(false), "is signed by an untrusted CA"),
         (files.client(None, "localhost"), files.server(true), "presented no certificate"),

@@ -109,7 +109,7 @@ fn a_node_with_a_certificate_of_another_authority_stays_outside_and_hears_why() 
     let strangers = Certificates::new();
     let others = flags(&strangers, "node", "required");
     // Whichever of the two calls first: the other one says that it is not trusted.
-    stays_outside(&Certificates::new(), &others, ["is signed by an untrusted CA", "authority"]);
+    stays_outside(&Certificates::new(), &others, ["is signed by an untrusted CA", " CA"]);
 }
 
 #[test]

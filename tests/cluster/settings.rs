@@ -131,7 +131,8 @@ fn a_node_knows_its_cluster_from_its_directory() {
         );
     }
     let elsewhere = "--member 3=127.0.0.1:1/127.0.0.1:2 --member 4=127.0.0.1:3/127.0.0.1:4";
-    let named = format!("it belongs to another cluster, with the members 1={}", cluster.address(1));
+    let named =
+        format!("directory belongs to another cluster, with the members 1={}", cluster.address(1));
     for (flags, words) in [
         ("--id 2", "belongs to node 3, not to node 2"),
         (&format!("--id 3 {elsewhere}"), named.as_str()),

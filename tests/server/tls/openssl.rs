@@ -117,7 +117,7 @@ fn version_1_works_for_servers_and_clients() {
     add_ada(&server);
     files.set(&server, "localhost", "ada", "ca").unwrap();
     let error = files.set(&server, "db1", "ada", "ca").unwrap_err();
-    assert!(error.contains("is not for db1, but for localhost"), "{error}");
+    assert!(error.contains("is not valid for db1, only for localhost"), "{error}");
     // Another CA with the same name, a certificate that has expired, and a weak signature.
     files.make("other", "ca", P256);
     files.make_version_1("forged", "ada", P256, "-CA other.crt -CAkey other.key");
