@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_comes_late_is_rarely_looked_for_until_it_comes_soon() {
+    fn polling_backs_off_while_work_comes_late() {
         let mut busy_poll = BusyPoll::default();
         assert_eq!(waits(&mut busy_poll, 50, 10), (1000, 1000));
         assert_eq!(waits(&mut busy_poll, 5000, 10), (12, 0));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_core_that_others_keep_is_left_to_them() {
+    fn polling_backs_off_on_a_contended_core() {
         assert_eq!(waits(&mut BusyPoll::default(), 50, 3000), (12, 12));
     }
 

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_another_machine_is_left_out() {
+    fn an_address_that_is_not_local_is_skipped() {
         // 192.0.2.0/24 is for examples; nothing is sent there.
         let addresses = ["192.0.2.1:0", "127.0.0.1:0"].map(|address| address.parse().unwrap());
         assert_eq!(listen_on_all(&addresses).unwrap().0.len(), 1);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn everywhere_includes_ipv4() {
+    fn the_ipv6_wildcard_includes_ipv4() {
         let mut listener = Listener::bind("[::]:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let _client = Client::connect(("127.0.0.1", port)).unwrap();

@@ -31,7 +31,7 @@ impl Target {
 
 /// A target and its watches.
 #[derive(Debug)]
-struct Spot<Id> {
+struct Entry<Id> {
     target: Target,
     /// Never empty.
     watches: Vec<Id>,
@@ -41,7 +41,7 @@ struct Spot<Id> {
 #[derive(Clone, Copy, Debug)]
 struct Length {
     bytes: usize,
-    spots: usize,
+    entries: usize,
 }
 
 /// The first four bytes of a prefix.
@@ -55,7 +55,7 @@ fn head_of(key: &[u8]) -> Option<Head> {
 /// Watches by target.
 #[derive(Default)]
 pub struct Index<Id> {
-    spots: HashTable<Spot<Id>>,
+    entries: HashTable<Entry<Id>>,
     hasher: RandomState,
     /// Lengths of the prefixes that are shorter than a head, ascending.
     short: Vec<Length>,
@@ -74,28 +74,28 @@ impl<Id: Copy + PartialEq> Index<Id> {
     /// Adds a watch, and returns its position among the watches of its target.
     pub fn insert(&mut self, target: &Target, watch: Id) -> usize {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
-        if let Some(spot) = self.spots.find_mut(hash, |spot| spot.target == *target) {
-            spot.watches.push(watch);
-            return spot.watches.len() - 1;
+        if let Some(entry) = self.entries.find_mut(hash, |entry| entry.target == *target) {
+            entry.watches.push(watch);
+            return entry.watches.len() - 1;
         }
         self.count(target, true);
-        let spot = Spot { target: target.clone(), watches: vec![watch] };
+        let entry = Entry { target: target.clone(), watches: vec![watch] };
         let hasher = &self.hasher;
-        self.spots.insert_unique(hash, spot, |Spot { target, .. }| {
+        self.entries.insert_unique(hash, entry, |Entry { target, .. }| {
             hasher.hash_one((target.database, target.is_whole_key, &*target.prefix))
         });
         0
     }
 
-    /// Removes the watch at `place`. Returns the watch that was swapped into that position.
-    pub fn remove(&mut self, target: &Target, place: usize) -> Option<Id> {
+    /// Removes the watch at `position`. Returns the watch that was swapped into that position.
+    pub fn remove(&mut self, target: &Target, position: usize) -> Option<Id> {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
-        let Ok(mut found) = self.spots.find_entry(hash, |spot| spot.target == *target) else {
+        let Ok(mut found) = self.entries.find_entry(hash, |entry| entry.target == *target) else {
             unreachable!("a watch that is up to date is in the index")
         };
         let watches = &mut found.get_mut().watches;
-        watches.swap_remove(place);
-        let moved = watches.get(place).copied();
+        watches.swap_remove(position);
+        let moved = watches.get(position).copied();
         if watches.is_empty() {
             found.remove();
             self.count(target, false);
@@ -106,14 +106,15 @@ impl<Id: Copy + PartialEq> Index<Id> {
     /// Removes a watch whose position is unknown, by linear search.
     pub fn remove_anywhere(&mut self, target: &Target, watch: Id) {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
-        let spot = self.spots.find(hash, |spot| spot.target == *target);
-        let place = spot.and_then(|spot| spot.watches.iter().position(|other| *other == watch));
-        self.remove(target, place.expect("it is in the index"));
+        let entry = self.entries.find(hash, |entry| entry.target == *target);
+        let position =
+            entry.and_then(|entry| entry.watches.iter().position(|other| *other == watch));
+        self.remove(target, position.expect("it is in the index"));
     }
 
-    /// Updates the length counts when a spot is added (`comes`) or removed.
-    fn count(&mut self, target: &Target, comes: bool) {
-        let change = |count: usize| if comes { count + 1 } else { count - 1 };
+    /// Updates the length counts when a spot is added (`is_added`) or removed.
+    fn count(&mut self, target: &Target, is_added: bool) {
+        let change = |count: usize| if is_added { count + 1 } else { count - 1 };
         if target.is_whole_key {
             self.whole_keys = change(self.whole_keys);
             return;
@@ -125,11 +126,11 @@ impl<Id: Copy + PartialEq> Index<Id> {
             None => &mut self.short,
         };
         match lengths.binary_search_by_key(&bytes, |length| length.bytes) {
-            Err(at) => lengths.insert(at, Length { bytes, spots: 1 }),
+            Err(at) => lengths.insert(at, Length { bytes, entries: 1 }),
             Ok(at) => {
                 let length = &mut lengths[at];
-                length.spots = change(length.spots);
-                if length.spots == 0 {
+                length.entries = change(length.entries);
+                if length.entries == 0 {
                     lengths.remove(at);
                 }
             }
@@ -155,23 +156,23 @@ impl<Id: Copy + PartialEq> Index<Id> {
     /// Calls `each` for every watch of this key.
     #[inline]
     pub fn each(&self, database: u8, key: &[u8], mut each: impl FnMut(Id)) {
-        let mut look = |is_whole_key, prefix: &[u8]| {
+        let mut visit_prefix = |is_whole_key, prefix: &[u8]| {
             let hash = self.hash(database, is_whole_key, prefix);
-            let found = self.spots.find(hash, |Spot { target, .. }| {
+            let found = self.entries.find(hash, |Entry { target, .. }| {
                 (target.database, target.is_whole_key, &*target.prefix)
                     == (database, is_whole_key, prefix)
             });
-            for watch in found.into_iter().flat_map(|spot| &spot.watches) {
+            for watch in found.into_iter().flat_map(|entry| &entry.watches) {
                 each(*watch);
             }
         };
         if self.whole_keys > 0 {
-            look(true, key);
+            visit_prefix(true, key);
         }
         let long = head_of(key).and_then(|head| self.long.get(&head));
         let lengths = self.short.iter().chain(long.into_iter().flatten());
         for length in lengths.take_while(|length| length.bytes <= key.len()) {
-            look(false, &key[..length.bytes]);
+            visit_prefix(false, &key[..length.bytes]);
         }
     }
 }
@@ -185,27 +186,27 @@ mod tests {
     }
 
     #[test]
-    fn a_key_belongs_to_all_that_it_begins_with() {
+    fn a_key_matches_all_its_prefixes() {
         let mut index = Index::default();
         for (prefix, id) in [("", 1), ("a", 2), ("ab", 3), ("a", 4), ("b", 5), ("abcd", 6)] {
             index.insert(&target(0, false, prefix), id);
         }
-        let told = |index: &Index<u64>| {
+        let matches = |index: &Index<u64>| {
             let mut ids = Vec::new();
             index.each(0, b"abc", |id| ids.push(id));
             ids
         };
-        assert_eq!(told(&index), [1, 2, 4, 3]);
+        assert_eq!(matches(&index), [1, 2, 4, 3]);
         index.remove_anywhere(&target(0, false, "a"), 2);
         index.remove_anywhere(&target(0, false, ""), 1);
-        assert_eq!(told(&index), [4, 3]);
+        assert_eq!(matches(&index), [4, 3]);
         index.remove_anywhere(&target(0, false, "a"), 4);
         index.remove_anywhere(&target(0, false, "b"), 5);
-        assert_eq!((told(&index), index.short.len()), (vec![3], 1));
+        assert_eq!((matches(&index), index.short.len()), (vec![3], 1));
     }
 
     #[test]
-    fn a_key_is_heard_by_whoever_watches_it() {
+    fn a_key_finds_exactly_the_watches_that_match_it() {
         let targets = [
             target(0, false, ""),
             target(0, false, "a"),
@@ -220,26 +221,26 @@ mod tests {
             target(0, false, "abce"),
         ];
         let mut index = Index::default();
-        let mut places: Vec<usize> =
+        let mut positions: Vec<usize> =
             targets.iter().enumerate().map(|(at, target)| index.insert(target, at)).collect();
-        let mut there: Vec<usize> = (0..targets.len()).collect();
-        while !there.is_empty() {
+        let mut remaining: Vec<usize> = (0..targets.len()).collect();
+        while !remaining.is_empty() {
             for (database, key) in
                 [(0, ""), (0, "a"), (0, "abc"), (0, "abcd"), (0, "abcdefg"), (1, "a"), (2, "a")]
             {
                 let mut found = Vec::new();
                 index.each(database, key.as_bytes(), |watch| found.push(watch));
                 found.sort_unstable();
-                let is_told = |at: &usize| targets[*at].contains(database, key.as_bytes());
-                let expected: Vec<usize> = there.iter().copied().filter(is_told).collect();
+                let matches = |at: &usize| targets[*at].contains(database, key.as_bytes());
+                let expected: Vec<usize> = remaining.iter().copied().filter(matches).collect();
                 assert_eq!(found, expected, "{database} {key}");
             }
-            let gone = there.remove(there.len() / 2);
-            if let Some(moved) = index.remove(&targets[gone], places[gone]) {
-                places[moved] = places[gone];
+            let removed = remaining.remove(remaining.len() / 2);
+            if let Some(moved) = index.remove(&targets[removed], positions[removed]) {
+                positions[moved] = positions[removed];
             }
         }
-        assert!(index.spots.is_empty() && index.whole_keys == 0);
+        assert!(index.entries.is_empty() && index.whole_keys == 0);
         assert!(index.short.is_empty() && index.long.is_empty());
     }
 }

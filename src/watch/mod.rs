@@ -1,11 +1,11 @@
 //! Key watches. Uses no sockets or clocks, so that the simulator runs the same code as the server.
 //!
 //! Once per turn, after applying, [`Watchers`] reads each new entry of the node's history once for
-//! all live watches. An [`Index`] finds the watches that match a key, and `marks` schedules
+//! all live watches. An [`Index`] finds the watches that match a key, and `progress` schedules
 //! periodic progress notifications.
 
 mod index;
-mod marks;
+mod progress;
 mod watchers;
 
 use kvorum_protocol::Response;

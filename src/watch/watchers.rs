@@ -15,7 +15,7 @@ use slab::Slab;
 use crate::core::state::history::{Position, Step, Told};
 use crate::core::{Instant, Node};
 use crate::watch::index::{Index, Target};
-use crate::watch::marks::Marks;
+use crate::watch::progress::Progress;
 use crate::watch::{Backpressure, Listeners};
 
 /// Entries that lagging watches read per turn, in total and each. An irrelevant entry takes 20 ns.
@@ -43,11 +43,11 @@ struct Watch {
     /// The request tag, which all its responses carry.
     tag: u32,
     target: Target,
-    pace: Pace,
+    state: State,
     /// The last entry delivered while the watch was live.
-    heard: LogIndex,
+    delivered: LogIndex,
     /// The version of the last progress notification.
-    marked: LogIndex,
+    confirmed: LogIndex,
     /// The position of its last matching event within the entry being delivered.
     last_event: usize,
 }
@@ -60,17 +60,17 @@ impl Watch {
 }
 
 /// Whether a watch is live or lagging.
-enum Pace {
-    /// Live, but skips entries up to `from`. `place` is its position among the watches of its
+enum State {
+    /// Live, but skips entries up to `from`. `slot` is its position among the watches of its
     /// target.
-    Live { from: LogIndex, place: usize },
-    /// Lagging. `is_deaf` means paused until the client reads its output.
-    Behind { at: Place, is_deaf: bool },
+    Live { from: LogIndex, slot: usize },
+    /// Lagging. `is_paused` means paused until the client reads its output.
+    Lagging { at: ResumeAt, is_paused: bool },
 }
 
 /// The position from which a lagging watch resumes.
 #[derive(Clone, Copy)]
-enum Place {
+enum ResumeAt {
     /// After this entry, if the history still holds it.
     Entry(LogIndex),
     At(Position),
@@ -82,14 +82,14 @@ pub struct Watchers {
     /// History position already sent to live watches. Meaningless while there are no watches.
     live: Option<Position>,
     watches: Slab<Watch>,
-    of_connection: HashMap<u64, Vec<usize>, RandomState>,
+    by_connection: HashMap<u64, Vec<usize>, RandomState>,
     /// Live watches.
     index: Index<usize>,
     /// Lagging watches that are not paused.
-    behind: BTreeSet<usize>,
-    /// The round-robin cursor in `behind`.
+    lagging: BTreeSet<usize>,
+    /// The round-robin cursor in `lagging`.
     next: usize,
-    marks: Marks,
+    progress: Progress,
     /// Approximate memory of all watches.
     bytes: usize,
     /// Scratch buffer for the watches that match an event.
@@ -115,7 +115,7 @@ impl Watchers {
 
     /// Whether a connection has a watch.
     pub fn has(&self, connection: u64) -> bool {
-        self.of_connection.contains_key(&connection)
+        self.by_connection.contains_key(&connection)
     }
 
     /// Prepares for a new watch, which sees entries applied from now on. Returns the last index
@@ -144,34 +144,35 @@ impl Watchers {
         if self.bytes + bytes > WATCH_BYTES_MAX {
             return Err(TooMany::OfNode);
         }
-        let own = self.of_connection.entry(connection).or_default();
+        let own = self.by_connection.entry(connection).or_default();
         if own.len() == WATCHES_PER_CONNECTION_MAX {
             return Err(TooMany::OfConnection);
         }
         self.bytes += bytes;
-        let pace = Pace::Behind { at: Place::Entry(from), is_deaf: false };
-        let marked = if is_chosen { LogIndex(0) } else { from };
-        let watch = Watch { connection, tag, target, pace, heard: from, marked, last_event: 0 };
+        let state = State::Lagging { at: ResumeAt::Entry(from), is_paused: false };
+        let confirmed = if is_chosen { LogIndex(0) } else { from };
+        let watch =
+            Watch { connection, tag, target, state, delivered: from, confirmed, last_event: 0 };
         let id = self.watches.insert(watch);
         own.push(id);
         if from > live || !is_chosen {
-            self.go_live(id, from);
+            self.set_live(id, from);
         } else {
-            self.behind.insert(id);
+            self.lagging.insert(id);
         }
         Ok(())
     }
 
     /// Ends the watches that a connection has under this tag.
     pub fn end(&mut self, connection: u64, tag: u32) {
-        let own = self.of_connection.get(&connection).into_iter().flatten();
+        let own = self.by_connection.get(&connection).into_iter().flatten();
         let ended: Vec<usize> = own.copied().filter(|id| self.watches[*id].tag == tag).collect();
         ended.into_iter().for_each(|id| self.remove(id));
     }
 
     /// Ends all watches of a closed connection.
     pub fn forget(&mut self, connection: u64) {
-        for id in self.of_connection.remove(&connection).unwrap_or_default() {
+        for id in self.by_connection.remove(&connection).unwrap_or_default() {
             self.take(id);
         }
     }
@@ -179,59 +180,65 @@ impl Watchers {
     /// Ends a watch.
     fn remove(&mut self, id: usize) {
         let connection = self.take(id).connection;
-        let own = self.of_connection.get_mut(&connection).expect("it has this watch");
+        let own = self.by_connection.get_mut(&connection).expect("it has this watch");
         own.retain(|other| *other != id);
         if own.is_empty() {
-            self.of_connection.remove(&connection);
+            self.by_connection.remove(&connection);
         }
     }
 
     /// Takes a watch out of everything but the list of its connection.
     fn take(&mut self, id: usize) -> Watch {
-        self.leave(id);
+        self.unlink(id);
         let watch = self.watches.remove(id);
         self.bytes -= WATCH_BYTES + 2 * watch.target.prefix.len();
         watch
     }
 
     /// Removes a watch from the live index or the lagging set.
-    fn leave(&mut self, id: usize) {
-        let Pace::Live { place, .. } = self.watches[id].pace else {
-            self.behind.remove(&id);
+    fn unlink(&mut self, id: usize) {
+        let State::Live { slot, .. } = self.watches[id].state else {
+            self.lagging.remove(&id);
             return;
         };
-        if let Some(moved) = self.index.remove(&self.watches[id].target, place) {
-            match &mut self.watches[moved].pace {
-                Pace::Live { place: theirs, .. } => *theirs = place,
-                Pace::Behind { .. } => unreachable!("it was in the index"),
+        if let Some(moved) = self.index.remove(&self.watches[id].target, slot) {
+            match &mut self.watches[moved].state {
+                State::Live { slot: moved_slot, .. } => *moved_slot = slot,
+                State::Lagging { .. } => unreachable!("it was in the index"),
             }
         }
     }
 
     /// Makes a watch live for entries after `from`.
-    fn go_live(&mut self, id: usize, from: LogIndex) {
-        self.leave(id);
+    fn set_live(&mut self, id: usize, from: LogIndex) {
+        self.unlink(id);
         let watch = &mut self.watches[id];
-        watch.pace = Pace::Live { from, place: self.index.insert(&watch.target, id) };
+        watch.state = State::Live { from, slot: self.index.insert(&watch.target, id) };
     }
 
     /// Makes a watch lag, so that it reads the history from `at`.
-    fn fall_behind(&mut self, id: usize, at: Place, is_deaf: bool) {
-        self.leave(id);
-        self.watches[id].pace = Pace::Behind { at, is_deaf };
-        if !is_deaf {
-            self.behind.insert(id);
+    fn set_lagging(&mut self, id: usize, at: ResumeAt, is_paused: bool) {
+        self.unlink(id);
+        self.watches[id].state = State::Lagging { at, is_paused };
+        if !is_paused {
+            self.lagging.insert(id);
         }
     }
 
-    /// Calls `fall_behind` for each live watch that is due to see `version` and matches `is_one`.
-    fn all_fall_behind(&mut self, version: LogIndex, at: Place, is_one: impl Fn(&Target) -> bool) {
-        let is_concerned = |watch: &Watch| {
-            matches!(watch.pace, Pace::Live { from, .. } if from < version) && is_one(&watch.target)
+    /// Calls `set_lagging` for each live watch that is due to see `version` and matches `matches`.
+    fn set_all_lagging(
+        &mut self,
+        version: LogIndex,
+        at: ResumeAt,
+        matches: impl Fn(&Target) -> bool,
+    ) {
+        let is_affected = |watch: &Watch| {
+            matches!(watch.state, State::Live { from, .. } if from < version)
+                && matches(&watch.target)
         };
-        let all = self.watches.iter().filter(|(_, watch)| is_concerned(watch));
+        let all = self.watches.iter().filter(|(_, watch)| is_affected(watch));
         let all: Vec<usize> = all.map(|(id, _)| id).collect();
-        all.into_iter().for_each(|id| self.fall_behind(id, at, false));
+        all.into_iter().for_each(|id| self.set_lagging(id, at, false));
     }
 
     /// Makes the live watches of a key read the entry `version` themselves, and so find its gap.
@@ -239,23 +246,23 @@ impl Watchers {
         let mut found = Vec::new();
         self.index.each(database, key, |id| found.push(id));
         for id in found {
-            if matches!(self.watches[id].pace, Pace::Live { from, .. } if from < version) {
-                self.fall_behind(id, Place::At(*before), false);
+            if matches!(self.watches[id].state, State::Live { from, .. } if from < version) {
+                self.set_lagging(id, ResumeAt::At(*before), false);
             }
         }
     }
 
-    /// Handles the loss of the history after `told`. `applied` is the last applied index.
-    fn lose(&mut self, told: LogIndex, applied: LogIndex) {
-        self.all_fall_behind(applied, Place::Entry(told), |_| true);
+    /// Handles the loss of the history after `last_sent`. `applied` is the last applied index.
+    fn on_history_lost(&mut self, last_sent: LogIndex, applied: LogIndex) {
+        self.set_all_lagging(applied, ResumeAt::Entry(last_sent), |_| true);
     }
 
     /// Resumes a connection's paused watches after its client has read.
     pub fn resume(&mut self, connection: u64) {
-        for id in self.of_connection.get(&connection).into_iter().flatten() {
-            if let Pace::Behind { is_deaf, .. } = &mut self.watches[*id].pace {
-                *is_deaf = false;
-                self.behind.insert(*id);
+        for id in self.by_connection.get(&connection).into_iter().flatten() {
+            if let State::Lagging { is_paused, .. } = &mut self.watches[*id].state {
+                *is_paused = false;
+                self.lagging.insert(*id);
             }
         }
     }
@@ -268,7 +275,7 @@ impl Watchers {
             node.skip_sets(&mut live, |key| self.index.has(0, key));
             let before = live;
             events.clear();
-            let step = node.read_whole_history(&mut live, |told| match *told {
+            let step = node.read_whole_history(&mut live, |item| match *item {
                 Told::Event(event) => events.push(event),
                 Told::Skipped { version, database, key } => gaps.push((version, database, key)),
                 Told::Named { .. } | Told::Published { .. } => {}
@@ -278,45 +285,50 @@ impl Watchers {
             }
             match step {
                 // A watch under backpressure resumes from `before` later.
-                Step::Entry => self.hear(&events, &before, listeners),
+                Step::Entry => self.send_entry(&events, &before, listeners),
                 Step::End => break,
                 Step::Lost => {
-                    self.lose(before.told(), node.applied());
+                    self.on_history_lost(before.told(), node.applied());
                     live = node.here();
                 }
             }
         }
         self.live = Some(live);
         self.catch_up(node, live.told(), listeners);
-        self.mark(now, live.told(), node.has_told_ends(), listeners);
+        self.send_progress(now, live.told(), node.has_told_ends(), listeners);
     }
 
     /// Sends one entry's events to the live watches.
     #[inline]
-    fn hear(&mut self, events: &[Event<'_>], before: &Position, listeners: &mut impl Listeners) {
+    fn send_entry(
+        &mut self,
+        events: &[Event<'_>],
+        before: &Position,
+        listeners: &mut impl Listeners,
+    ) {
         match events {
             [] => return,
             [event] if event.what != What::Replaced => {
-                return self.tell(event, |_| true, before, listeners);
+                return self.send_event(event, |_| true, before, listeners);
             }
             _ => {}
         }
         for event in events.iter().filter(|event| event.what == What::Replaced) {
             // These watches find the replacement in the history and end, a slice per turn.
-            let is_one = |target: &Target| target.database == event.database;
-            self.all_fall_behind(event.version, Place::At(*before), is_one);
+            let matches = |target: &Target| target.database == event.database;
+            self.set_all_lagging(event.version, ResumeAt::At(*before), matches);
         }
         for (number, event) in events.iter().enumerate() {
             let Some(key) = event.what.key() else { continue };
             self.index.each(event.database, key, |id| self.watches[id].last_event = number);
         }
         for (number, event) in events.iter().enumerate() {
-            self.tell(event, |watch| watch.last_event == number, before, listeners);
+            self.send_event(event, |watch| watch.last_event == number, before, listeners);
         }
     }
 
     /// Sends one event. `is_last` returns whether it is a watch's last event of the entry.
-    fn tell(
+    fn send_event(
         &mut self,
         event: &Event<'_>,
         is_last: impl Fn(&Watch) -> bool,
@@ -328,17 +340,17 @@ impl Watchers {
         self.index.each(event.database, key, |id| found.push(id));
         for id in found.drain(..) {
             let watch = &mut self.watches[id];
-            if matches!(watch.pace, Pace::Live { from, .. } if from >= event.version) {
+            if matches!(watch.state, State::Live { from, .. } if from >= event.version) {
                 continue;
             }
             // Backpressure applies only between entries, so that an entry is never split.
-            if watch.heard != event.version {
+            if watch.delivered != event.version {
                 match listeners.backpressure(watch.connection) {
-                    Backpressure::Open => watch.heard = event.version,
+                    Backpressure::Open => watch.delivered = event.version,
                     backpressure => {
-                        self.fall_behind(
+                        self.set_lagging(
                             id,
-                            Place::At(*before),
+                            ResumeAt::At(*before),
                             backpressure == Backpressure::Full,
                         );
                         continue;
@@ -354,19 +366,19 @@ impl Watchers {
     /// Advances lagging watches toward `live`.
     fn catch_up(&mut self, node: &Node, live: LogIndex, listeners: &mut impl Listeners) {
         let mut entries_left = TURN_ENTRIES;
-        let turn = self.behind.range(self.next..).chain(self.behind.range(..self.next));
+        let turn = self.lagging.range(self.next..).chain(self.lagging.range(..self.next));
         let turn: Vec<usize> = turn.copied().take(TURN_WATCHES).collect();
         for id in turn {
             if entries_left == 0 || listeners.is_spent() {
                 break;
             }
             self.next = id + 1;
-            self.read_on(id, node, live, &mut entries_left, listeners);
+            self.advance(id, node, live, &mut entries_left, listeners);
         }
     }
 
     /// Advances one lagging watch by a slice.
-    fn read_on(
+    fn advance(
         &mut self,
         id: usize,
         node: &Node,
@@ -376,12 +388,12 @@ impl Watchers {
     ) {
         let watch = &self.watches[id];
         let connection = watch.connection;
-        let position = match watch.pace {
-            Pace::Behind { at: Place::At(position), .. } => Some(position),
-            Pace::Behind { at: Place::Entry(from), .. } => node.position(from),
-            Pace::Live { .. } => unreachable!("it is among those that are behind"),
+        let position = match watch.state {
+            State::Lagging { at: ResumeAt::At(position), .. } => Some(position),
+            State::Lagging { at: ResumeAt::Entry(from), .. } => node.position(from),
+            State::Live { .. } => unreachable!("it is among those that are behind"),
         };
-        let Some(mut position) = position else { return self.part(id, live, listeners) };
+        let Some(mut position) = position else { return self.cancel(id, live, listeners) };
         let mut events = Vec::new();
         for _ in 0..SLICE_ENTRIES.min(*entries_left) {
             *entries_left -= 1;
@@ -389,7 +401,7 @@ impl Watchers {
             events.clear();
             let (mut is_replaced, mut has_gap) = (false, false);
             let target = &self.watches[id].target;
-            let step = node.read_whole_history(&mut position, |told| match *told {
+            let step = node.read_whole_history(&mut position, |item| match *item {
                 Told::Event(event) => match event.what.key() {
                     None => is_replaced |= event.database == target.database,
                     Some(key) if target.contains(event.database, key) => events.push(event),
@@ -399,16 +411,16 @@ impl Watchers {
                 Told::Named { .. } | Told::Published { .. } => {}
             });
             match step {
-                Step::Lost => return self.part(id, live, listeners),
-                Step::Entry if has_gap => return self.part(id, live, listeners),
-                Step::Entry if is_replaced => return self.part(id, position.told(), listeners),
+                Step::Lost => return self.cancel(id, live, listeners),
+                Step::Entry if has_gap => return self.cancel(id, live, listeners),
+                Step::Entry if is_replaced => return self.cancel(id, position.told(), listeners),
                 Step::Entry if events.is_empty() => {}
                 Step::Entry => {
                     let backpressure = listeners.backpressure(connection);
                     if backpressure != Backpressure::Open {
-                        return self.fall_behind(
+                        return self.set_lagging(
                             id,
-                            Place::At(before),
+                            ResumeAt::At(before),
                             backpressure == Backpressure::Full,
                         );
                     }
@@ -420,40 +432,40 @@ impl Watchers {
                 }
                 Step::End => {
                     assert_eq!(position.told(), live, "both have read to the same end");
-                    self.marks.owe(id);
-                    return self.go_live(id, live);
+                    self.progress.schedule(id);
+                    return self.set_live(id, live);
                 }
             }
         }
-        self.fall_behind(id, Place::At(position), false);
+        self.set_lagging(id, ResumeAt::At(position), false);
     }
 
     /// Ends a watch, and notifies the client that a new one can start after `from`.
-    fn part(&mut self, id: usize, from: LogIndex, listeners: &mut impl Listeners) {
+    fn cancel(&mut self, id: usize, from: LogIndex, listeners: &mut impl Listeners) {
         self.watches[id].answer(&Response::Behind { from }, listeners);
         self.remove(id);
     }
 
     /// Periodically sends progress notifications for `live` to live watches. Holds them back while
     /// an expired key is not yet removed through the log.
-    fn mark(
+    fn send_progress(
         &mut self,
         now: Instant,
         live: LogIndex,
-        has_told_ends: bool,
+        is_complete: bool,
         listeners: &mut impl Listeners,
     ) {
         let watches = &mut self.watches;
-        self.marks.tell(now, live, has_told_ends, watches.capacity(), |id| {
+        self.progress.send(now, live, is_complete, watches.capacity(), |id| {
             let Some(watch) = watches.get_mut(id) else { return false };
-            let is_there = matches!(watch.pace, Pace::Live { from, .. } if from <= live);
-            if !is_there
-                || watch.marked == live
+            let is_live = matches!(watch.state, State::Live { from, .. } if from <= live);
+            if !is_live
+                || watch.confirmed == live
                 || listeners.backpressure(watch.connection) != Backpressure::Open
             {
                 return false;
             }
-            watch.marked = live;
+            watch.confirmed = live;
             watch.answer(&Response::Progress { version: live }, listeners);
             true
         });
@@ -464,8 +476,8 @@ impl Watchers {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         match &self.live {
-            Some(_) if !self.behind.is_empty() => Instant(0),
-            Some(live) if !self.is_empty() => self.marks.deadline(live.told()),
+            Some(_) if !self.lagging.is_empty() => Instant(0),
+            Some(live) if !self.is_empty() => self.progress.deadline(live.told()),
             _ => Instant::NEVER,
         }
     }

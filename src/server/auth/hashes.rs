@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_known_by_each_of_its_hashes() {
+    fn a_password_matches_each_of_its_hashes() {
         let argon2 = hash(b"secret");
         let sha256 = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
         for hash in [&*argon2, sha256] {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_become_hashes_and_those_that_are_there_stay() {
+    fn passwords_become_hashes_and_existing_hashes_are_kept() {
         let known = hash(b"old");
         let words = |words: &[&str]| words.iter().map(|word| word.as_bytes().to_vec()).collect();
         let prepared =

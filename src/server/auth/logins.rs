@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_storm_of_the_same_password_is_compared_once() {
+    fn concurrent_logins_with_one_password_are_checked_once() {
         let mut logins = Logins::default();
         assert!((0..1000).all(|id| !ask(&mut logins, 0, HERE, ticket(id, 1))));
         assert_eq!(logins.take_jobs().len(), 1);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn guesses_hold_up_their_own_address() {
+    fn guesses_delay_only_their_own_address() {
         let (mut logins, mut now) = (logins(), 1);
         for (guess, delay) in (2..).zip([100, 200, 400, 800, 1600, 3200, 3200]) {
             assert!(!ask(&mut logins, now, HERE, ticket(2, guess)));
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn repeats_of_a_wrong_password_hold_up_nobody() {
+    fn repeats_of_a_wrong_password_delay_no_other_client() {
         let mut logins = logins();
         ask(&mut logins, 0, HERE, ticket(2, 2));
         turn(&mut logins, 0);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_that_another_user_has_closed_allows_no_guessing_against_the_cache() {
+    fn a_throttle_closed_by_another_user_allows_no_guessing_against_the_cache() {
         let mut logins = logins();
         ask_as(&mut logins, 9, 0, HERE, ticket(2, 2));
         assert!(ask(&mut logins, 0, HERE, ticket(3, CORRECT)));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_addresses_are_told_apart() {
+    fn the_number_of_throttled_addresses_is_bounded() {
         let mut logins = Logins::default();
         for number in 0..2000_u32 {
             ask(&mut logins, 0, IpAddr::V4(number.into()), ticket(number.into(), 3));

@@ -22,7 +22,7 @@ use crate::server::connection::QuotaHandle;
 pub use hashes::{HashThread, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
-pub use permissions::{Login, PasswordCheck, Unhashed, refused};
+pub use permissions::{Login, PasswordCheck, Unhashed, refusal_response};
 
 /// A user and its name.
 #[derive(Debug, PartialEq, Eq)]

@@ -215,16 +215,16 @@ impl ClientState {
     }
 }
 
-/// Returns the error response for a refusal. `words` stores its message.
-pub fn refused<'w>(refusal: &Refusal, words: &'w mut String) -> Response<'w> {
+/// Returns the error response for a refusal. `message` stores its text.
+pub fn refusal_response<'w>(refusal: &Refusal, message: &'w mut String) -> Response<'w> {
     match refusal {
         Refusal::LoginRequired => Response::Error {
             code: ErrorCode::LoginRequired,
             message: "log in first: AUTH user password",
         },
         Refusal::Denied(denial) => {
-            *words = denial.to_string();
-            Response::Error { code: ErrorCode::Denied, message: words }
+            *message = denial.to_string();
+            Response::Error { code: ErrorCode::Denied, message }
         }
     }
 }

@@ -58,21 +58,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_first_is_taken_first() {
-        let mut held = InputQueue::default();
+    fn bytes_leave_in_arrival_order() {
+        let mut queue = InputQueue::default();
         let mut expected = Vec::new();
         for n in 0..10_000_u32 {
-            held.push(&n.to_le_bytes());
+            queue.push(&n.to_le_bytes());
             expected.extend(n.to_le_bytes());
         }
-        held.push(&[7; CHUNK_BYTES_MAX]);
+        queue.push(&[7; CHUNK_BYTES_MAX]);
         expected.extend([7; CHUNK_BYTES_MAX]);
-        held.push(&[]);
-        assert_eq!((held.len(), held.chunks.len()), (expected.len(), 2));
+        queue.push(&[]);
+        assert_eq!((queue.len(), queue.chunks.len()), (expected.len(), 2));
         let mut inbox = Vec::new();
-        held.take(&mut inbox, 1);
+        queue.take(&mut inbox, 1);
         assert_eq!(inbox.len(), 40_000);
-        held.take(&mut inbox, usize::MAX);
-        assert!(inbox == expected && held.is_empty());
+        queue.take(&mut inbox, usize::MAX);
+        assert!(inbox == expected && queue.is_empty());
     }
 }

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn much_that_is_unread_is_kept_in_order_or_given_up_behind_a_whole_reply() {
+    fn a_large_backlog_keeps_its_order_and_is_cut_after_a_whole_reply() {
         let mut pool = OutboxPool::default();
         let mut outbox = Outbox::default();
         let mut expected = Vec::new();
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_of_outboxes_is_not_kept() {
+    fn the_pool_keeps_a_bounded_number_of_buffers() {
         let mut pool = OutboxPool::default();
         let mut socket = LimitedSocket { capacity: usize::MAX, taken: Vec::new() };
         let mut outboxes: Vec<Outbox> = (0..1000).map(|_| Outbox::default()).collect();
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_in_portions_and_forgets_nothing() {
+    fn partial_sends_lose_no_bytes() {
         let mut pool = OutboxPool::default();
         let mut outbox = Outbox::default();
         let mut socket = LimitedSocket { capacity: 5, taken: Vec::new() };

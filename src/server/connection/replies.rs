@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_socket_does_not_take_stays_in_its_place() {
+    fn bytes_that_the_socket_refuses_are_buffered_in_order() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let server = listener.accept().unwrap().0;
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_value_is_sent_alone_only_behind_all_others() {
+    fn a_short_value_is_sent_directly_only_for_the_last_request() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let socket = TcpStream::from_std(client);

@@ -157,23 +157,23 @@ mod tests {
 
     #[test]
     fn replies_leave_in_request_order() {
-        let mut slots = ReplyQueue::new();
-        slots.first_tag = u32::MAX;
+        let mut queue = ReplyQueue::new();
+        queue.first_tag = u32::MAX;
         let mut out = Vec::new();
         let emit = |text: &'static str| move |out: &mut Vec<u8>| out.extend(text.as_bytes());
-        slots.reply(&mut out, emit("a"));
-        let b = slots.next_tag();
-        slots.push_waiting('b');
-        slots.reply(&mut out, emit("c"));
-        let d = slots.next_tag();
-        slots.push_waiting('d');
-        slots.reply(&mut out, emit("e"));
+        queue.reply(&mut out, emit("a"));
+        let b = queue.next_tag();
+        queue.push_waiting('b');
+        queue.reply(&mut out, emit("c"));
+        let d = queue.next_tag();
+        queue.push_waiting('d');
+        queue.reply(&mut out, emit("e"));
         assert_eq!(out, b"a");
         let shape = |shape: char, out: &mut Vec<u8>| out.push(shape as u8);
-        slots.complete(d, &mut out, shape);
-        assert_eq!((out.as_slice(), slots.len()), (&b"a"[..], 4));
-        slots.complete(b, &mut out, shape);
-        assert_eq!((out.as_slice(), slots.is_empty()), (&b"abcde"[..], true));
-        assert_eq!(slots.ready_bytes(), 0);
+        queue.complete(d, &mut out, shape);
+        assert_eq!((out.as_slice(), queue.len()), (&b"a"[..], 4));
+        queue.complete(b, &mut out, shape);
+        assert_eq!((out.as_slice(), queue.is_empty()), (&b"abcde"[..], true));
+        assert_eq!(queue.ready_bytes(), 0);
     }
 }

@@ -6,7 +6,7 @@ use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::core::state::store::Item;
-use crate::server::auth::refused;
+use crate::server::auth::refusal_response;
 use crate::server::connection::{Replies, ReplyQueue};
 use crate::server::request::{ClientState, Pause, RequestOptions, Served, Turn};
 use crate::server::stats::observers::{command_of, observe_request};
@@ -151,7 +151,7 @@ impl TextFrontend {
                 }
                 Err(None) if client.access.needs_login() => {
                     turn.server.latencies.refuse_with(ErrorCode::LoginRequired);
-                    let response = refused(&Refusal::LoginRequired, &mut message);
+                    let response = refusal_response(&Refusal::LoginRequired, &mut message);
                     self.replies.reply(out, |out| text::encode(out, Shape::Done, &response));
                 }
                 Err(None) => self.replies.reply(out, text::encode_help),

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_keys_make_room() {
+    fn the_oldest_keys_are_evicted_first() {
         let mut table = TrackingTable::default();
         let [one, other] = [3, 7].map(|id| Reader { id, last_write: LogIndex(id) });
         for number in 0..5000_u32 {

@@ -19,7 +19,7 @@ use crate::core::{
     Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
     WriteOutcome,
 };
-use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refused};
+use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refusal_response};
 use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
 use crate::server::pubsub::{Target, TooMany};
 use crate::server::stats::latencies::{Group, reason_of};
@@ -178,7 +178,7 @@ impl ClientState {
             && let Some(refusal) = self.authorize_request(turn, request)
         {
             let mut message = String::new();
-            let response = refused(&refusal, &mut message);
+            let response = refusal_response(&refusal, &mut message);
             let reason = self.note_refusal(&response);
             emit(&response, None);
             turn.server.latencies.refuse(reason);

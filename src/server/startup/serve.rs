@@ -136,11 +136,11 @@ impl Service {
 /// that does not read stdout cannot block the node.
 fn announce(id: NodeId, listen: SocketAddr) {
     let line = format!("kvorum ready id={id} listen={listen}\n");
-    let (hangs_up, written) = channel::<()>();
+    let (done, written) = channel::<()>();
     let write = move || {
         let mut out = io::stdout().lock();
         let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
-        drop(hangs_up);
+        drop(done);
     };
     match thread::Builder::new().name("kvorum-ready".into()).spawn(write) {
         Ok(_) => _ = written.recv_timeout(ANNOUNCE_MAX),

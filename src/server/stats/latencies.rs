@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_stamp_comes_around() {
+    fn the_time_in_a_stamp_wraps_around() {
         let mut latencies = Latencies::default();
         let end = 1 << (u32::BITS - GROUP_BITS);
         latencies.begin_turn(at(end - 10), 0);

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn follows_the_load_and_falls_to_nothing_without_it() {
+    fn follows_the_load_and_drops_to_zero_without_it() {
         let at = |ms| Instant::default().after(Duration::from_millis(ms));
         let mut rate = Rate::default();
         (0..=3500).for_each(|ms| rate.note(at(ms), 7 * ms));

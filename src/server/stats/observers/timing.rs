@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_begins_with_the_turn_or_behind_the_one_before() {
+    fn a_request_starts_with_its_connection_or_after_the_previous_request() {
         let mut timing = Timing::default();
         assert!(timing.begins_from <= at(0));
         timing.begin(at(5));
