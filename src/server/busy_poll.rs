@@ -84,15 +84,15 @@ mod tests {
 
     const US: Duration = Duration::from_micros(1);
 
-    /// Of 1000 waits of 100 us for work that comes after `gap_us`, with a look each `poll_us`: how
-    /// many have looked, and how many have found it.
+    /// Waits 1000 times, for 100 us each, for work that comes after `gap_us`. A poll takes
+    /// `poll_us`. Returns how many waits polled, and how many found the work.
     fn waits(busy_poll: &mut BusyPoll, gap_us: u64, poll_us: u64) -> (usize, usize) {
         let (mut polled, mut found) = (0, 0);
         for _ in 0..1000 {
             let now_us = Cell::new(0);
             let poll = || (now_us.replace(now_us.get() + poll_us) >= gap_us).then_some(());
             let outcome = busy_poll.wait_by(|| Instant(1000 * now_us.get()), 100 * US, poll);
-            assert!(now_us.get() <= 100 + 2 * poll_us, "it looks beyond its window");
+            assert!(now_us.get() <= 100 + 2 * poll_us, "it polls beyond its window");
             polled += usize::from(now_us.get() > 0);
             found += usize::from(outcome.is_some());
         }

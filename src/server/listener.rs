@@ -115,7 +115,7 @@ impl Listener {
         self.sockets.0.iter().map(TcpListener::local_addr).collect()
     }
 
-    /// The sockets, for registering them.
+    /// Returns the sockets, for registering them.
     pub fn source(&mut self) -> &mut Sockets {
         &mut self.sockets
     }
@@ -170,7 +170,7 @@ impl Listener {
         }
     }
 
-    /// Takes the spare descriptor back, after the refused connection was dropped.
+    /// Reopens the spare descriptor, after the rejected connection was dropped.
     pub fn restore_spare(&mut self) {
         if self.spare.is_none() {
             self.spare = spare_descriptor();
@@ -181,7 +181,7 @@ impl Listener {
 /// Listens on those `addresses` that are local, all on one port.
 fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
     let mut sockets: Vec<TcpListener> = Vec::new();
-    let mut last = io::Error::new(ErrorKind::InvalidInput, "the name has no address");
+    let mut last = io::Error::new(ErrorKind::InvalidInput, "the host name resolves to no address");
     for address in addresses {
         let mut address = *address;
         if let (0, Some(first)) = (address.port(), sockets.first()) {
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     fn is_accepted(listener: &mut Listener) -> bool {
-        // The kernel has put the caller into the queue before its connect returns.
+        // The kernel has put the connection into the accept queue before `connect` returns.
         matches!(listener.accept().unwrap(), Accepted::Connection(..))
     }
 

@@ -3,8 +3,8 @@
 //! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. The other
 //! modules are:
 //!
-//! - `connection`: a client's socket, its buffers, TLS and protocol detection;
-//! - `frontends`: the binary, text and RESP protocols;
+//! - `connection`: the table of client connections, their buffers, TLS and limits;
+//! - `frontends`: the binary, text and RESP protocols, and their detection;
 //! - `request`: the only path from a frontend to the core;
 //! - `auth`: authentication and permissions;
 //! - `pubsub`: watchers, subscribers and client-side cache tracking;

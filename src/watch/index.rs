@@ -37,7 +37,7 @@ struct Entry<Id> {
     watches: Vec<Id>,
 }
 
-/// How many spots have a prefix of this length.
+/// The number of entries whose prefix has this length.
 #[derive(Clone, Copy, Debug)]
 struct Length {
     bytes: usize,
@@ -61,7 +61,7 @@ pub struct Index<Id> {
     short: Vec<Length>,
     /// Lengths of the other prefixes, by head. No list is empty.
     long: HashMap<Head, Vec<Length>, RandomState>,
-    /// How many spots are whole keys.
+    /// The number of entries for exact keys.
     whole_keys: usize,
 }
 
@@ -91,7 +91,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
     pub fn remove(&mut self, target: &Target, position: usize) -> Option<Id> {
         let hash = self.hash(target.database, target.is_whole_key, &target.prefix);
         let Ok(mut found) = self.entries.find_entry(hash, |entry| entry.target == *target) else {
-            unreachable!("a watch that is up to date is in the index")
+            unreachable!("a live watch is in the index")
         };
         let watches = &mut found.get_mut().watches;
         watches.swap_remove(position);
@@ -112,7 +112,7 @@ impl<Id: Copy + PartialEq> Index<Id> {
         self.remove(target, position.expect("it is in the index"));
     }
 
-    /// Updates the length counts when a spot is added (`is_added`) or removed.
+    /// Updates the length counts when an entry is added (`is_added`) or removed.
     fn count(&mut self, target: &Target, is_added: bool) {
         let change = |count: usize| if is_added { count + 1 } else { count - 1 };
         if target.is_whole_key {

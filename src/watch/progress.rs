@@ -1,4 +1,4 @@
-//! Schedules progress notifications (*marks*), which confirm that a watch has seen everything up to
+//! Schedules progress notifications, which confirm that a watch has seen everything up to
 //! an entry. One is sent when a watch catches up, and then about once a second while there are new
 //! entries. So a reconnecting client can resume from a recent version even if its keys have not
 //! changed.
@@ -12,11 +12,11 @@ use crate::core::Instant;
 /// The interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A large round is sent in slices: 2000 marks per second take about 3 % of a core.
+/// A large round is sent in slices: 2000 notifications per second take about 3 % of a core.
 const SLICE_WATCHES: usize = 100;
 const SLICE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// After so many entries between two slices the node is busy, and a slice is smaller.
+/// After this many entries between two slices the node is busy, and a slice is smaller.
 const BUSY_ENTRIES: u64 = 500;
 const BUSY_SLICE_WATCHES: usize = 20;
 
@@ -25,7 +25,7 @@ const BUSY_SLICE_WATCHES: usize = 20;
 pub struct Progress {
     /// Watches that have just caught up.
     caught_up: Vec<usize>,
-    /// Every watch has a mark for this entry or a later one.
+    /// Every watch has a notification for this entry or a later one.
     confirmed: LogIndex,
     /// The last entry when the round began.
     round_index: LogIndex,
@@ -38,13 +38,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Schedules a mark for a watch that has caught up.
+    /// Schedules a notification for a watch that has caught up.
     pub fn schedule(&mut self, id: usize) {
         self.caught_up.push(id);
     }
 
-    /// Calls `send` for each watch that is due; it returns whether it sent a mark. All watch ids
-    /// are below `end`.
+    /// Calls `send` for each watch that is due; it returns whether it sent a notification. All
+    /// watch ids are below `end`. `is_complete` is false while an expired key has no event yet.
     pub fn send(
         &mut self,
         now: Instant,
@@ -58,7 +58,7 @@ impl Progress {
                 send(id);
             }
         } else if !self.caught_up.is_empty() {
-            // Defer these marks to a full round.
+            // Defer these notifications to a full round.
             self.caught_up.clear();
             self.confirmed = LogIndex(0);
         }
@@ -86,7 +86,7 @@ impl Progress {
         }
     }
 
-    /// Returns when the next mark is due.
+    /// Returns when the next notification is due.
     pub fn deadline(&self, live: LogIndex) -> Instant {
         if self.confirmed == live { Instant::NEVER } else { self.at }
     }

@@ -187,7 +187,7 @@ impl Watchers {
         }
     }
 
-    /// Takes a watch out of everything but the list of its connection.
+    /// Removes a watch everywhere except from its connection's list.
     fn take(&mut self, id: usize) -> Watch {
         self.unlink(id);
         let watch = self.watches.remove(id);
@@ -357,7 +357,7 @@ impl Watchers {
                     }
                 }
             }
-            let change = KeyChange::new(event, is_last(watch)).expect("it is about a key");
+            let change = KeyChange::new(event, is_last(watch)).expect("the event has a key");
             watch.answer(&Response::Changed(change), listeners);
         }
         self.found = found;
@@ -391,7 +391,7 @@ impl Watchers {
         let position = match watch.state {
             State::Lagging { at: ResumeAt::At(position), .. } => Some(position),
             State::Lagging { at: ResumeAt::Entry(from), .. } => node.position(from),
-            State::Live { .. } => unreachable!("it is among those that are behind"),
+            State::Live { .. } => unreachable!("the watch is in the lagging set"),
         };
         let Some(mut position) = position else { return self.cancel(id, live, listeners) };
         let mut events = Vec::new();
@@ -426,7 +426,7 @@ impl Watchers {
                     }
                     for (number, event) in (1..).zip(&events) {
                         let change = KeyChange::new(event, number == events.len());
-                        let change = change.expect("it is about a key");
+                        let change = change.expect("the event has a key");
                         self.watches[id].answer(&Response::Changed(change), listeners);
                     }
                 }

@@ -27,7 +27,7 @@ fn an_outdated_password_is_checked_and_logged_once() {
     assert_eq!(one(&mut resp, &["ACL", "SETUSER", "app", ">old"]), "+OK ");
     assert_eq!(one(&mut stale[0], &["AUTH", "app", "old"]), "+OK ");
     let log = server.terminate().stderr;
-    assert_eq!(log.matches("no login as").count(), 1, "{log}");
+    assert_eq!(log.matches("authentication failed for user").count(), 1, "{log}");
 }
 
 #[test]

@@ -42,7 +42,7 @@ impl Job {
     }
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for Job {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Job::Check { ticket, .. } | Job::Prepare { ticket, .. }) = self;
@@ -53,13 +53,13 @@ impl fmt::Debug for Job {
 /// The result of a job.
 #[derive(Debug)]
 pub enum Done {
-    /// Whether the password is right.
+    /// Whether the password is correct.
     Checked(Ticket, bool),
     /// The modifiers with hashes.
     Prepared(Ticket, Vec<Vec<u8>>),
 }
 
-/// The reactor's handle of the thread, which begins with the first job.
+/// The reactor's handle on the thread, which starts with the first job.
 pub struct HashThread {
     waker: Arc<Waker>,
     channels: Option<(Sender<Job>, Receiver<Done>)>,
@@ -81,7 +81,7 @@ impl HashThread {
             match start(Arc::clone(&self.waker)) {
                 Ok(channels) => self.channels = Some(channels),
                 Err(error) => {
-                    log::error!("nobody new can log in: no thread for passwords: {error}");
+                    log::error!("new logins fail: cannot start the password thread: {error}");
                     return Err(job);
                 }
             }
@@ -105,7 +105,7 @@ fn start(waker: Arc<Waker>) -> io::Result<(Sender<Job>, Receiver<Done>)> {
             // The reactor is gone when the process exits.
             let _ = done.send(work(job));
             if let Err(error) = waker.wake() {
-                log::error!("can not wake the reactor: {error}");
+                log::error!("cannot wake the reactor: {error}");
             }
         }
     };
@@ -137,7 +137,7 @@ fn prepare(mut modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>) -> Vec<Vec<u8
         let known = hashes.iter().find(|hash| is_hash_of(password, hash)).cloned();
         *modifier = match (sign, known) {
             (b'<', Some(known)) => format!("!{known}").into(),
-            // The state answers that there is no such password.
+            // Applying this returns the error for an unknown password.
             (b'<', None) => b"!".into(),
             (_, known) => {
                 let made = known.unwrap_or_else(|| hash(password));
@@ -150,9 +150,9 @@ fn prepare(mut modifiers: Vec<Vec<u8>>, mut hashes: Vec<Box<str>>) -> Vec<Vec<u8
     modifiers
 }
 
-/// The hash of a new password, with a salt of its own.
+/// Hashes a new password with a random salt.
 fn hash(password: &[u8]) -> Box<str> {
-    let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("they are within the bounds");
+    let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are valid");
     let argon2 = Argon2::new(Algorithm::Argon2id, Version::default(), params);
     let salt: [u8; 16] = rand::random();
     let hash: PasswordHash =
@@ -189,7 +189,7 @@ fn parse_argon2(hash: &str) -> Option<PasswordHash> {
 pub fn check_modifier(modifier: &[u8]) -> Result<(), &'static str> {
     match modifier {
         [b'>', password @ ..] if password.len() > PASSWORD_BYTES_MAX => {
-            Err("the password is longer than 4096 bytes and could not log in; use a shorter one")
+            Err("the password is longer than 4096 bytes; use a shorter one")
         }
         [b'#', hash @ ..]
             if hash.starts_with(b"$argon2id$")
@@ -202,7 +202,7 @@ pub fn check_modifier(modifier: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// SHA-256 in hexadecimal, as Redis keeps passwords.
+/// Returns the SHA-256 in hexadecimal, the form in which Redis stores passwords.
 pub fn sha256(password: &[u8]) -> String {
     Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -218,7 +218,7 @@ mod tests {
         for hash in [&*argon2, sha256] {
             assert!(is_hash_of(b"secret", hash) && !is_hash_of(b"Secret", hash), "{hash}");
         }
-        assert_ne!(hash(b"secret"), argon2, "each has a salt of its own");
+        assert_ne!(hash(b"secret"), argon2, "each hash has its own salt");
         let slow = argon2.replace("t=2", "t=4000000000");
         assert!(!is_hash_of(b"secret", &slow), "it would take a day");
         assert!(!is_hash_of(b"secret", "$argon2id$") && !is_hash_of(b"", ""));

@@ -2,8 +2,8 @@
 //! clients that reconnect after a failover are admitted at once.
 //!
 //! Each address has one new password checked at a time. Every new wrong password closes the address
-//! for a delay that doubles. A repeat of a wrong password is no guess: it is refused without
-//! closing anything, so a client with an outdated password does not hold up its neighbours.
+//! for a delay that doubles. A repeat of a wrong password is not a guess: it is refused without
+//! closing anything, so a client with an outdated password does not delay others at its address.
 //!
 //! While an address is closed, a cached password passes only if no unchecked password was tried for
 //! its user. Otherwise an attacker could guess against the cache, and hang up on each delay.
@@ -77,14 +77,14 @@ struct Throttle {
     checks: Option<Ticket>,
     /// Whether the users have changed since that check began.
     is_outdated: bool,
-    /// The users for which unchecked passwords were tried since the gate closed.
+    /// The users for which unchecked passwords were tried since the throttle closed.
     suspects: HashSet<Digest>,
     /// The number of different wrong passwords.
     failures: u32,
     closed_until: Instant,
-    /// The attempt that is refused when the gate opens.
+    /// The attempt that is refused when the throttle opens.
     refused: Option<Ticket>,
-    /// The connections that try again when the gate opens.
+    /// The connections that try again when the throttle opens.
     waiting: Vec<u64>,
 }
 
@@ -97,7 +97,7 @@ impl Throttle {
         !self.is_closed() && now > self.closed_until.after(RESET_AFTER)
     }
 
-    /// Answers the attempt that closed the gate, and wakes the connections that wait.
+    /// Answers the attempt that closed the throttle, and wakes the connections that wait.
     fn open(&mut self, ticket: Ticket, verdict: Verdict, answers: &mut Vec<(u64, Answer)>) {
         (self.checks, self.refused, self.suspects) = (None, None, HashSet::new());
         answers.push((ticket.connection, Answer::Checked(ticket.digest, verdict)));
@@ -108,7 +108,7 @@ impl Throttle {
 /// A wrong password whose refusal waits until the node has caught up with the leader.
 #[derive(Clone, Copy, Debug)]
 enum Failure {
-    /// The password that the gate of this address checks.
+    /// The password that the throttle of this address checks.
     New(Source),
     Repeat(Ticket),
 }
@@ -186,7 +186,7 @@ impl Logins {
         std::mem::take(&mut self.jobs)
     }
 
-    /// Takes a result of the hash thread.
+    /// Processes a result of the hash thread.
     pub fn on_result(&mut self, done: Done) {
         let (ticket, is_correct) = match done {
             Done::Checked(ticket, is_correct) => (ticket, is_correct),
@@ -197,7 +197,7 @@ impl Logins {
         };
         let throttle =
             self.throttles.iter_mut().find(|(_, throttle)| throttle.checks == Some(ticket));
-        let (source, throttle) = throttle.expect("a closed gate is not removed");
+        let (source, throttle) = throttle.expect("a closed throttle is not removed");
         if !is_correct {
             return self.unconfirmed.push(Failure::New(*source));
         }
@@ -242,8 +242,8 @@ impl Logins {
                 return self.repeats.push_back((now.after(DELAY_MIN), ticket));
             }
         };
-        let throttle = self.throttles.get_mut(&source).expect("a closed gate is not removed");
-        let ticket = throttle.checks.take().expect("the gate waits for this refusal");
+        let throttle = self.throttles.get_mut(&source).expect("a closed throttle is not removed");
+        let ticket = throttle.checks.take().expect("the throttle waits for this refusal");
         if self.wrong.len() >= KNOWN_MAX {
             self.wrong.clear();
         }
@@ -262,7 +262,7 @@ impl Logins {
         self.openings.push(Reverse((throttle.closed_until, source)));
     }
 
-    /// Returns when the reactor must next look at the logins.
+    /// Returns when the reactor must next process the logins.
     #[inline]
     pub fn deadline(&self) -> Instant {
         if self.is_catch_up_due() || !self.confirmed.is_empty() {
@@ -282,7 +282,8 @@ impl Logins {
             && at <= now
         {
             self.openings.pop();
-            let throttle = self.throttles.get_mut(&source).expect("a closed gate is not removed");
+            let throttle =
+                self.throttles.get_mut(&source).expect("a closed throttle is not removed");
             let ticket = throttle.refused.expect("each opening refuses one attempt");
             throttle.open(ticket, Verdict::Wrong, &mut self.answers);
         }

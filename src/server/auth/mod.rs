@@ -1,6 +1,6 @@
 //! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
-//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and `permissions`
-//! authenticates and authorizes a connection.
+//! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and
+//! `permissions` authenticates and authorizes a connection.
 
 mod hashes;
 mod logins;
@@ -39,7 +39,7 @@ pub struct Access {
     has_logged_in: bool,
     /// Whether its commands need authorization. False for an unrestricted user.
     pub is_restricted: bool,
-    /// Its share of the user's quota. `None` before authentication, or without per-user limits.
+    /// The handle on the user's quota. `None` before authentication, or without per-user limits.
     pub quota: Option<QuotaHandle>,
 }
 
@@ -49,7 +49,7 @@ impl Access {
         Access { account, has_logged_in, is_restricted, quota: None }
     }
 
-    /// The name of its user; `default` before a login.
+    /// Returns the name of its user; `default` before authentication.
     pub fn user(&self) -> &str {
         self.account.as_ref().map_or(DEFAULT, |account| &account.name)
     }
@@ -150,12 +150,12 @@ impl Users {
         self.accounts.get(str::from_utf8(name).ok()?)
     }
 
-    /// Whether there is such a user.
+    /// Whether a user exists.
     pub fn has(&self, name: &[u8]) -> bool {
         self.account(name).is_some()
     }
 
-    /// Whether any password will do for a user on this node.
+    /// Whether this node accepts any password for a user.
     fn is_open(&self, account: &Account) -> bool {
         let is_default = &*account.name == DEFAULT;
         account.user.needs_no_password()
@@ -224,7 +224,7 @@ impl Users {
     /// Returns a keyed hash of `words`.
     fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
         let mac = Hmac::<Sha256>::new_from_slice(&self.secret);
-        let mut mac = mac.expect("any length will do");
+        let mut mac = mac.expect("HMAC accepts any key length");
         for word in words {
             mac.update(&(word.len() as u64).to_le_bytes());
             mac.update(word);

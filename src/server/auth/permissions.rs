@@ -28,7 +28,7 @@ pub enum PasswordCheck {
 pub enum Login {
     /// The client is authenticated.
     Done,
-    /// There is no such user with this password.
+    /// The user is unknown or disabled, or the password is wrong.
     Denied,
     /// The user has reached its connection limit.
     TooMany,
@@ -44,7 +44,7 @@ pub enum Unhashed {
 }
 
 impl ClientState {
-    /// The name of the user that has logged in, or `default`.
+    /// Returns the name of the authenticated user, or `default`.
     pub fn user(&self) -> &str {
         self.access.user()
     }
@@ -121,7 +121,8 @@ impl ClientState {
                 // Repeats are not throttled, and would flood the log.
                 if verdict == Verdict::Wrong {
                     log::warn!(
-                        "{}: no login as {name:?}: wrong password or unknown user",
+                        "{}: authentication failed for user {name:?}: wrong password or unknown \
+                         user",
                         self.peer
                     );
                 }
@@ -130,7 +131,7 @@ impl ClientState {
             }
         }
         let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
-        let access = access.expect("a password was right, so there is the user");
+        let access = access.expect("a correct password implies an enabled user");
         Some(self.switch_user(turn.server, access, turn.now.monotonic))
     }
 
@@ -220,7 +221,7 @@ pub fn refusal_response<'w>(refusal: &Refusal, message: &'w mut String) -> Respo
     match refusal {
         Refusal::LoginRequired => Response::Error {
             code: ErrorCode::LoginRequired,
-            message: "log in first: AUTH user password",
+            message: "authentication required; send AUTH user password",
         },
         Refusal::Denied(denial) => {
             *message = denial.to_string();

@@ -20,7 +20,7 @@ use crate::server::request::{OUTBOX_BYTES_SOFT, Pause, ServerContext, Turn};
 const STALL_CHECKS_MAX: u8 = 2;
 
 impl Connection {
-    /// Bytes that are kept because its client does not read.
+    /// Returns the bytes that are buffered because the client does not read.
     pub fn unread_bytes(&self) -> usize {
         self.unsent_bytes() + self.pending_input.len()
     }

@@ -16,13 +16,13 @@ use crate::tls::Session;
 /// How TLS begins: with a handshake record of major version 3 (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
 
-const NO_TLS: &str = "TLS is not spoken here; closing";
-const ONLY_TLS: &str = "nothing but TLS is spoken here (--tls)";
+const NO_TLS: &str = "this server has no TLS certificate; connect without TLS";
+const ONLY_TLS: &str = "this server requires TLS (--tls); connect with TLS";
 
 /// The TLS state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TlsState {
-    /// Not yet known whether it uses TLS.
+    /// It is not yet known whether the client uses TLS.
     Unknown,
     /// The handshake is in progress.
     Handshake,
@@ -54,7 +54,7 @@ impl Connection {
                     Pause::NeedMore { at_least: 1 }
                 }
                 Err(failure) => {
-                    log::warn!("{}: {failure}", self.client.peer);
+                    log::warn!("{}: cannot start a TLS session: {failure}", self.client.peer);
                     Pause::Abort
                 }
             },
@@ -83,7 +83,7 @@ impl Connection {
         read_buffer: &mut [u8],
     ) -> Option<Next> {
         let now = turn.now.monotonic;
-        let tls = turn.server.tls.as_mut().expect("it does not go away");
+        let tls = turn.server.tls.as_mut().expect("a handshake starts only with TLS configured");
         if !self.readable {
             return Some(Next::Wait);
         }

@@ -40,13 +40,13 @@ impl InputQueue {
         }
     }
 
-    /// How many bytes are held.
+    /// Returns the number of bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing is held.
+    /// Whether the queue is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.bytes == 0

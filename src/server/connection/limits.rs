@@ -73,7 +73,7 @@ impl Admission {
 pub struct BufferTotals {
     /// The limit on unread output: `--client-output-max`.
     pub output_max: usize,
-    /// The limit on all other buffers: `--client-input-max`.
+    /// The limit on all other buffers, which mostly hold incomplete requests.
     input_max: usize,
     bytes: usize,
     /// The part of `bytes` that is buffered because clients do not read.

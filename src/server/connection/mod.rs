@@ -53,8 +53,8 @@ const INBOX_SLACK_BYTES: usize = 16 << 10;
 /// Longer replies are sent at once, while they are in the cache.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
-/// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_PER_SECOND` received.
-/// A client that trickles bytes must not hold a connection forever.
+/// The timeout for an incomplete request, plus one second per `UNFINISHED_BYTES_PER_SECOND`
+/// received. A client that trickles bytes must not hold a connection forever.
 const UNFINISHED_MAX: Duration = Duration::from_secs(60);
 const UNFINISHED_BYTES_PER_SECOND: usize = 16 << 10;
 
@@ -64,7 +64,7 @@ const LINGER_MAX: Duration = Duration::from_secs(2);
 /// The closing state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CloseState {
-    /// It is served.
+    /// It takes requests.
     Open,
     /// It takes no more requests, and closes once its pending replies are sent.
     AfterReplies,
@@ -76,13 +76,14 @@ enum CloseState {
 /// The reactor's next step for a connection after serving it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Wait for its socket, or for an answer of the core.
+    /// Wait for its socket, or for a reply from the core.
     Wait,
-    /// Like `Wait`, but also [check](Connection::check_stall) periodically whether the client has stalled.
+    /// Like `Wait`, but also [check](Connection::check_stall) periodically whether the client has
+    /// stalled.
     AwaitClient,
     /// [Deliver](Connection::deliver) its replies in this turn, together with those of others.
     Deliver,
-    /// Serve it again next turn, it has more.
+    /// Serve it again in the next turn: it has more work.
     Again,
     /// Serve it again when the log has capacity.
     AwaitBacklog,
@@ -105,17 +106,17 @@ pub struct Connection {
     usage: Usage,
     /// The socket may have input. Set by a readiness event, cleared when a read drains it.
     readable: bool,
-    /// The kernel has announced the end of input: no shortcut may skip the read that sees it.
+    /// The kernel has reported a hang-up, so reading must continue until the end of input.
     end_announced: bool,
-    /// The socket takes output.
+    /// The socket may accept output.
     writable: bool,
     /// The client has sent its last byte.
     input_ended: bool,
     pause: Pause,
-    /// It is in the reactor's list of those that wait for the log.
+    /// It is in the reactor's backlog, and waits for capacity in the log or the core.
     awaits_backlog: bool,
     close_state: CloseState,
-    /// When an unfinished request, or the wait for the client's end, began.
+    /// The start of an incomplete request, a handshake, or the wait for the client to close.
     unfinished_since: Option<Instant>,
     /// The number of stall checks since the client last made progress.
     stall_checks: u8,
@@ -220,7 +221,7 @@ impl Connection {
         self.writable |= writable;
     }
 
-    /// Bytes of memory that its buffers take.
+    /// Returns the memory of its buffers, in bytes.
     pub fn buffer_bytes(&self) -> usize {
         let session = self.stream.session();
         let session_bytes = session.map_or(0, |session| SESSION_BYTES + session.unsent_bytes());
@@ -229,7 +230,7 @@ impl Connection {
 
     /// Reads once, serves the buffered requests, and sends their replies.
     ///
-    /// `read_buffer` is the read buffer of all connections: input is parsed in place, and the connection
+    /// All connections share `read_buffer`: input is parsed in place, and the connection
     /// keeps only the unconsumed rest. `ahead` is the input that was [read
     /// ahead](Connection::read_ahead).
     pub fn serve(
@@ -305,7 +306,8 @@ impl Connection {
         }
     }
 
-    /// Hands input to the protocol that its first bytes have chosen.
+    /// Passes input to the frontend, after detecting TLS and the protocol if they are still
+    /// unknown.
     fn dispatch(&mut self, turn: &mut Turn<'_>, input: &[u8], pool: &mut OutboxPool) -> Served {
         if self.tls_state == TlsState::Unknown
             && let Some(served) = self.detect_tls(turn, input, pool)
@@ -333,7 +335,7 @@ impl Connection {
         served
     }
 
-    /// Decides what happens next, after input was served or answers have come.
+    /// Sends or defers the replies after input was served, and returns the next step.
     fn after_serving(&mut self, turn: &Turn<'_>, pool: &mut OutboxPool) -> Next {
         let now = turn.now.monotonic;
         self.client.served_at = now;

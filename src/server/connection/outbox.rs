@@ -9,7 +9,7 @@ use super::pipe::Pipe;
 use super::replies::Replies;
 use crate::server::pubsub::Frames;
 
-/// An outbox larger than this is given back to the allocator when it is empty.
+/// An outbox larger than this is freed when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
 
 /// The most empty buffers in the pool.
@@ -53,14 +53,14 @@ pub struct OutboxPool {
     pipe: Option<Pipe>,
 }
 
-/// Bytes to send.
+/// A connection's unsent output.
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Full buffers and shared messages, which are sent first.
     full: VecDeque<Part>,
-    /// Bytes of all the full ones.
+    /// The total length of `full`.
     full_bytes: usize,
-    /// Where replies are appended.
+    /// The buffer to which replies are appended.
     bytes: Vec<u8>,
     /// How much of the first buffer is sent.
     sent: usize,
@@ -78,7 +78,7 @@ pub enum Sent {
 }
 
 impl Outbox {
-    /// Where replies are appended.
+    /// Returns the buffer to which replies are appended.
     #[inline]
     pub fn buffer(&mut self, pool: &mut OutboxPool) -> &mut Vec<u8> {
         if self.bytes.len() >= FULL_BYTES {
@@ -139,18 +139,18 @@ impl Outbox {
         self.full.push_front(Part::Own(joined));
     }
 
-    /// Bytes not sent yet.
+    /// Returns the number of unsent bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.full_bytes + self.bytes.len() - self.sent
     }
 
-    /// How far the buffer may grow, for `unsent_max` unsent bytes.
+    /// Returns the buffer length at which `unsent_max` bytes are unsent.
     pub fn end(&self, unsent_max: usize) -> usize {
         self.bytes.len() + unsent_max.saturating_sub(self.len())
     }
 
-    /// Bytes of memory held.
+    /// Returns the memory in use, in bytes.
     pub fn capacity(&self) -> usize {
         self.full_bytes + self.bytes.capacity()
     }
@@ -215,7 +215,7 @@ impl Outbox {
         }
     }
 
-    /// Gives the memory back once everything is sent.
+    /// Returns the buffer to the pool once everything is sent.
     #[inline]
     pub fn recycle(&mut self, pool: &mut OutboxPool) {
         if self.len() > 0 || self.bytes.capacity() == 0 {
@@ -234,7 +234,7 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// Takes `capacity` bytes, then blocks.
+    /// Accepts `capacity` bytes, then blocks.
     struct LimitedSocket {
         capacity: usize,
         taken: Vec<u8>,
@@ -296,7 +296,7 @@ mod tests {
         let mut socket = LimitedSocket { capacity: 7_450_000, taken: Vec::new() };
         assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
         assert_eq!(outbox.len(), 550_000);
-        // Into the last buffer, whose sent part is forgotten.
+        // Send into the last buffer, whose sent part is discarded.
         socket.capacity = 500_000;
         assert_eq!(outbox.send(&mut socket, 1 << 30).unwrap(), Sent::Blocked);
         assert_eq!((outbox.len(), outbox.sent), (50_000, 0));

@@ -1,4 +1,5 @@
-//! Sends [zero-copy](crate::core::zero_copy) pages to a socket. `splice(2)` requires a pipe in between.
+//! Sends [zero-copy](crate::core::zero_copy) pages to a socket. `splice(2)` requires a pipe in
+//! between.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _};
 use std::os::fd::AsFd as _;
@@ -43,7 +44,7 @@ impl Pipe {
             if taken < piped {
                 let mut left = (&self.reader).take((piped - taken) as u64);
                 let mut ignored = [0; 16 << 10];
-                while left.read(&mut ignored).expect("a pipe gives what it holds") > 0 {}
+                while left.read(&mut ignored).expect("reading a non-empty pipe cannot fail") > 0 {}
                 break;
             }
         }

@@ -78,7 +78,7 @@ impl Usage {
 }
 
 impl QuotaHandle {
-    /// Whether there are more connections than there may be, this one included.
+    /// Whether the connections, including this one, exceed the limit.
     pub fn exceeds_connection_limit(&self) -> bool {
         self.usage.limits.connections_max.is_some_and(|max| self.usage.connections() > max)
     }
@@ -185,7 +185,7 @@ mod tests {
         assert!(third.exceeds_connection_limit() && !other.exceeds_connection_limit());
         drop(one);
         assert!(!third.exceeds_connection_limit());
-        assert!(Quotas::new(ShareLimits::default()).join("nobody is counted", START).is_none());
+        assert!(Quotas::new(ShareLimits::default()).join("unlimited", START).is_none());
     }
 
     #[test]
@@ -202,7 +202,7 @@ mod tests {
                 served += 7;
             }
         }
-        // Ten seconds, and what may come at once.
+        // Ten seconds at the rate, plus the burst.
         assert!((1000..=1110).contains(&served), "{served}");
         assert!(!join(&mut quotas, "192.0.2.2").is_rate_limited(now));
         one.note_requests(500, now);
@@ -210,11 +210,11 @@ mod tests {
         quotas.purge_at = 0;
         assert!(
             join(&mut quotas, "192.0.2.1").is_rate_limited(now),
-            "a new connection is no way out"
+            "reconnecting must not reset the rate"
         );
         quotas.purge_at = 0;
         quotas.join(network("192.0.2.3".parse().unwrap()), now.after(Duration::from_secs(60)));
-        assert_eq!(quotas.used.len(), 1, "the others are forgotten");
+        assert_eq!(quotas.used.len(), 1, "idle entries are purged");
     }
 
     #[test]

@@ -19,11 +19,11 @@ const OVERREAD_BYTES: usize = 1 << 10;
 /// A longer request is not decoded twice.
 const PEEK_BYTES: usize = 256;
 
-/// Where the input of this turn is.
+/// The location of this turn's input.
 pub(super) enum Filled<'a> {
-    /// There is none.
+    /// There is no input.
     Nothing,
-    /// In a buffer of all connections.
+    /// In a buffer that all connections share.
     Shared(&'a [u8]),
     /// In the connection's own inbox.
     Inbox,
@@ -117,13 +117,13 @@ impl Connection {
         let length = self.inbox.len();
         if length >= inbox_bytes_max {
             log::warn!(
-                "{}: closed: requests that are not finished hold too much",
+                "{}: closed: the memory limit for incomplete requests is reached",
                 self.client.peer
             );
             return Err(ErrorKind::OutOfMemory.into());
         }
         let in_socket = rustix::io::ioctl_fionread(self.stream.socket())?;
-        let arrived = length + usize::try_from(in_socket).expect("an int of the kernel");
+        let arrived = length + usize::try_from(in_socket).expect("FIONREAD returns an int");
         // Grow geometrically: lines and multi-bulk commands do not declare their total length.
         let wanted = (at_least + OVERREAD_BYTES).max(length + length / 2);
         self.inbox

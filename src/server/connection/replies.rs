@@ -160,8 +160,8 @@ mod tests {
             expected.extend([b"<", &value[..], b">"].concat());
         }
         assert!(values > 1, "a socket takes more than one value");
-        replies.extend_from_slice(b"behind");
-        expected.extend(b"behind");
+        replies.extend_from_slice(b"after");
+        expected.extend(b"after");
         drop(server);
         let mut received = Vec::new();
         client.read_to_end(&mut received).unwrap();
@@ -181,7 +181,7 @@ mod tests {
         replies.is_last = true;
         assert!(replies.sends(DIRECT_LAST_BYTES_MIN) && !replies.sends(DIRECT_LAST_BYTES_MIN - 1));
         replies.send(&item(&[b'x'; SENT_BYTES_MAX]), b"");
-        assert!(!replies.sends(DIRECT_BYTES_MIN), "others have their turn");
+        assert!(!replies.sends(DIRECT_BYTES_MIN), "the send budget is spent");
         let replies = Replies::new(&mut outbox, &mut sent, None, &mut pipe);
         assert!(!replies.sends(DIRECT_BYTES_MIN));
     }

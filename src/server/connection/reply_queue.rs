@@ -17,7 +17,7 @@ pub struct ReplyQueue<S> {
     first_tag: u32,
     /// Invariant: the front is `Waiting`, or the queue is empty.
     queue: VecDeque<Slot<S>>,
-    /// Bytes of all that are `Ready`.
+    /// The total length of the `Ready` replies.
     ready_bytes: usize,
 }
 
@@ -35,7 +35,7 @@ impl<S: Copy> ReplyQueue<S> {
         ReplyQueue { first_tag: 0, queue: VecDeque::new(), ready_bytes: 0 }
     }
 
-    /// The tag that the next waiting request will have.
+    /// Returns the tag that the next waiting request will have.
     #[inline]
     pub fn next_tag(&self) -> u32 {
         // The queue is far shorter than 2^32: see `WAITING_MAX`.
@@ -132,7 +132,7 @@ impl<S: Copy> ReplyQueue<S> {
         })
     }
 
-    /// Bytes of the replies that wait for an earlier one.
+    /// Returns the bytes of the replies that wait for an earlier one.
     #[inline]
     pub fn ready_bytes(&self) -> usize {
         self.ready_bytes
@@ -144,7 +144,7 @@ impl<S: Copy> ReplyQueue<S> {
         self.queue.len()
     }
 
-    /// Whether everything is answered.
+    /// Whether every request is answered.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()

@@ -12,7 +12,8 @@ use crate::server::frontends::Protocol as _;
 const SEND_BUDGET_BYTES: usize = 1 << 20;
 
 impl Connection {
-    /// Sends what the socket takes; `Some` when that decides what happens next.
+    /// Sends as much as the socket accepts. Returns the next step if the send budget is spent or
+    /// the socket has failed.
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
         if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
             let unsent = self.unsent_bytes();
@@ -70,7 +71,7 @@ impl Connection {
         if self.readable { Next::Again } else { Next::Wait }
     }
 
-    /// Replies that the kernel has not taken yet.
+    /// Returns the bytes of output that the kernel has not accepted yet.
     #[inline]
     pub(super) fn unsent_bytes(&self) -> usize {
         self.outbox.len() + self.stream.unsent_bytes()
@@ -84,7 +85,7 @@ impl Connection {
         }
     }
 
-    /// Whether it takes requests: neither its client nor the node has ended it.
+    /// Whether it takes requests: neither the client nor the node has begun to close it.
     pub fn is_open(&self) -> bool {
         self.close_state == CloseState::Open
     }

@@ -45,7 +45,7 @@ impl ClientTls {
     pub fn log_failure(&mut self, peer: SocketAddr, error: &io::Error, now: Instant) {
         if self.logged_at.is_none_or(|at| now.since(at) > LOG_INTERVAL) {
             self.logged_at = Some(now);
-            log::info!("{peer}: no TLS with this client: {error}");
+            log::info!("{peer}: TLS handshake failed: {error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Serving the binary protocol: replies carry the request's id and may overtake each other.
+//! Serves the binary protocol: replies carry the request's id and may overtake each other.
 
 use std::time::Duration;
 
@@ -21,16 +21,16 @@ use crate::server::stats::status::ABOUT_NODE;
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
 const LOOKAHEAD: usize = 16;
 
-/// The binary side of a connection.
+/// The binary protocol state of a connection.
 #[derive(Debug, Default)]
 pub struct BinaryFrontend {
-    /// Requests in the core whose answer is due.
+    /// The number of requests that wait for their reply.
     waiting: usize,
     /// The error that ended the stream. It is sent after all pending replies.
     fatal_error: Option<FrameError>,
 }
 
-/// A decoded frame that waits for its cache lines.
+/// A frame that is decoded ahead, while its key is prefetched.
 #[derive(Clone, Copy)]
 struct Ahead<'a> {
     frame: RequestFrame<'a>,
@@ -168,7 +168,7 @@ impl BinaryFrontend {
                 // Refuse instead of pausing: sorting millions of keys takes seconds, and other
                 // client threads may share this connection.
                 turn.server.latencies.refuse_with(ErrorCode::Busy);
-                let message = "the keys are being put in order; ask again soon";
+                let message = "the ordered key index is being built; try again shortly";
                 let response = Response::Error { code: ErrorCode::Busy, message };
                 encode_response(out, head.id, &response);
             }

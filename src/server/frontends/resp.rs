@@ -38,7 +38,7 @@ const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
 /// `WAITAOF` cannot confirm durability unless every write is synced.
 const WAITAOF_NEEDS_FSYNC: &str = "WAITAOF cannot be used unless --fsync is always";
 
-/// The RESP side of a connection.
+/// The RESP state of a connection.
 #[derive(Debug)]
 pub struct RespFrontend {
     /// The RESP version is `None` when `CLIENT REPLY` suppresses the reply.
@@ -71,7 +71,7 @@ impl Protocol for RespFrontend {
         let mut ahead = std::mem::take(&mut turn.server.scratch.lookahead);
         let pause = loop {
             let rest = &input[consumed..];
-            // Not for the first command: most often it is the only one.
+            // Skip this for the first command, which is usually the only one.
             if consumed > 0 && self.decoder.is_at_start() {
                 ahead.prefetch(turn, rest);
             }
@@ -104,7 +104,7 @@ impl Protocol for RespFrontend {
                 Err(error @ ProtocolError::RequestTooLarge { .. }) => {
                     turn.server.latencies.refuse_with(ErrorCode::TooLarge);
                     let message =
-                        format!("-ERR {error}; nothing was applied, send it in parts\r\n");
+                        format!("-ERR {error}; nothing was applied; send smaller requests\r\n");
                     self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
                 }
                 Err(error) => {
@@ -201,7 +201,7 @@ impl Protocol for RespFrontend {
 }
 
 impl RespFrontend {
-    /// A connection that has sent no command yet.
+    /// Creates the state of a new connection.
     pub fn new(peer: SocketAddr, socket: &TcpStream) -> RespFrontend {
         let local = socket.local_addr().map_or_else(|_| String::new(), |local| local.to_string());
         RespFrontend {
@@ -224,7 +224,7 @@ impl RespFrontend {
         &self.addresses[0]
     }
 
-    /// The node's end of the connection.
+    /// Returns this node's address on the connection.
     pub fn local_address(&self) -> &str {
         &self.addresses[1]
     }
@@ -438,7 +438,7 @@ impl RespFrontend {
                     self.state.end_transaction();
                 }
                 if turn.server.observers.sees_all() {
-                    // Its commands, and then the EXEC itself, as in Redis.
+                    // Report its commands, and then the `EXEC` itself, as Redis does.
                     observe_request(turn, client, "resp", request, outcome == Outcome::Waiting);
                 }
             }

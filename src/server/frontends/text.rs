@@ -1,4 +1,4 @@
-//! Serving the text protocol: one reply line for each request line, in order.
+//! Serves the text protocol: one reply line for each request line, in order.
 
 use kvorum_commands::acl::Refusal;
 use kvorum_protocol::text::{self, Line, Shape, StreamError};
@@ -15,15 +15,15 @@ use crate::server::stats::observers::{command_of, observe_request};
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Connection: close\r\n\r\nThis is the client port of a kvorum server, not a web server.\n";
 
-/// The text side of a connection.
+/// The text protocol state of a connection.
 #[derive(Debug)]
 pub struct TextFrontend {
     replies: ReplyQueue<Shape>,
     /// Bytes of the unfinished line that are known to hold no line end.
     scanned: usize,
-    /// Its first line was served.
+    /// Whether the first line has been served.
     has_begun: bool,
-    /// It watches keys.
+    /// Whether the connection has a watch.
     watches: bool,
 }
 
@@ -63,7 +63,8 @@ impl Protocol for TextFrontend {
     }
 
     fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
-        let message = "so long a request needs a login first: AUTH user password; closing";
+        let message = "request too large for an unauthenticated client; reconnect and send \
+                       AUTH user password first";
         self.encode_fatal(&Response::Error { code: ErrorCode::LoginRequired, message }, out);
     }
 
@@ -82,12 +83,12 @@ impl Protocol for TextFrontend {
 }
 
 impl TextFrontend {
-    /// A connection that has sent no line yet.
+    /// Creates the state of a new connection.
     pub fn new() -> TextFrontend {
         TextFrontend { replies: ReplyQueue::new(), scanned: 0, has_begun: false, watches: false }
     }
 
-    /// Commands are put together in `scratch`.
+    /// Serves the lines in `input`. Encodes their commands in `scratch`.
     fn serve_lines(
         &mut self,
         client: &mut ClientState,
@@ -201,7 +202,7 @@ impl TextFrontend {
     ) -> Result<(), Pause> {
         if self.watches && matches!(request, Request::Watch(_)) {
             turn.server.latencies.refuse_with(ErrorCode::BadRequest);
-            let message = "this connection watches already; open another for each watch";
+            let message = "this connection already has a watch; open one connection per watch";
             let response = Response::Error { code: ErrorCode::BadRequest, message };
             self.replies.reply(out, |out| text::encode(out, shape, &response));
             return Ok(());
@@ -220,7 +221,7 @@ impl TextFrontend {
 fn refuse_redis_commands(resp_port: Option<u16>) -> String {
     let where_to = resp_port.map_or_else(
         || "start the server with --resp-listen HOST:PORT and send them there".into(),
-        |port| format!("send them to port {port}, which takes them as Redis does"),
+        |port| format!("send them to port {port}, which parses them as Redis does"),
     );
     format!(
         "-ERR this looks like a file of Redis commands, and the quotes would be stored: \

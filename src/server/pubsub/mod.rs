@@ -2,7 +2,7 @@
 //!
 //! [`Watchers`] receive their events once per turn, after everything is applied.
 //!
-//! Pub/sub `subscribers` and `trackers` (which cache the keys in `table`, or follow prefixes) are
+//! Pub/sub `subscribers` and `trackers` (client-side caching, by key or by prefix) are
 //! notified earlier, before the replies to the applied entries. So by the time a write is answered,
 //! its invalidations are queued for all clients of the same node.
 

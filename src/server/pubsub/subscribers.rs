@@ -32,7 +32,7 @@ impl Recipients {
 /// One connection's subscriptions.
 type Names = HashSet<(SubscriptionKind, Arc<[u8]>)>;
 
-/// The connections that have subscribed to something.
+/// All pub/sub subscriptions.
 #[derive(Default)]
 pub struct Subscribers {
     channels: Listeners,
@@ -87,7 +87,7 @@ impl Subscribers {
         listeners.entry(Arc::clone(&name)).or_default().ids.push(id);
         self.bytes += kind.weight(&name);
         let is_new = self.connections.entry(id).or_default().insert((kind, name));
-        assert!(is_new, "a connection knows what it listens to");
+        assert!(is_new, "the frontend filters duplicate subscriptions");
     }
 
     /// Removes a subscription, if it exists.
@@ -106,8 +106,8 @@ impl Subscribers {
     fn remove_name(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
         self.bytes -= kind.weight(name);
         let listeners = self.of_mut(kind);
-        let ids = &mut listeners.get_mut(name).expect("somebody listens").ids;
-        ids.swap_remove(ids.iter().position(|other| *other == id).expect("it listens"));
+        let ids = &mut listeners.get_mut(name).expect("the name has subscribers").ids;
+        ids.swap_remove(ids.iter().position(|other| *other == id).expect("it is subscribed"));
         if ids.is_empty() {
             listeners.remove(name);
         }
@@ -196,7 +196,7 @@ impl Subscribers {
     /// Closes all subscribers after messages were lost, so that they notice the gap.
     pub fn on_gap(&self, sender: &mut PushSender<'_>) {
         self.connections.keys().for_each(|id| {
-            sender.disconnect(*id, "messages were published that this node has skipped");
+            sender.disconnect(*id, "this node has missed pub/sub messages for this subscriber");
         });
     }
 }

@@ -45,7 +45,7 @@ pub struct Trackers {
     prefixes: Index<u64>,
     /// In the order of their versions.
     own_writes: VecDeque<OwnWrite>,
-    /// The entry that has last replaced all keys of a database.
+    /// The last entry that replaced all keys of a database.
     replaced: LogIndex,
 }
 
@@ -96,8 +96,8 @@ impl Trackers {
         }
     }
 
-    /// Tracks a key that a connection reads after its write `last_write`. `None` means that the read is
-    /// part of its next write.
+    /// Tracks a key that a connection reads after its write `last_write`. `None` means that the
+    /// read is part of its next write.
     pub fn track(&mut self, id: u64, key: &[u8], last_write: Option<LogIndex>) {
         self.table.add(key, Reader { id, last_write: last_write.unwrap_or(LogIndex(u64::MAX)) });
     }

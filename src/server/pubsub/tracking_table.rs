@@ -30,7 +30,7 @@ pub struct TrackingTable {
 
 struct Readers {
     number: u64,
-    /// By their connections, ascending.
+    /// Sorted by connection id.
     readers: Vec<Reader>,
 }
 
@@ -49,7 +49,7 @@ impl Readers {
 }
 
 impl TrackingTable {
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.keys.len()
     }
@@ -88,7 +88,7 @@ impl TrackingTable {
         readers.readers
     }
 
-    /// Takes the oldest key out, if there are too many.
+    /// Removes and returns the oldest key, if the table exceeds a limit.
     pub fn pop_excess(&mut self) -> Option<(Arc<[u8]>, Vec<Reader>)> {
         self.pop_beyond(KEYS_MAX, BYTES_MAX)
     }
@@ -99,7 +99,7 @@ impl TrackingTable {
         bytes_max: usize,
     ) -> Option<(Arc<[u8]>, Vec<Reader>)> {
         while self.keys.len() > keys_max || self.bytes > bytes_max {
-            let (number, key) = self.order.pop_front().expect("every key has a place");
+            let (number, key) = self.order.pop_front().expect("every key is in the order");
             if self.keys.get(&key).is_some_and(|readers| readers.number == number) {
                 let readers = self.remove(&key);
                 return Some((key, readers));

@@ -20,14 +20,15 @@ pub const OLD_BACKUP_KEY: &[u8] = b"kvorum";
 pub enum SnapshotForm {
     /// The file as it is on disk.
     Stored,
-    /// The same, unless the client cannot parse it: the client has read [`OLD_BACKUP_KEY`].
+    /// The client is an older release: it has read [`OLD_BACKUP_KEY`]. It gets the stored file
+    /// only if it can parse it.
     Old,
     /// A [`Downgrade`] of the file.
     Downgraded,
 }
 
 impl ClientState {
-    /// `SNAPSHOT` and `BACKUP`.
+    /// Starts `SNAPSHOT` and `BACKUP`.
     pub(super) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
         let to = self.reply_to(turn, tag, Group::Other);
         if self.snapshot_form == SnapshotForm::Stored
@@ -36,15 +37,15 @@ impl ClientState {
             return turn.group.request_snapshot(SnapshotRequest::Take(to));
         }
         log::warn!(
-            "{}: an older kvorum makes a backup or export, which will lack leases, leased keys and \
-             replicated settings; upgrade it",
+            "{}: this backup or export is made by an older kvorum release, so it omits leases, \
+             leased keys and replicated settings; upgrade the client",
             self.peer
         );
         self.snapshot_form = SnapshotForm::Downgraded;
         turn.group.request_snapshot(SnapshotRequest::BeginStream(to, Format::Downgrade));
     }
 
-    /// `SNAPSHOT_READ`.
+    /// Starts `SNAPSHOT_READ`.
     pub(super) fn read_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32, read: SnapshotRead) {
         let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
         self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
@@ -55,7 +56,7 @@ impl ClientState {
         });
     }
 
-    /// `EXPORT`.
+    /// Starts `EXPORT`.
     ///
     /// # Errors
     /// The response to a syntax error.

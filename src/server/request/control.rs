@@ -33,10 +33,10 @@ pub struct Baseline {
     pub traffic_bytes: [u64; 2],
 }
 
-/// The part of the server that connections control.
+/// The server state that clients change at runtime.
 #[derive(Debug, Default)]
 pub struct Control {
-    /// Commands that took long.
+    /// The `SLOWLOG` entries.
     pub slow_log: SlowLog,
     /// The counters that `INFO stats` subtracts.
     pub baseline: Baseline,
@@ -132,7 +132,7 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
             turn.node.set_memory_max(bytes);
         }
         Setting::Notices(notices) => turn.node.set_notices(notices),
-        Setting::ScriptStepsMax(_) => unreachable!("it is only set through the log"),
+        Setting::ScriptStepsMax(_) => unreachable!("this setting changes only through the log"),
         Setting::ConnectionsMax(count) => server.admission.connections_max = count,
         Setting::SlowerThan(threshold_us) => server.control.slow_log.threshold_us = threshold_us,
         Setting::LogLevel(level) => logging::set_level(match level {
@@ -146,5 +146,5 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
             server.control.slow_log.shorten();
         }
     }
-    log::info!("CONFIG SET {setting}: in force until this node starts again");
+    log::info!("CONFIG SET {setting}: in effect until this node restarts");
 }

@@ -1,4 +1,4 @@
-//! Request execution, shared by all protocols: the only place where they call the core. A protocol
+//! Request execution, shared by all protocols: the only place where they call the core. A frontend
 //! decodes a request, passes it to [`ClientState::execute`], encodes the response, and orders its
 //! own replies.
 
@@ -26,14 +26,14 @@ use crate::server::stats::latencies::{Group, reason_of};
 use crate::server::stats::status;
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
-const LOGIN_FAILED: &str = "there is no such user with this password, or it is switched off";
+const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
 
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The reply is encoded.
     Answered,
-    /// Its answer comes later, under its tag.
+    /// The reply comes later, under its tag.
     Waiting,
     /// Not executed: the core is at capacity. Retry later.
     Later,
@@ -44,13 +44,13 @@ pub enum Outcome {
 /// Per-request options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestOptions {
-    /// W or R.
+    /// The write quorum (W) or read quorum (R).
     pub level: Option<Quorum>,
-    /// How long it may wait.
+    /// How long the request may wait.
     pub timeout: Option<Duration>,
     /// A read waits until this index is applied.
     pub min_version: LogIndex,
-    /// The hash of the key of a read, if that is known already.
+    /// The hash of a read's key, if it is already known.
     pub hash: Option<KeyHash>,
     /// The request is already authorized.
     pub is_authorized: bool,
@@ -63,7 +63,7 @@ pub struct RequestOptions {
 pub struct ClientState {
     /// The connection id: a generation and a slot. It repeats only after 2^32 connections.
     pub id: u64,
-    /// Its number, counted from 1.
+    /// The `CLIENT ID`, counted from 1.
     pub number: u64,
     /// The client's address.
     pub peer: SocketAddr,
@@ -81,13 +81,13 @@ pub struct ClientState {
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
     admission_deadline: Option<Instant>,
-    /// W, where the connection has set it.
+    /// The write quorum (W), if the client has set one.
     pub write_quorum: Option<Quorum>,
-    /// R, where the connection has set it.
+    /// The read quorum (R), if the client has set one.
     pub read_quorum: Option<Quorum>,
     /// Its identity and permissions.
     pub access: Access,
-    /// Its share of its address's quota. `None` without per-address limits.
+    /// The handle on its address's quota. `None` without per-address limits.
     pub address_quota: Option<QuotaHandle>,
     /// Its pending password check, if any.
     pub password_check: Option<Box<PasswordCheck>>,
@@ -197,7 +197,7 @@ impl ClientState {
         // Use `dyn` here, so that the copy for unrestricted users keeps one caller and is inlined.
         let mut emit = Some(emit);
         let emit: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
-            &mut |response, item| emit.take().expect("one answer")(response, item);
+            &mut |response, item| emit.take().expect("a request has one response")(response, item);
         self.execute_authorized(turn, tag, request, options, emit)
     }
 
@@ -226,7 +226,7 @@ impl ClientState {
             }
             Request::Read(read) => match self.read(turn, tag, read, options) {
                 Ok(ReadOutcome::Ready(response, item)) => {
-                    // Most requests end here: the answer goes straight to the protocol.
+                    // Most requests end here: the response goes straight to the frontend.
                     emit(&response, item);
                     turn.server.latencies.answer(Group::of_read(read));
                     return Outcome::Answered;
@@ -247,7 +247,7 @@ impl ClientState {
                 }
             }
             Request::ChangeMembers { change, base } => {
-                let change = Change::parse(change).expect("the protocol has read it so");
+                let change = Change::parse(change).expect("the frontend has validated the change");
                 match self.change_members(turn, tag, &change, *base, options.timeout) {
                     Ok(()) => return waits(turn),
                     Err(refusal) => change_refused(turn, &refusal),
@@ -491,12 +491,12 @@ impl ClientState {
     ) -> Result<(), ChangeRefusal> {
         let to = self.reply_to(turn, tag, Group::Other);
         let index = turn.node.change_members(turn.now, to, change, base, timeout)?;
-        log::info!("the members change at index {index}: {change}");
+        log::info!("proposed a membership change at index {index}: {change}");
         self.last_write = index;
         Ok(())
     }
 
-    /// Begins a watch, whose further answers come under `tag`.
+    /// Begins a watch, whose events come under `tag`.
     fn watch(&self, turn: &mut Turn<'_>, tag: u32, watch: &Watch<'_>) -> Response<'static> {
         let live = turn.pubsub.watchers.open(turn.node);
         let from = watch.from.unwrap_or(turn.node.applied());
@@ -507,12 +507,12 @@ impl ClientState {
             Ok(()) => Response::Watching { from },
             Err(TooMany::OfConnection) => Response::Error {
                 code: ErrorCode::BadRequest,
-                message: "this connection has 4096 watches, and may not have more: open another",
+                message: "this connection has reached the limit of 4096 watches; open another one",
             },
             Err(TooMany::OfNode) => Response::Error {
                 code: ErrorCode::Busy,
-                message: "the watches of all clients take 64 MiB on this node, and may not take \
-                          more: end some, or watch at another member",
+                message: "the watches on this node have reached their memory limit of 64 MiB; \
+                          cancel some, or watch at another member",
             },
         }
     }
@@ -551,7 +551,7 @@ fn waits(turn: &mut Turn<'_>) -> Outcome {
     Outcome::Waiting
 }
 
-/// Hands leadership over.
+/// Transfers leadership.
 fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
     let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
     // The same request may succeed soon.
@@ -563,9 +563,9 @@ fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
             refusal.response(turn.node.members())
         }
         Err(TransferError::Alone) => refuse("there is no other voter"),
-        Err(TransferError::NotVoter(_)) => refuse("no voter has this id"),
-        Err(TransferError::Silent(_)) => busy("this voter does not answer"),
-        Err(TransferError::AllSilent) => busy("no other voter answers"),
+        Err(TransferError::NotVoter(_)) => refuse("the target node is not a voter; choose a voter"),
+        Err(TransferError::Silent(_)) => busy("the target voter is unreachable; try again later"),
+        Err(TransferError::AllSilent) => busy("no other voter is reachable; try again later"),
     }
 }
 
@@ -575,11 +575,11 @@ fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
 fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
     let old = turn.node.oldest_members(version).map(|(id, known)| match known {
         Some(_) => format!("node {id} runs an older release"),
-        None => format!("node {id} was not seen"),
+        None => format!("node {id} has not reported its release"),
     });
     let message = format!(
-        "this command needs a release on all members that has it, not applied: {}; upgrade them, \
-         or remove those that are gone",
+        "not applied: this command needs a newer release on all members: {}; upgrade them, or \
+         remove members that no longer exist",
         old.collect::<Vec<_>>().join(", ")
     );
     Response::Error { code: ErrorCode::BadRequest, message: status::in_scratch(turn, &message) }

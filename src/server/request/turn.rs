@@ -1,4 +1,4 @@
-//! The context in which a protocol serves a connection, and the reasons for which it stops.
+//! The context in which a frontend serves a connection, and the reasons for which it pauses.
 
 use super::context::{GroupContext, ServerContext};
 use crate::core::{Node, Now};
@@ -9,7 +9,7 @@ use crate::server::pubsub::PubSub;
 /// A connection whose unsent replies hold more than this is not served until it reads.
 pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;
 
-/// A connection waits with further requests when this many have no answer yet.
+/// A connection pauses while this many of its requests wait for their replies.
 pub const WAITING_MAX: usize = 16_384;
 
 /// Why serving a connection stopped before its input was used up.
@@ -20,11 +20,11 @@ pub enum Pause {
         /// Bytes, counted from the request's start.
         at_least: usize,
     },
-    /// Its client does not read its replies.
+    /// The client must read its replies first.
     Output,
     /// The turn's budget of script steps is spent.
     ScriptBudget,
-    /// The core has too much waiting to take this request now.
+    /// The core has no capacity for this request now.
     Backlog,
     /// A password is being hashed; the connection is woken afterwards.
     Password,
@@ -55,7 +55,7 @@ pub struct Turn<'a> {
     pub group: &'a mut GroupContext,
     /// Process-wide settings and counters.
     pub server: &'a mut ServerContext,
-    /// The other members; `None` for a single node.
+    /// The peer connections; `None` for a single node.
     pub peers: Option<&'a Peers>,
     /// The other connections.
     pub clients: &'a Connections,

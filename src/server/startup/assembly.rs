@@ -38,7 +38,7 @@ pub struct Prepared {
     pub place: Place,
     /// Its bound ports.
     pub ports: Ports,
-    /// How many clients it has descriptors for.
+    /// The number of clients for which it has file descriptors.
     pub connections_max: usize,
 }
 

@@ -45,7 +45,8 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     if let Some((level, plan)) = config.memory_plan() {
         log::log!(level, "{plan}");
     }
-    let (signals, orders) = signals::register().map_err(ServeError::system("await signals"))?;
+    let (signals, orders) =
+        signals::register().map_err(ServeError::system("install the signal handlers"))?;
     let (secret_file, password_file) =
         (config.cluster_secret_file.clone(), config.password_file.clone());
     let audit = config.audit_log_file.as_deref().map(|path| {
@@ -58,7 +59,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     thread::scope(|scope| {
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
         let node = node.spawn_scoped(scope, || run(config, ask, shared));
-        let node = node.map_err(ServeError::system("start a thread"))?;
+        let node = node.map_err(ServeError::system("start the node thread"))?;
         let (secret_file, password_file) = (secret_file.as_deref(), password_file.as_deref());
         signals.watch(secret_file, password_file, &read_certificates, audit.as_ref());
         let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
@@ -83,7 +84,7 @@ fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeE
     let ports = ports.complete(&config, &place)?;
     let service = Service {
         id: config.id,
-        listen: ports.clients.local_addr().map_err(ServeError::system("learn the port"))?,
+        listen: ports.clients.local_addr().map_err(ServeError::system("read the client port"))?,
         moved_to: place.has_moved.then(|| place.told.clone()),
         relaxed: config.relaxed(members.voters().count()),
         directory: config.data.clone(),
@@ -126,7 +127,7 @@ impl Service {
             && let Err(error) = outvoted::note(&*self.disk, &disagreement.to_string())
         {
             let directory = self.directory.display();
-            log::error!("{directory}: can not note it: {error}: do not start it again");
+            log::error!("cannot mark {directory} as diverged: {error}; do not restart this node");
         }
         served.map_err(|fatal| ServeError::new(fatal, self.id, &self.directory))
     }
@@ -144,6 +145,6 @@ fn announce(id: NodeId, listen: SocketAddr) {
     };
     match thread::Builder::new().name("kvorum-ready".into()).spawn(write) {
         Ok(_) => _ = written.recv_timeout(ANNOUNCE_MAX),
-        Err(error) => log::error!("can not say that the node is ready: {error}"),
+        Err(error) => log::error!("cannot print the ready line: {error}"),
     }
 }

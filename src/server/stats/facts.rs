@@ -104,7 +104,7 @@ pub fn with_cluster<R>(turn: &Turn<'_>, visit: impl FnOnce(&ClusterFacts<'_>) ->
     })
 }
 
-/// Where clients reach a member.
+/// Returns a member's client address.
 pub fn client_address<'t>(turn: &'t Turn<'_>, id: NodeId) -> Option<&'t str> {
     // Use the actual port, which a single node's member list lacks.
     if id == turn.node.config().id {
@@ -177,7 +177,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
     }
 }
 
-/// Counters since `baseline`, and sizes now.
+/// Returns the counters since `baseline`, and the current sizes.
 pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
     let status = turn.node.status();
     let Baseline { connections, rejected, requests, reads, traffic_bytes } = *baseline;

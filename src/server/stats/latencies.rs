@@ -22,15 +22,15 @@ pub enum Group {
     Write = 1,
     /// A script or a function.
     Script = 2,
-    /// Anything else: PING, INFO, MEMBER and their like.
+    /// Anything else: PING, INFO, MEMBER and similar commands.
     Other = 3,
 }
 
 impl Group {
-    /// All of them, in order.
+    /// All groups, in order.
     pub const ALL: [Group; 4] = [Group::Read, Group::Write, Group::Script, Group::Other];
 
-    /// The group of a write.
+    /// Returns the group of a write.
     #[inline]
     pub fn of(command: &Command<'_>) -> Group {
         match command.op {
@@ -39,7 +39,7 @@ impl Group {
         }
     }
 
-    /// The group of a read.
+    /// Returns the group of a read.
     #[inline]
     pub fn of_read(read: &Read<'_>) -> Group {
         match read {
@@ -67,7 +67,7 @@ const GROUP_MASK: u32 = (1 << GROUP_BITS) - 1;
 /// The number of refusal reasons: the error codes, plus `not_leader`.
 pub const REASONS: usize = ErrorCode::ALL.len() + 1;
 
-/// The label of a reason.
+/// Returns the metric label of a refusal reason.
 pub fn reason(at: usize) -> String {
     ErrorCode::ALL.get(at).map_or("not_leader".into(), |code| code.word().to_ascii_lowercase())
 }
@@ -121,7 +121,7 @@ impl Latencies {
     /// Advances the time within a turn, for the replies that follow.
     pub fn advance(&mut self, now: Instant) {
         self.end_run();
-        #[allow(clippy::cast_possible_truncation, reason = "it comes around")]
+        #[allow(clippy::cast_possible_truncation, reason = "stamps wrap around")]
         let micros = (now.0 / 1000) as u32;
         self.now = micros << GROUP_BITS;
     }

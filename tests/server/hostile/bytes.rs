@@ -54,7 +54,7 @@ fn http_is_closed_at_once_in_text_and_in_resp() {
 }
 
 #[test]
-fn tls_is_told_that_it_is_not_spoken() {
+fn a_tls_client_gets_an_error_from_a_server_without_tls() {
     let server = Server::start(&[]);
     // A ClientHello (RFC 8446, section 5.1): a handshake record of 512 bytes, without a line end,
     // from a client that waits for the answer.

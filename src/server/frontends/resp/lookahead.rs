@@ -24,7 +24,7 @@ pub struct Lookahead {
     end: usize,
 }
 
-/// A whole command.
+/// A complete command.
 #[derive(Debug, Default)]
 pub struct DecodedCommand {
     /// Its arguments, as ranges of the input that begins with it.

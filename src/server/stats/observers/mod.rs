@@ -54,7 +54,7 @@ pub struct Observers {
     timing: Timing,
     /// How often each command was sent, and how long it took.
     pub commands: CommandStats,
-    /// Which keys are used most.
+    /// The most used keys.
     pub hot_keys: HotKeys,
     /// The `MONITOR` connections.
     pub monitors: Monitors,
@@ -196,7 +196,7 @@ impl Observers {
         }
     }
 
-    /// `CONFIG RESETSTAT`.
+    /// Clears the statistics, for `CONFIG RESETSTAT`.
     pub fn reset(&mut self, now: Instant) {
         self.commands = CommandStats::default();
         self.hot_keys.clear(since_start(now));

@@ -66,19 +66,19 @@ mod tests {
         timing.begin(at(5));
         assert_eq!(timing.inspect_from(), 1);
         assert_eq!(timing.end(1, at(8)), Some(Duration::from_micros(3)));
-        // The one before the next that is timed only says when that begins.
+        // The request before a timed one only provides its start time.
         let before = timing.inspect_from();
         assert!(before > 1, "not all of them");
         assert_eq!(timing.end(before, at(20)), None);
         assert_eq!(timing.inspect_from(), before + 1);
         assert_eq!(timing.end(before + 1, at(24)), Some(Duration::from_micros(4)));
-        // The same, but another connection has its turn between the two.
+        // Likewise, but another connection is served between the two.
         let before = timing.inspect_from();
         assert_eq!(timing.end(before, at(30)), None);
         assert!(timing.begins_from <= at(30));
         timing.begin(at(70));
         assert_eq!(timing.end(before + 1, at(71)), Some(Duration::from_micros(1)));
-        // Long after that any request is timed.
+        // After a long pause, the next request is timed.
         assert!(timing.begins_from > at(1000) && timing.begins_from < at(1_000_000));
         timing.begin(at(1_000_000));
         assert!(timing.inspect_from() <= before + 2);
