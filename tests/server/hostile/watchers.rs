@@ -123,7 +123,7 @@ fn whoever_wants_to_watch_too_much_is_refused() {
         large.write_all(&watch(n, &prefix)).unwrap();
     }
     let refusal = self::refusal(&mut large);
-    assert!(refusal.starts_with("Busy the watches of all clients"), "{refusal}");
+    assert!(refusal.starts_with("Busy the watches on this node have reached"), "{refusal}");
     // They cost those who write little, and give everything back.
     let began = Instant::now();
     fill(&server, 0, 1000);
