@@ -84,7 +84,6 @@
 mod access;
 mod calls;
 mod check;
-#[expect(clippy::module_inception, reason = "the module defines `Client`")]
 mod client;
 mod cluster;
 mod commands;

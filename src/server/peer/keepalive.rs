@@ -1,4 +1,5 @@
-//! Lends the peer connections to the [watchdog](crate::server::workers::watchdog) while commands execute.
+//! Lends the peer connections to the [watchdog](crate::server::workers::watchdog) while
+//! commands execute.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
