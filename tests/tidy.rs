@@ -240,7 +240,7 @@ const WAITS_FOR_TIME: [&str; 8] = [
 
 /// Benchmarks are exempt, because other servers do not report when they are ready.
 #[test]
-fn code_waits_for_events_and_does_not_sleep() {
+fn code_waits_for_events_and_not_for_time() {
     let mut breaches = Vec::new();
     for source in sources() {
         if source.path.starts_with("benches/") || WAITS_FOR_TIME.contains(&source.path.as_str()) {

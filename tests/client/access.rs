@@ -134,7 +134,7 @@ fn who_does_not_get_in_hears_why_at_once() {
     let elsewhere = Tls { server_name: Some("db.example".into()), ..access.tls() };
     let right = access.options();
     for (server, options, expected) in [
-        (&server, Options { tls: None, ..right.clone() }, "nothing but TLS is spoken here"),
+        (&server, Options { tls: None, ..right.clone() }, "this server requires TLS (--tls)"),
         (&server, Options { tls: Some(unknown), ..right.clone() }, "is signed by an untrusted CA"),
         (&server, Options { tls: Some(elsewhere), ..right.clone() }, "is not valid for db.example"),
         (&plain, right.clone(), "is not using TLS"),

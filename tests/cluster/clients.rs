@@ -237,7 +237,7 @@ fn leadership_goes_where_it_is_sent() {
     let start = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
     let is_silent = |reply: &Reply| match reply {
         Reply::Error { code, message } => {
-            *code == ErrorCode::Busy && message.contains("does not answer")
+            *code == ErrorCode::Busy && message.contains("the target voter is unreachable")
         }
         _ => false,
     };
@@ -246,8 +246,8 @@ fn leadership_goes_where_it_is_sent() {
     let output = run(&cluster, &["transfer", "--to", &to.to_string(), "--timeout-ms", "1500"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let words = String::from_utf8(output.stderr).unwrap();
-    let in_vain = format!("leadership has not moved in time: node {leader} leads in term ");
-    assert!(words.contains(&in_vain) || words.contains("this voter does not answer"), "{words}");
+    let in_vain = format!("the leadership transfer timed out: node {leader} leads in term ");
+    assert!(words.contains(&in_vain) || words.contains("the target voter is unreachable"), "{words}");
     until("the leader has noticed", || {
         let reply = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
         is_silent(&reply).then_some(())

@@ -56,7 +56,7 @@ fn who_is_not_there_is_not_promoted() {
     let output = super::member(&cluster, &["promote", "2", "--timeout-ms", "300"]);
     assert_eq!(output.status.code(), Some(1));
     let line = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(line.contains("member 2 has not been heard of"), "{line}");
+    assert!(line.contains("member 2 is not responding"), "{line}");
     let words = ["add", &place(&cluster, id), "--wait-ms", "200", "--timeout-ms", "300"];
     let output = super::member(&cluster, &words);
     assert_eq!(output.status.code(), Some(1), "{output:?}");

@@ -239,11 +239,11 @@ fn what_is_sound_of_a_damaged_log_is_restored() {
     fs::remove_file(server.data().join("LOCK")).unwrap();
     let new = temp.path().join("new");
     let said = works(&["restore", text(server.data()), "--data", text(&new)]);
-    assert!(said.contains(&format!("cut off, with all that follows: {}", text(&path))), "{said}");
+    assert!(said.contains(&format!("truncated at the first damage: {}", text(&path))), "{said}");
     assert!(said.contains("missing: index "), "{said}");
     let restored = Server::start_in(&new, &[]);
     assert_eq!(restored.status_number("keys"), 15);
     assert_eq!(restored.text().ask("GET k14"), "VALUE v14");
     let nothing = fails(&["restore", text(temp.path()), "--data", text(&temp.path().join("x"))]);
-    assert!(nothing.contains("nothing that can be restored"), "{nothing}");
+    assert!(nothing.contains("no data to restore"), "{nothing}");
 }

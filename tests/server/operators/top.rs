@@ -30,7 +30,7 @@ fn who_may_not_see_hot_keys_sees_the_rest() {
     let output = top.env("KVORUM_PASSWORD", "any").output_in_time().unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success() && said.contains(" leader "), "{said}");
-    assert!(said.contains("NEEDS THE RIGHT TO HOTKEYS"), "{said}");
+    assert!(said.contains("NEEDS THE +hotkeys PERMISSION"), "{said}");
 }
 
 #[test]

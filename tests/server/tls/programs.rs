@@ -56,10 +56,10 @@ fn a_node_that_requires_tls_says_so_in_words_of_each_protocol() {
     let certificates = Certificates::new();
     let server = start(&certificates, &["--tls", "required"]);
     for (first, words) in [
-        (&b"GET k\n"[..], "ERROR DENIED nothing but TLS is spoken here"),
-        (b"*1\r\n$4\r\nPING\r\n", "-DENIED nothing but TLS is spoken here"),
-        (b"PING\r\n", "-DENIED nothing but TLS is spoken here"),
-        (&PREFACE, "ERROR DENIED nothing but TLS is spoken here"),
+        (&b"GET k\n"[..], "ERROR DENIED this server requires TLS (--tls)"),
+        (b"*1\r\n$4\r\nPING\r\n", "-DENIED this server requires TLS (--tls)"),
+        (b"PING\r\n", "-DENIED this server requires TLS (--tls)"),
+        (&PREFACE, "ERROR DENIED this server requires TLS (--tls)"),
     ] {
         let mut raw = Raw::connect(server.address());
         raw.send(first);
@@ -77,7 +77,7 @@ fn a_node_without_a_certificate_tells_a_client_of_tls_so() {
     raw.send(b"\x16");
     assert!(!raw.has_reply());
     raw.send(b"\x03\x01");
-    assert_eq!(raw.line().unwrap(), "ERROR BAD_REQUEST TLS is not spoken here; closing");
+    assert_eq!(raw.line().unwrap(), "ERROR BAD_REQUEST this server has no TLS certificate; connect without TLS");
     assert_eq!(raw.line(), None);
 }
 
@@ -171,8 +171,8 @@ fn certificates_are_made_for_those_who_have_none() {
         assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{entry:?}");
     }
     for (flag, name, words) in [
-        ("--user", "../ada", "no user can have this name"),
-        ("--user", "a b", "no user can have this name"),
+        ("--user", "../ada", "not a valid user name"),
+        ("--user", "a b", "not a valid user name"),
         ("--host", "db3.example:6379", "give a name or an address, without a port"),
         ("--host", "10.0.0.256", "give a name or an address, without a port"),
         ("--host", "db 3", "give a name or an address, without a port"),

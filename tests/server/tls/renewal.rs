@@ -53,5 +53,5 @@ fn new_connections_see_the_new_certificate_and_old_ones_go_on() {
     let exit = server.terminate();
     let lines = |words: &str| exit.stderr.lines().filter(|line| line.contains(words)).count();
     assert_eq!(lines("no certificate in PEM form"), 1, "{}", exit.stderr);
-    assert_eq!(lines("use the certificate as it is now"), 1, "{}", exit.stderr);
+    assert_eq!(lines("reloaded the TLS certificate; new connections use it"), 1, "{}", exit.stderr);
 }
