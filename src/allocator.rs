@@ -167,7 +167,7 @@ pub fn start() {
     touch(TOP.load(Relaxed) + 1);
     // The first call may allocate.
     CORE.store(sched_getcpu(), Relaxed);
-    if let Some(thread) = spawn(tend) {
+    if let Some(thread) = spawn(maintain) {
         drop(TENDER.set(thread));
     }
 }
@@ -179,7 +179,7 @@ fn spawn(run: fn()) -> Option<Thread> {
     Some(spawned.ok()?.thread().clone())
 }
 
-fn tend() {
+fn maintain() {
     let (mut fresh_pages, mut runs, start) = (0, None, Instant::now());
     let mut purges = Purges { last: start, looked: (start, cpu_time()) };
     loop {

@@ -76,7 +76,7 @@ fn write(disk: Arc<dyn Disk>, identity: Identity, entries: u64, batch_entries: u
         writer.stage(lsn, &Record::Batch(batch));
         if group_bytes >= GROUP_BYTES || number == entries {
             writer.write().expect("the disk takes it");
-            writer.tend(Instant::now()).expect("the disk takes it");
+            writer.maintain(Instant::now()).expect("the disk takes it");
             group_bytes = 0;
         }
     }

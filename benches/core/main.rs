@@ -23,7 +23,7 @@ use std::time::Duration;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
 use kvorum::core::state::store::Store;
 use kvorum::core::{
-    Asker, Instant, Node, NodeConfig, Now, Options, Output, ReadOutcome, Recovery, ReplyTo,
+    Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, Recovery, ReplyTo,
     WriteOutcome,
 };
 use kvorum_protocol::{
@@ -185,7 +185,8 @@ fn node(criterion: &mut Criterion) {
     }
     group.throughput(Throughput::Elements(1));
     group.bench_function("GET", |bencher| {
-        let asker = Asker { to: TO, after: LogIndex(0), hash: None, options: Options::default() };
+        let asker =
+            ReadContext { to: TO, after: LogIndex(0), hash: None, options: Options::default() };
         let mut scratch = Vec::new();
         bencher.iter(|| {
             counter += 1;

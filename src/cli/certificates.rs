@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::Error;
-use crate::tls::{Authority, Certified, SigningError, Subject, days_from_now, is_host};
+use crate::tls::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 
 /// The validity of the CA, which outlasts the certificates that it signs.
 const CA_DAYS: u32 = 20 * 365;
@@ -51,7 +51,7 @@ pub(super) struct NewFlags {
 pub(super) enum CertificatesError {
     File { path: PathBuf, source: io::Error },
     Exists(PathBuf),
-    Authority { path: PathBuf, source: SigningError },
+    CertificateAuthority { path: PathBuf, source: SigningError },
     Host(String),
     User(String),
     Signing(SigningError),
@@ -68,7 +68,7 @@ impl fmt::Display for CertificatesError {
                     path.display()
                 )
             }
-            CertificatesError::Authority { path, source } => {
+            CertificatesError::CertificateAuthority { path, source } => {
                 write!(f, "{}: cannot load the CA certificate and key: {source}", path.display())
             }
             CertificatesError::Host(host) => write!(
@@ -173,10 +173,13 @@ fn next_steps(directory: &Path, node: Option<&str>, user: Option<&str>) -> Strin
 }
 
 /// Loads the existing CA, or creates one.
-fn authority(directory: &Path, output: &mut String) -> Result<Authority, CertificatesError> {
+fn authority(
+    directory: &Path,
+    output: &mut String,
+) -> Result<CertificateAuthority, CertificatesError> {
     let [certificate, key] = paths(directory, "ca");
     if !certificate.exists() && !key.exists() {
-        let made = Authority::new(days_from_now(CA_DAYS));
+        let made = CertificateAuthority::new(days_from_now(CA_DAYS));
         let (authority, own) = made.map_err(CertificatesError::Signing)?;
         write(directory, "ca", &own)?;
         let [certificate, key] = words(directory, "ca");
@@ -190,8 +193,8 @@ fn authority(directory: &Path, output: &mut String) -> Result<Authority, Certifi
         fs::read_to_string(path)
             .map_err(|source| CertificatesError::File { path: path.to_owned(), source })
     };
-    Authority::from_pem(&read(&certificate)?, &read(&key)?)
-        .map_err(|source| CertificatesError::Authority { path: key, source })
+    CertificateAuthority::from_pem(&read(&certificate)?, &read(&key)?)
+        .map_err(|source| CertificatesError::CertificateAuthority { path: key, source })
 }
 
 fn paths(directory: &Path, name: &str) -> [PathBuf; 2] {

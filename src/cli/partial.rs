@@ -9,7 +9,7 @@ use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::backup::BackupError;
-use crate::disk::{knows_no_locks, sync_directory};
+use crate::disk::{is_locking_unsupported, sync_directory};
 use crate::snapshot;
 
 /// The suffix of the temporary name.
@@ -131,7 +131,7 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Err(BackupError::InUse(partial.to_owned())),
         // Without locks, never take over an existing file: its writer may still be running.
-        Err(TryLockError::Error(error)) if knows_no_locks(&error) => {
+        Err(TryLockError::Error(error)) if is_locking_unsupported(&error) => {
             return match is_new {
                 true => Ok(Some(file)),
                 false => Err(BackupError::Exists(partial.to_owned())),

@@ -131,7 +131,7 @@ mod tests {
     use std::time::{Duration, Instant};
     use std::{fs, thread};
 
-    use kvorum_tls::{Authority, Identity, ServerFiles, Subject, days_from_now};
+    use kvorum_tls::{CertificateAuthority, Identity, ServerFiles, Subject, days_from_now};
 
     use super::*;
     use crate::socket::Socket;
@@ -142,7 +142,7 @@ mod tests {
     fn what_is_sent_arrives_while_something_else_comes() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
-        let (authority, own) = Authority::new(days_from_now(9)).unwrap();
+        let (authority, own) = CertificateAuthority::new(days_from_now(9)).unwrap();
         let node = authority.certify(Subject::Node(&["localhost".into()]), days_from_now(9));
         let node = node.unwrap();
         for (name, text) in [("ca", own.certificate), ("crt", node.certificate), ("key", node.key)]
@@ -194,7 +194,8 @@ mod tests {
     fn a_server_without_tls_is_told_apart() {
         let directory = tempfile::tempdir().unwrap();
         let authority = directory.path().join("ca");
-        fs::write(&authority, Authority::new(days_from_now(9)).unwrap().1.certificate).unwrap();
+        fs::write(&authority, CertificateAuthority::new(days_from_now(9)).unwrap().1.certificate)
+            .unwrap();
         let tls = Some(Tls { authority: Some(authority), ..Tls::default() });
         let home = Home::new(&Options { tls, ..Options::default() }).unwrap();
         for (said, expected) in [

@@ -20,7 +20,8 @@ use crate::table::{number_of_refused, resolve, resolve_numbered};
 /// The action to take for one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
-    /// Execute `request`, and [`encode`](kvorum_protocol::resp::encode()) its response in request order.
+    /// Execute `request`, and [`encode`](kvorum_protocol::resp::encode()) its response in request
+    /// order.
     Request {
         /// The request, within all limits.
         request: Request<'a>,

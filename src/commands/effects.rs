@@ -44,7 +44,7 @@ pub enum ServerEffect {
     /// Put the connection into `MONITOR` mode.
     Monitor,
     /// Stop all push messages to the connection.
-    TellNothing,
+    StopPushes,
 }
 
 /// A setting that can be changed at runtime.

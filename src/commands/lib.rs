@@ -17,8 +17,8 @@
 //! connection's output limit after each command, because the 24 bytes of `COMMAND DOCS` produce
 //! kilobytes.
 //!
-//! The state machine calls [`run()`] to apply a command and [`run_read`] to answer a read, and passes
-//! its store as a [`keyspace`].
+//! The state machine calls [`run()`] to apply a command and [`run_read`] to answer a read, and
+//! passes its store as a [`keyspace`].
 //!
 //! Reading order: `table`, where each command is one row and one function in `data` or `admin`;
 //! then `dispatch` and `connection`. `run` executes commands on the keyspace, and `script` does so

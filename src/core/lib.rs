@@ -51,7 +51,7 @@ mod values;
 pub mod zero_copy;
 
 pub use node::{
-    Asker, MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadOutcome, TransferError,
+    MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, TransferError,
     Violation, WriteOutcome, Writers,
 };
 pub use output::{

@@ -160,7 +160,7 @@ impl Recovery {
     }
 
     /// Records that the log ended at `former_end` before a repair.
-    pub fn once_ended(&mut self, former_end: EntryId) {
+    pub fn set_former_end(&mut self, former_end: EntryId) {
         self.log.former_end = self.log.former_end.max(former_end);
     }
 
@@ -266,7 +266,7 @@ impl Recovery {
     /// Replays the repair record at `lsn`. It replaces a damaged log tail, and preserves that
     /// tail's term, vote and last entry.
     pub fn repair(&mut self, lsn: Lsn, term: Term, voted_for: Option<NodeId>, former_end: EntryId) {
-        self.once_ended(former_end);
+        self.set_former_end(former_end);
         inject_bug!(self, RepairForgetsVote, return self.term_vote(lsn, self.term, self.voted_for));
         self.term_vote(lsn, term, voted_for);
     }

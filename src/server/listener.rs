@@ -30,7 +30,7 @@ pub enum Accepted {
     /// A connection accepted with the spare descriptor. Reject and drop it at once.
     OutOfDescriptors(TcpStream),
     /// No connection is pending.
-    Nobody,
+    Empty,
 }
 
 /// At least one listening socket; all are polled by one token.
@@ -139,7 +139,7 @@ impl Listener {
         loop {
             match self.accept_any() {
                 Ok((stream, address)) => return Ok(Accepted::Connection(stream, address)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Accepted::Nobody),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Accepted::Empty),
                 // The peer disconnected while queued, or a signal arrived: retry.
                 Err(error)
                     if matches!(
@@ -164,7 +164,7 @@ impl Listener {
             Ok((stream, _)) => Ok(Accepted::OutOfDescriptors(stream)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 self.restore_spare();
-                Ok(Accepted::Nobody)
+                Ok(Accepted::Empty)
             }
             Err(error) => Err(error),
         }
@@ -263,7 +263,7 @@ mod tests {
             let _client = Client::connect(address).unwrap();
             assert!(is_accepted(&mut listener), "{address}");
         }
-        assert!(matches!(listener.accept().unwrap(), Accepted::Nobody));
+        assert!(matches!(listener.accept().unwrap(), Accepted::Empty));
         let taken = listen_on_all(&["127.0.0.3:0".parse().unwrap(), two]).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AddrInUse);
     }

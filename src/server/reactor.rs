@@ -33,10 +33,10 @@ use crate::server::auth::sha256;
 use crate::server::frontends::Port;
 use crate::server::listener::Listener;
 use crate::server::request::ServerContext;
-use crate::server::startup::signals::{FINISH_MAX, Order, Orders};
+use crate::server::startup::signals::{Control, ControlReceiver, FINISH_MAX};
 use crate::server::{busy_poll, clock, peer};
 
-pub use admin::Ending;
+pub use admin::ShutdownReason;
 pub use clients::SURPLUS_MAX;
 pub use fatal::Fatal;
 pub use group::GroupParts;
@@ -67,7 +67,7 @@ const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 pub struct Reactor {
     poller: Poller,
     /// Commands from the signal thread.
-    signals: Orders,
+    signals: ControlReceiver,
     clients: Clients,
     group: RaftGroup,
     admin: Admin,
@@ -83,7 +83,7 @@ pub struct Parts {
     /// The core and its storage.
     pub group: GroupParts,
     /// Commands from the signal thread.
-    pub signals: Orders,
+    pub signals: ControlReceiver,
     /// The channel to the HTTP thread; `None` without `--http-listen`.
     pub responder: Option<StatusResponder>,
 }
@@ -308,7 +308,7 @@ impl Reactor {
                 SIGNALS => self.on_signals(),
                 PEER_LISTENER => {
                     if let Some(peers) = &mut self.group.peers {
-                        peers.on_caller(now);
+                        peers.on_pending_connection(now);
                     }
                 }
                 Token(id) if peer::is_peer(id as u64) => {
@@ -325,17 +325,17 @@ impl Reactor {
         let server = &mut self.clients.server;
         for command in self.signals.take() {
             match (command, &mut self.group.peers) {
-                (Order::Stop, _) => self.is_stopping = true,
-                (Order::UseSecret(secret), Some(peers)) => {
+                (Control::Stop, _) => self.is_stopping = true,
+                (Control::UseSecret(secret), Some(peers)) => {
                     log::info!("reloaded the cluster secret; new peer connections use it");
                     peers.set_secret(secret);
                 }
-                (Order::UseSecret(_), None) => {}
-                (Order::UsePassword(password), _) => {
+                (Control::UseSecret(_), None) => {}
+                (Control::UsePassword(password), _) => {
                     log::info!("reloaded the password of the `default` user; new logins need it");
                     server.users.set_password(sha256(&password));
                 }
-                (Order::UseCertificates(loaded), peers) => {
+                (Control::UseCertificates(loaded), peers) => {
                     log::info!("reloaded the TLS certificate; new connections use it");
                     let tls = server.tls.iter_mut().zip(loaded.clients);
                     tls.for_each(|(tls, config)| tls.set_config(config));
@@ -378,7 +378,7 @@ impl Reactor {
             self.submit(now);
         }
         self.drain_output(now);
-        self.clients.retry_backlog(self.group.node.write_room_bytes());
+        self.clients.retry_backlog(self.group.node.write_capacity_bytes());
         Ok(())
     }
 
@@ -420,7 +420,7 @@ impl Reactor {
         }
         // Applied entries may have freed memory for the writers that wait for it.
         if node.config().memory_max.is_some() && node.applied() > applied_before {
-            self.clients.retry_backlog(node.write_room_bytes());
+            self.clients.retry_backlog(node.write_capacity_bytes());
         }
     }
 

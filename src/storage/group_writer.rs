@@ -1,8 +1,8 @@
 //! Writes groups of records to the log, in separate steps.
 //!
 //! A group is [staged](GroupWriter::stage), [written](GroupWriter::write) and
-//! [synced](GroupWriter::sync); [`news`](GroupWriter::news) then returns the status for the core.
-//! Call [`tend`](GroupWriter::tend) after each step, for log maintenance.
+//! [synced](GroupWriter::sync); [`status`](GroupWriter::status) then returns the status for the
+//! core. Call [`maintain`](GroupWriter::maintain) after each step, for log maintenance.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::wal::{WalError, Writer};
 
 /// The status of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogNews {
+pub struct LogStatus {
     /// Every record up to here is durable according to the fsync policy.
     pub durable: Lsn,
     /// The last record with a position in the log, possibly not yet written.
@@ -81,7 +81,7 @@ impl GroupWriter {
 
     /// Whether a write that lacked space should be retried now.
     #[must_use]
-    pub fn has_room_again(&self) -> bool {
+    pub fn has_space_again(&self) -> bool {
         self.is_out_of_space && !self.writer.lacks_next_segment()
     }
 
@@ -106,11 +106,11 @@ impl GroupWriter {
     ///
     /// # Errors
     /// A fatal log error.
-    pub fn tend(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
+    pub fn maintain(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         let sync_at = self.sync_late(now)?;
         // After the sync, because only durable records are marked.
-        let writer_at = self.writer.tend(now)?;
-        let write_at = self.has_room_again().then_some(now);
+        let writer_at = self.writer.maintain(now)?;
+        let write_at = self.has_space_again().then_some(now);
         Ok([sync_at, writer_at, write_at].into_iter().flatten().min())
     }
 
@@ -134,8 +134,8 @@ impl GroupWriter {
     }
 
     /// Tries to make space for a waiting batch of `batch_bytes`.
-    pub fn make_room(&mut self, now: Instant, batch_bytes: usize) {
-        self.writer.make_room(now, batch_bytes);
+    pub fn make_space(&mut self, now: Instant, batch_bytes: usize) {
+        self.writer.make_space(now, batch_bytes);
     }
 
     /// Returns the number of syncs of records.
@@ -146,12 +146,12 @@ impl GroupWriter {
 
     /// Returns the status of the log.
     #[must_use]
-    pub fn news(&self) -> LogNews {
+    pub fn status(&self) -> LogStatus {
         let durable = match self.fsync {
             Fsync::Always => self.writer.durable(),
             Fsync::EveryMs(_) | Fsync::Never => self.writer.written(),
         };
-        LogNews {
+        LogStatus {
             durable,
             staged: self.writer.staged(),
             room_bytes: self.writer.room(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvorum_core::{Instant, Node, Now, Output, Record};
 use kvorum_protocol::{LogIndex, Lsn, Term};
 
-use super::LogNews;
+use super::LogStatus;
 
 /// How long a batch may grow while the disk is busy and other members wait for it. Several sync
 /// times of a good disk, so that batches are not split needlessly, but well below a heartbeat.
@@ -133,12 +133,12 @@ impl LogQueue {
     }
 
     /// Passes the log's status to the core. Returns the durable tail if it has advanced.
-    pub fn take_news(&mut self, news: &LogNews, node: &mut Node) -> Option<LogTail> {
-        node.durable(news.durable);
-        node.set_log_room(news.staged, news.room_bytes, news.next_segment);
-        self.durable = news.durable;
+    pub fn on_status(&mut self, status: &LogStatus, node: &mut Node) -> Option<LogTail> {
+        node.durable(status.durable);
+        node.set_log_capacity(status.staged, status.room_bytes, status.next_segment);
+        self.durable = status.durable;
         let mut newest = None;
-        while let Some((_, tail)) = self.tails.pop_front_if(|(lsn, _)| *lsn <= news.durable) {
+        while let Some((_, tail)) = self.tails.pop_front_if(|(lsn, _)| *lsn <= status.durable) {
             newest = Some(tail);
         }
         newest

@@ -267,7 +267,7 @@ impl Snapshots {
     }
 
     /// Queues a chunk of the leader's snapshot for writing.
-    pub fn keep_part(&mut self, from: NodeId, chunk: SnapshotChunk) {
+    pub fn store_chunk(&mut self, from: NodeId, chunk: SnapshotChunk) {
         self.jobs.push(SnapshotJob::Part(from, chunk));
     }
 

@@ -15,7 +15,7 @@ pub use rcgen::Error as SigningError;
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// Signs certificates.
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -50,28 +50,30 @@ pub fn is_host(host: &str) -> bool {
     !host.ends_with('.') && ServerName::try_from(name).is_ok()
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA, and returns it with the certificate that clients and servers must trust.
     ///
     /// # Errors
     /// Key generation or signing fails, which is not expected.
-    pub fn new(valid: Range<SystemTime>) -> Result<(Authority, Certified), SigningError> {
+    pub fn new(
+        valid: Range<SystemTime>,
+    ) -> Result<(CertificateAuthority, Certified), SigningError> {
         let mut params = params(&[], "kvorum authority", valid)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
         let certified = Certified { certificate, key: key.serialize_pem() };
-        Ok((Authority { issuer: Issuer::new(params, key) }, certified))
+        Ok((CertificateAuthority { issuer: Issuer::new(params, key) }, certified))
     }
 
     /// Loads a CA from its certificate and key in PEM form.
     ///
     /// # Errors
     /// The texts are not a valid CA certificate and key.
-    pub fn from_pem(certificate: &str, key: &str) -> Result<Authority, SigningError> {
+    pub fn from_pem(certificate: &str, key: &str) -> Result<CertificateAuthority, SigningError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
-        Ok(Authority { issuer })
+        Ok(CertificateAuthority { issuer })
     }
 
     /// Generates a key and issues a certificate for it.

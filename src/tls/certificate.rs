@@ -160,7 +160,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::{Authority, Subject};
+    use crate::{CertificateAuthority, Subject};
 
     #[test]
     fn a_certificate_names_a_user() {
@@ -186,7 +186,7 @@ mod tests {
     fn a_certificate_that_ends_is_of_concern() {
         let now = SystemTime::now();
         let day = Duration::from_secs(86_400);
-        let (authority, _) = Authority::new(now - day..now + day).unwrap();
+        let (authority, _) = CertificateAuthority::new(now - day..now + day).unwrap();
         for (valid, expected) in [
             (now - day..now + 365 * day, None),
             (now - day..now + 31 * day, None),

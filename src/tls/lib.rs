@@ -38,7 +38,7 @@ mod trust;
 mod verifier;
 
 #[cfg(feature = "signing")]
-pub use ca::{Authority, Certified, SigningError, Subject, days_from_now, is_host};
+pub use ca::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 pub use certificate::{Concern, Validity, user_of};
 pub use config::{ClientFiles, Identity, ServerFiles};
 pub use failure::Failure;

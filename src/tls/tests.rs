@@ -16,7 +16,7 @@ struct Files(TempDir);
 impl Files {
     fn new() -> Files {
         let files = Files(tempfile::tempdir().unwrap());
-        let (authority, own) = Authority::new(days_from_now(365)).unwrap();
+        let (authority, own) = CertificateAuthority::new(days_from_now(365)).unwrap();
         files.write("ca", &own);
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
         for (name, subject) in [("node", Subject::Node(&hosts)), ("ada", Subject::User("ada"))] {

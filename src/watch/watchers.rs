@@ -12,7 +12,7 @@ use kvorum_protocol::limits::{WATCH_BYTES_MAX, WATCHES_PER_CONNECTION_MAX};
 use kvorum_protocol::{Event, KeyChange, LogIndex, Response, What};
 use slab::Slab;
 
-use crate::core::state::history::{Position, Step, Told};
+use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{Instant, Node};
 use crate::watch::index::{Index, Target};
 use crate::watch::progress::Progress;
@@ -276,9 +276,11 @@ impl Watchers {
             let before = live;
             events.clear();
             let step = node.read_whole_history(&mut live, |item| match *item {
-                Told::Event(event) => events.push(event),
-                Told::Skipped { version, database, key } => gaps.push((version, database, key)),
-                Told::Named { .. } | Told::Published { .. } => {}
+                Notification::Event(event) => events.push(event),
+                Notification::Skipped { version, database, key } => {
+                    gaps.push((version, database, key))
+                }
+                Notification::Named { .. } | Notification::Published { .. } => {}
             });
             for (version, database, key) in gaps.drain(..) {
                 self.skip(version, database, key, &before);
@@ -295,7 +297,7 @@ impl Watchers {
         }
         self.live = Some(live);
         self.catch_up(node, live.told(), listeners);
-        self.send_progress(now, live.told(), node.has_told_ends(), listeners);
+        self.send_progress(now, live.told(), node.has_reported_expiry(), listeners);
     }
 
     /// Sends one entry's events to the live watches.
@@ -402,13 +404,15 @@ impl Watchers {
             let (mut is_replaced, mut has_gap) = (false, false);
             let target = &self.watches[id].target;
             let step = node.read_whole_history(&mut position, |item| match *item {
-                Told::Event(event) => match event.what.key() {
+                Notification::Event(event) => match event.what.key() {
                     None => is_replaced |= event.database == target.database,
                     Some(key) if target.contains(event.database, key) => events.push(event),
                     Some(_) => {}
                 },
-                Told::Skipped { database, key, .. } => has_gap |= target.contains(database, key),
-                Told::Named { .. } | Told::Published { .. } => {}
+                Notification::Skipped { database, key, .. } => {
+                    has_gap |= target.contains(database, key)
+                }
+                Notification::Named { .. } | Notification::Published { .. } => {}
             });
             match step {
                 Step::Lost => return self.cancel(id, live, listeners),

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use kvorum::core::{
-    Asker, Instant, Node, NodeConfig, Now, Options, Output, ReadOutcome, Recovery, ReplyTo,
+    Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, Recovery, ReplyTo,
     WriteOutcome,
 };
 use kvorum_commands::{Action, ConnectionState, dispatch};
@@ -162,8 +162,8 @@ impl Heart {
     }
 }
 
-fn asker(to: ReplyTo, after: LogIndex) -> Asker {
-    Asker { to, after, hash: None, options: Options::default() }
+fn asker(to: ReplyTo, after: LogIndex) -> ReadContext {
+    ReadContext { to, after, hash: None, options: Options::default() }
 }
 
 #[derive(Clone, Copy)]

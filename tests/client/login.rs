@@ -70,7 +70,10 @@ fn a_wrong_login_is_told_at_once_and_not_tried_again_and_again() {
     }
     assert!(began.elapsed() < PATIENCE / 2, "it has tried on");
     let log = server.terminate().stderr;
-    assert!(log.matches("authentication failed for user").count() <= 2 && !log.contains("please"), "{log}");
+    assert!(
+        log.matches("authentication failed for user").count() <= 2 && !log.contains("please"),
+        "{log}"
+    );
 }
 
 #[test]

@@ -247,7 +247,10 @@ fn leadership_goes_where_it_is_sent() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let words = String::from_utf8(output.stderr).unwrap();
     let in_vain = format!("the leadership transfer timed out: node {leader} leads in term ");
-    assert!(words.contains(&in_vain) || words.contains("the target voter is unreachable"), "{words}");
+    assert!(
+        words.contains(&in_vain) || words.contains("the target voter is unreachable"),
+        "{words}"
+    );
     until("the leader has noticed", || {
         let reply = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
         is_silent(&reply).then_some(())

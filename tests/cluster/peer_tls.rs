@@ -236,7 +236,12 @@ fn new_certificates_drop_no_connection() {
     let away = cluster.followers()[0];
     let before = cluster.terminate(away);
     assert!(lines(&before, "connection lost").is_empty(), "{}", before.stderr);
-    assert_eq!(lines(&before, "reloaded the TLS certificate; new connections use it").len(), 1, "{}", before.stderr);
+    assert_eq!(
+        lines(&before, "reloaded the TLS certificate; new connections use it").len(),
+        1,
+        "{}",
+        before.stderr
+    );
     cluster.start_node(away);
     cluster.wait_until_applied(&[1, 2, 3]);
     assert_eq!(cluster.node(leader).status_number("term"), term);

@@ -13,8 +13,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvorum::core::{
-    Asker, Instant, NextSegment, Node, NodeConfig, Now, Options, Output, RaftRole, ReadOutcome,
-    Record, Recovery, Refusal, ReplyTo, WriteOutcome,
+    Instant, NextSegment, Node, NodeConfig, Now, Options, Output, RaftRole, ReadContext,
+    ReadOutcome, Record, Recovery, Refusal, ReplyTo, WriteOutcome,
 };
 use kvorum::wal::LogState;
 use kvorum_protocol::{
@@ -294,7 +294,7 @@ impl World {
             Step::Seal => self.seal(),
             Step::Durable { records } => self.make_durable(*records),
             Step::Room { bytes, next } => {
-                self.node.set_log_room(self.written(), *bytes, *next);
+                self.node.set_log_capacity(self.written(), *bytes, *next);
             }
             Step::Crash { kept } => self.crash(*kept),
         }
@@ -347,7 +347,7 @@ impl World {
             Question::GetMany(many) => Read::GetMany(list(many, &mut keys)),
             Question::Count(many) => Read::Exists(list(many, &mut keys)),
         };
-        let asker = Asker { to, after, hash: None, options: Options::default() };
+        let asker = ReadContext { to, after, hash: None, options: Options::default() };
         let (is_ready, applied) = (self.node.is_ready(), self.node.applied());
         let durable = self.durable_index();
         match self.node.read(&self.now, &asker, &read, &mut scratch) {

@@ -223,7 +223,7 @@ fn write_log(disk: &MemoryDisk) {
         }
         writer.write().unwrap();
         writer.sync().unwrap();
-        writer.tend(Instant::now()).unwrap();
+        writer.maintain(Instant::now()).unwrap();
     }
     writer.close().unwrap();
 }

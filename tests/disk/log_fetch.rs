@@ -98,7 +98,7 @@ impl Log {
     fn sync(&mut self) {
         self.writer.write().unwrap();
         self.writer.sync().unwrap();
-        self.writer.tend(Instant::now()).unwrap();
+        self.writer.maintain(Instant::now()).unwrap();
     }
 }
 
@@ -278,7 +278,7 @@ fn what_was_given_up_is_missed_by_name_and_what_is_left_is_found() {
             released = LogIndex(next / 2);
             log.writer.set_commit(released);
             log.writer.release(released);
-            log.writer.tend(Instant::now()).unwrap();
+            log.writer.maintain(Instant::now()).unwrap();
         }
         let from = next - 1;
         check(&mut fetcher, &log.batches, &fetch(&log.batches, 2, from, next, 1 << 20));

@@ -93,7 +93,7 @@ fn what_was_synced_comes_back_from_files_written_directly_and_through_the_cache(
             writer.stage(lsn, &set(&mut end, round * 4000));
             writer.write().unwrap();
             assert_eq!(writer.sync().unwrap(), lsn);
-            writer.tend(Instant::now()).unwrap();
+            writer.maintain(Instant::now()).unwrap();
         }
         writer.close().unwrap();
         // Back with the other kind of I/O.
@@ -122,7 +122,7 @@ fn the_next_segment_is_ready_before_it_is_needed_and_old_ones_are_used_again() {
         writer.sync().unwrap();
         writer.release(end.index);
         // Until nothing is in flight any more.
-        while writer.tend(Instant::now()).unwrap().is_some_and(|at| {
+        while writer.maintain(Instant::now()).unwrap().is_some_and(|at| {
             at.saturating_duration_since(Instant::now()) < Duration::from_millis(100)
         }) {
             assert!(Instant::now() < deadline);
@@ -337,7 +337,7 @@ fn a_log_can_be_verified_at_any_moment_while_it_is_written() {
                 writer.stage(Lsn(lsn), &set(&mut end, 20_000));
                 writer.write().unwrap();
                 writer.sync().unwrap();
-                writer.tend(Instant::now()).unwrap();
+                writer.maintain(Instant::now()).unwrap();
             }
         };
         let written = scope.spawn(write).join();
@@ -359,7 +359,7 @@ fn large_and_small_groups_in_turns_are_all_read_back() {
             for _ in 0..groups {
                 writer.stage(writer.staged().next(), &set(&mut end, value_bytes));
                 writer.write().and_then(|_| writer.sync()).unwrap();
-                writer.tend(Instant::now()).unwrap();
+                writer.maintain(Instant::now()).unwrap();
             }
         }
         drop(writer);

@@ -272,7 +272,7 @@ fn a_snapshot_that_is_there_at_the_start_stays() {
     disk.rename(&name, moved).unwrap();
     disk.sync_dir().unwrap();
     disk.rename(moved, &name).unwrap();
-    snapshot::remove_strays(&disk).unwrap();
+    snapshot::remove_temporary_files(&disk).unwrap();
     let after = disk.after_power_cut(Loss::All, 1);
     assert_eq!(snapshot::list(&after).unwrap(), [info]);
 }
@@ -292,7 +292,7 @@ fn snapshots_on_real_files_are_listed_loaded_and_none_of_the_log_s_business() {
         assert_eq!(snapshot::list(&*disk).unwrap(), [newer, older.clone()]);
         assert_eq!(older.path.metadata().unwrap().len(), older.bytes);
         assert!(load(&*disk, &older, 2).unwrap().1 == expected);
-        snapshot::remove_strays(&*disk).unwrap();
+        snapshot::remove_temporary_files(&*disk).unwrap();
         let identity = wal::Identity::random(kvorum_protocol::NodeId(1), None);
         let mut recovery = kvorum::core::Recovery::new(1);
         wal::open(disk.clone(), wal::WalConfig::new(identity), &mut recovery).unwrap();

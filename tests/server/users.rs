@@ -421,7 +421,10 @@ fn the_command_line_makes_users() {
     assert_eq!(one(&mut ada, &["SET", "b", "x"]), "+OK ");
     // Else it would go to the default servers, with rules that nobody meant.
     let (code, said) = run(&["user", "set", "ada", "-get", "--servers", "127.0.0.1:1"]);
-    assert!(code == Some(2) && said.contains("--servers: flags must come before the user name"), "{said}");
+    assert!(
+        code == Some(2) && said.contains("--servers: flags must come before the user name"),
+        "{said}"
+    );
     let (_, listed) = run(&["user", "list"]);
     assert!(listed.contains("ada on #... %R~a* ~b resetchannels +@all -@write"), "{listed}");
     assert_eq!(run(&["user", "remove", "ada"]).0, Some(0));

@@ -90,7 +90,7 @@ impl World {
             seed: self.chance.seed(),
             ..NodeConfig::new(id_of(place), self.members.clone())
         };
-        let mut core = Node::new(config, recovery, log_thread.news().room_bytes);
+        let mut core = Node::new(config, recovery, log_thread.status().room_bytes);
         if let Some(bug) = self.bug {
             core.seed_bug(bug);
         }
@@ -108,7 +108,7 @@ impl World {
         self.machines[place].turn_at = Time::MAX;
         self.wake(place);
         let life = self.machines[place].life;
-        self.tend(place, life)?;
+        self.maintain(place, life)?;
         for other in 0..self.machines.len() {
             if other != place {
                 self.connect_soon(place, other);
@@ -289,10 +289,10 @@ impl World {
         self.note_node(place, || "sync".to_owned());
         self.lacks_room(place)?;
         self.wake(place);
-        self.tend(place, life)
+        self.maintain(place, life)
     }
 
-    pub fn tend(&mut self, place: Place, life: u32) -> Checked {
+    pub fn maintain(&mut self, place: Place, life: u32) -> Checked {
         if self.machines[place].life != life {
             return Ok(());
         }
@@ -300,11 +300,11 @@ impl World {
         if process.tend_at.is_some_and(|at| at <= self.now) {
             process.tend_at = None;
         }
-        let next = match process.log_thread.tend(self.now) {
+        let next = match process.log_thread.maintain(self.now) {
             Ok(next) => next,
             Err(error) => return self.log_failed(place, &error),
         };
-        if process.told != Some(process.log_thread.news()) {
+        if process.told != Some(process.log_thread.status()) {
             self.wake(place);
         }
         match next {
@@ -347,7 +347,7 @@ impl World {
 
     /// The thread that writes the log is asked for something beside its groups.
     pub fn tend_soon(&mut self, place: Place) {
-        self.queue.schedule(self.now, Event::Tend(place, self.machines[place].life));
+        self.queue.schedule(self.now, Event::Maintain(place, self.machines[place].life));
     }
 
     /// The thread that writes the log shall look what there is to do at this time, or before.
@@ -356,7 +356,7 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         if process.tend_at.is_none_or(|known| at < known) {
             process.tend_at = Some(at);
-            self.queue.schedule(at, Event::Tend(place, machine.life));
+            self.queue.schedule(at, Event::Maintain(place, machine.life));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kvorum::config::Fsync;
 use kvorum::core::Record;
-use kvorum::storage::{Group, GroupWriter, LogNews};
+use kvorum::storage::{Group, GroupWriter, LogStatus};
 use kvorum::wal::{WalError, Writer};
 use kvorum_protocol::{LogIndex, Lsn};
 
@@ -24,7 +24,7 @@ pub struct LogThread {
     /// The length of a batch that waits for room.
     wanted_bytes: Option<usize>,
     /// How the log stands, as the process can know it.
-    news: LogNews,
+    news: LogStatus,
 }
 
 /// What the thread does next.
@@ -38,18 +38,18 @@ pub enum Next {
 impl LogThread {
     pub fn new(writer: Writer, epoch: Instant) -> LogThread {
         let writer = GroupWriter::new(writer, Fsync::Always);
-        let news = writer.news();
+        let news = writer.status();
         let (records, release, wanted_bytes) = (Vec::new(), None, None);
         LogThread { writer, epoch, records, is_syncing: false, release, wanted_bytes, news }
     }
 
-    pub fn news(&self) -> LogNews {
+    pub fn status(&self) -> LogStatus {
         self.news
     }
 
     /// The same at this moment, whether it was told or not.
-    pub fn present(&self) -> LogNews {
-        self.writer.news()
+    pub fn present(&self) -> LogStatus {
+        self.writer.status()
     }
 
     /// Writes a group, as far as there is room. A sync begins.
@@ -66,7 +66,7 @@ impl LogThread {
     pub fn synced(&mut self) -> Result<Vec<(Lsn, Record)>, WalError> {
         self.is_syncing = false;
         self.writer.sync()?;
-        self.news = self.writer.news();
+        self.news = self.writer.status();
         let count = self.records.partition_point(|(lsn, _)| *lsn <= self.news.durable);
         Ok(self.records.drain(..count).collect())
     }
@@ -81,12 +81,12 @@ impl LogThread {
         self.release = Some(index);
     }
 
-    pub fn make_room(&mut self, batch_bytes: usize) {
+    pub fn make_space(&mut self, batch_bytes: usize) {
         self.wanted_bytes = Some(batch_bytes);
     }
 
     /// What happens beside the groups.
-    pub fn tend(&mut self, now: Time) -> Result<Next, WalError> {
+    pub fn maintain(&mut self, now: Time) -> Result<Next, WalError> {
         if self.is_syncing {
             return Ok(Next::Rest(None));
         }
@@ -95,15 +95,15 @@ impl LogThread {
         }
         let now = self.epoch + Duration::from_nanos(now);
         if let Some(batch_bytes) = self.wanted_bytes.take() {
-            self.writer.make_room(now, batch_bytes);
+            self.writer.make_space(now, batch_bytes);
         }
-        if self.writer.has_room_again() {
+        if self.writer.has_space_again() {
             self.writer.write()?;
             self.is_syncing = true;
             return Ok(Next::Sync);
         }
-        let at = self.writer.tend(now)?;
-        self.news = self.writer.news();
+        let at = self.writer.maintain(now)?;
+        self.news = self.writer.status();
         let at = at.map(|at| {
             let nanos = at.saturating_duration_since(self.epoch).as_nanos();
             Time::try_from(nanos).expect("worlds are short")

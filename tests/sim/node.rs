@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use kvorum::core::{Node, Output, SnapshotPart};
-use kvorum::storage::{LogNews, LogQueue, SnapshotDone, Snapshots};
+use kvorum::storage::{LogQueue, LogStatus, SnapshotDone, Snapshots};
 use kvorum::wal::Fetcher;
 use kvorum::watch::Watchers;
 use kvorum_protocol::peer::Message;
@@ -54,7 +54,7 @@ pub struct Process {
     pub watchers: Watchers,
     pub out: Output,
     /// What the log said last.
-    pub told: Option<LogNews>,
+    pub told: Option<LogStatus>,
     /// What came since the last turn.
     pub inbox: Vec<Input>,
     pub requests: VecDeque<OpNumber>,

@@ -100,7 +100,7 @@ impl World {
         place: Place,
         disk: &dyn Disk,
     ) -> Result<(Vec<SnapshotInfo>, Option<Loaded>), SnapshotError> {
-        snapshot::remove_strays(disk)?;
+        snapshot::remove_temporary_files(disk)?;
         let mut kept = snapshot::list(disk)?;
         while let Some(newest) = kept.first() {
             match self.load(disk, newest) {

@@ -3,7 +3,7 @@
 
 use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{
-    Answer, Asker, Fetch, Node, Now, Options, Output, ReadOutcome, Record, Refusal, ReplyTo,
+    Answer, Fetch, Node, Now, Options, Output, ReadContext, ReadOutcome, Record, Refusal, ReplyTo,
     SnapshotFetch, WriteOutcome,
 };
 use kvorum_protocol::peer::{Message, SnapshotChunk};
@@ -80,10 +80,10 @@ impl World {
         let clock = self.machines[place].clock;
         let now = clock.now(self.now);
         self.checks.clocks.is_read(place, self.now, clock.wall_offset_ms);
-        let news = process.log_thread.news();
+        let news = process.log_thread.status();
         if process.told != Some(news) {
             process.told = Some(news);
-            if let Some(tail) = process.log.take_news(&news, &mut process.core) {
+            if let Some(tail) = process.log.on_status(&news, &mut process.core) {
                 self.checks.remembers(place, &tail)?;
             }
             process.snapshots.note_log(news.appended_bytes, news.log_bytes);
@@ -109,8 +109,8 @@ impl World {
             said.take(&mut process.out, &self.members);
         }
         self.deliver(place, process, said)?;
-        if let Some(batch_bytes) = process.core.take_wanted_room() {
-            process.log_thread.make_room(batch_bytes);
+        if let Some(batch_bytes) = process.core.take_wanted_capacity() {
+            process.log_thread.make_space(batch_bytes);
             self.tend_soon(place);
         }
         self.tell_watchers(process, &now);
@@ -158,7 +158,7 @@ impl World {
             }
             Input::Joined(member) => {
                 core.met(member, cluster_version::NEWEST);
-                core.member_joined(now, member);
+                core.member_connected(now, member);
             }
             Input::Lost(member) => {
                 self.note_node(place, || format!("finds that n{member} is gone"));
@@ -212,7 +212,7 @@ impl World {
             self.queue.schedule(at, Event::ReadSnapshot { place, life, fetch });
         }
         for (from, chunk) in said.snapshot_parts {
-            process.snapshots.keep_part(from, chunk);
+            process.snapshots.store_chunk(from, chunk);
         }
         for (number, told) in said.late_answers {
             let is_due = process.waiting.remove(&number).is_some();
@@ -400,7 +400,7 @@ impl World {
 fn read(process: &mut Process, now: &Now, op: &Asked, to: ReplyTo, read: &Read<'_>) -> Served {
     let after = process.last_writes.get(&op.connection).copied().unwrap_or(LogIndex(0));
     let options = Options { quorum: op.quorum, timeout: None };
-    let asker = Asker { to, after, hash: None, options };
+    let asker = ReadContext { to, after, hash: None, options };
     match process.core.read(now, &asker, read, &mut process.scratch) {
         Ok(ReadOutcome::Ready(response, _)) => Served::Now(Told::from(&response)),
         Ok(ReadOutcome::Waiting { .. }) => Served::Waits,

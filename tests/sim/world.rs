@@ -50,7 +50,7 @@ pub enum Event {
     /// A sync of this life is through.
     Synced(Place, u32),
     /// The log of this life wants to be tended.
-    Tend(Place, u32),
+    Maintain(Place, u32),
     /// A part of the log is read back by the process of this life.
     ReadBack {
         place: Place,
@@ -219,7 +219,7 @@ impl World {
                 }
             }
             Event::Synced(place, life) => self.synced(place, life)?,
-            Event::Tend(place, life) => self.tend(place, life)?,
+            Event::Maintain(place, life) => self.maintain(place, life)?,
             Event::ReadBack { place, life, fetch } => self.read_back(place, life, &fetch)?,
             Event::ReadSnapshot { place, life, fetch } => self.read_snapshot(place, life, fetch)?,
             Event::SnapshotWork(place, life) => self.work_on_snapshots(place, life)?,

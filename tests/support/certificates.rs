@@ -4,18 +4,18 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use kvorum_tls::{Authority, Certified, Subject, days_from_now};
+use kvorum_tls::{CertificateAuthority, Certified, Subject, days_from_now};
 
 /// A directory with `ca`, the authority; `node`, a node on the loopback interface; and `ada`, a
 /// user: a `.crt` and a `.key` each.
 pub struct Certificates {
     directory: tempfile::TempDir,
-    authority: Authority,
+    authority: CertificateAuthority,
 }
 
 impl Certificates {
     pub fn new() -> Certificates {
-        let (authority, own) = Authority::new(days_from_now(365)).expect("an authority");
+        let (authority, own) = CertificateAuthority::new(days_from_now(365)).expect("an authority");
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let certificates = Certificates { directory, authority };
         certificates.write("ca", &own);

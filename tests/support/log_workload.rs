@@ -269,8 +269,8 @@ impl Running {
         Ok(())
     }
 
-    pub fn tend(&mut self) -> Result<(), WalError> {
-        self.writer.tend(Instant::now()).map(|_| ())
+    pub fn maintain(&mut self) -> Result<(), WalError> {
+        self.writer.maintain(Instant::now()).map(|_| ())
     }
 
     /// A snapshot covers everything that is durable now.
@@ -286,13 +286,13 @@ pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalErr
     let mut log = Running::open(disk, journal)?;
     log.vote(journal);
     log.sync(journal)?;
-    log.tend()?;
+    log.maintain()?;
     // Groups of one and of several records, small and of several blocks.
     for round in 0..6 {
         log.batch(journal, 20 + round * 700);
         log.batch(journal, 3000);
         log.sync(journal)?;
-        log.tend()?;
+        log.maintain()?;
     }
     // Written and not synced, then more behind it; across the end of a segment.
     for round in 0..4 {
@@ -317,7 +317,7 @@ pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalErr
     // A snapshot: old segments come back as new ones.
     log.release(journal);
     for round in 0..8 {
-        log.tend()?;
+        log.maintain()?;
         log.batch(journal, 4000 + round * 400);
         log.batch(journal, 4000);
         log.batch(journal, 4000);
@@ -328,7 +328,7 @@ pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalErr
     // A clean restart.
     let mut log = Running::open(disk, journal)?;
     assert!(log.recovered.cut.is_none());
-    log.tend()?;
+    log.maintain()?;
     log.batch(journal, 10);
     log.sync(journal)
 }
@@ -351,7 +351,7 @@ pub fn run_cluster_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
         log.commit(journal, 2);
         log.batch(journal, 2500 + 300 * round);
         log.sync(journal)?;
-        log.tend()?;
+        log.maintain()?;
         log.truncate(journal, 1 + round % 3);
         match round % 4 {
             0 => log.sync(journal)?,
@@ -386,7 +386,7 @@ pub fn run_cluster_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
     // A snapshot gives up segments, also such as only hold what was void before.
     log.release(journal);
     for _ in 0..4 {
-        log.tend()?;
+        log.maintain()?;
         log.batch(journal, 5000);
         log.batch(journal, 5000);
         log.truncate(journal, 1);
@@ -412,7 +412,7 @@ pub fn run_reserving_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<
         for _ in 0..groups {
             (0..batches).for_each(|_| log.batch(journal, value_bytes));
             log.sync(journal)?;
-            log.tend()?;
+            log.maintain()?;
         }
     }
     log.writer.close().map(drop)
@@ -432,7 +432,7 @@ pub fn check_recovers(
 ) {
     let mut journal = journal.clone();
     let mut log = Running::open(disk, &mut journal).expect("the log comes back");
-    log.tend().unwrap();
+    log.maintain().unwrap();
     log.truncate(&mut journal, 1);
     log.vote(&mut journal);
     log.batch(&mut journal, 3000);

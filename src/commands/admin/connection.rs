@@ -295,7 +295,7 @@ fn quit<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
 fn reset<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let session = &context.session;
     if session.is_subscribed() || session.tracking().is_some() || session.is_monitor() {
-        context.after = After::Effect(ServerEffect::TellNothing);
+        context.after = After::Effect(ServerEffect::StopPushes);
     }
     context.session.reset();
     context.reply.version = context.session.version();

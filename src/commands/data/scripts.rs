@@ -214,8 +214,8 @@ fn key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 
-/// Calls `inspect` with a stored script's source. `kinds` are the two key prefixes, the likelier one
-/// first.
+/// Calls `inspect` with a stored script's source. `kinds` are the two key prefixes, the likelier
+/// one first.
 fn with_source<R>(
     keys: &dyn Keyspace,
     name: &str,

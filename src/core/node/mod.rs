@@ -36,7 +36,7 @@ use crate::time::{Instant, Now};
 use applying::Applying;
 pub use config::NodeConfig;
 pub(crate) use outbox::Outbox;
-pub use requests::{Asker, Options, ReadOutcome, TransferError, Violation, WriteOutcome};
+pub use requests::{Options, ReadContext, ReadOutcome, TransferError, Violation, WriteOutcome};
 use status::ReadCounts;
 pub use status::{MemberProgress, NodeStatus, Writers};
 
@@ -49,7 +49,7 @@ pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
 /// from a seed. There are four kinds of methods:
 ///
 /// - **requests**: [`write`](Node::write) and [`read`](Node::read) admit or answer a request;
-/// - **events**: [`durable`](Node::durable), [`set_log_room`](Node::set_log_room),
+/// - **events**: [`durable`](Node::durable), [`set_log_capacity`](Node::set_log_room),
 ///   [`receive`](Node::receive), [`tick`](Node::tick) and similar methods only change state;
 /// - **output**: [`poll`](Node::poll) commits, applies, replies and sends, and [`seal`](Node::seal)
 ///   batches the writes of the turn;
@@ -107,7 +107,7 @@ impl Node {
     /// # Panics
     /// When it must bootstrap a cluster of which it is not a member.
     #[must_use]
-    pub fn new(config: NodeConfig, mut recovery: Recovery, log_room_bytes: u64) -> Node {
+    pub fn new(config: NodeConfig, mut recovery: Recovery, log_capacity_bytes: u64) -> Node {
         let snapshot = recovery.void_log();
         let applied = recovery.log.committed.index;
         let mut lists = recovery.lists;
@@ -133,7 +133,7 @@ impl Node {
             following: Following::default(),
             election_timer: ElectionTimer::new(config.election_timeout),
             outbox: Outbox::default(),
-            capacity: LogCapacity::new(log_room_bytes),
+            capacity: LogCapacity::new(log_capacity_bytes),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
             expiry: Expiry::default(),
             evictor: Evictor::default(),
@@ -180,14 +180,14 @@ impl Node {
 
     /// Reports the guaranteed log capacity after the record at `written`, including the next
     /// segment if it is ready.
-    pub fn set_log_room(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
+    pub fn set_log_capacity(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
         let unseen_bytes = self.log.staged_bytes_after(written, RECORD_OVERHEAD_BYTES);
         self.capacity.set(bytes, unseen_bytes, next);
     }
 
     /// Takes the size of a batch that did not fit into the log, so that the shell can try to free
     /// space.
-    pub fn take_wanted_room(&mut self) -> Option<usize> {
+    pub fn take_wanted_capacity(&mut self) -> Option<usize> {
         self.capacity.take_wanted()
     }
 

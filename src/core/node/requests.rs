@@ -18,7 +18,7 @@ pub struct Options {
 
 /// The origin and options of a read.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub struct ReadContext {
     /// The destination of a deferred reply.
     pub to: ReplyTo,
     /// The connection's last write, which must be applied before the read.

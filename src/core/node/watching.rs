@@ -5,7 +5,7 @@ use kvorum_protocol::{LogIndex, Notices};
 
 use super::Node;
 use crate::injected_bugs::inject_bug;
-use crate::state::history::{Position, Step, Told};
+use crate::state::history::{Notification, Position, Step};
 use crate::state::settings;
 
 impl Node {
@@ -33,7 +33,7 @@ impl Node {
     pub fn read_whole_history<'a>(
         &'a self,
         position: &mut Position,
-        each: impl FnMut(&Told<'a>),
+        each: impl FnMut(&Notification<'a>),
     ) -> Step {
         self.state.read_whole_history(position, self.applied(), each)
     }
@@ -59,7 +59,7 @@ impl Node {
     /// Whether the log has removed all expired keys. If so, a watcher that has received all events
     /// up to [`applied`](Node::applied) knows exactly which keys exist.
     #[must_use]
-    pub fn has_told_ends(&self) -> bool {
+    pub fn has_reported_expiry(&self) -> bool {
         let time = self.state.store.time();
         let is_whole = !self.is_loading() && !self.is_midway();
         is_whole && self.state.store.first_deadline().is_none_or(|first| first > time)

@@ -8,7 +8,7 @@ use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
 
 use crate::injected_bugs::inject_bug;
-use crate::node::{Asker, Node, POLL_VALUES_BYTES_SOFT, ReadOutcome};
+use crate::node::{Node, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, Refusal, Reply};
 use crate::pending::lookup::{look_up, look_up_into, value_bytes};
 use crate::pending::read_index::Kind;
@@ -29,9 +29,9 @@ const WAITING_READS_MAX: usize = 1 << 18;
 const WAITING_READS_BYTES_SOFT: usize = 32 << 20;
 
 impl Node {
-    /// Answers a read, or defers it until its quorum is reached and [`Asker::after`] is applied, so
-    /// that it sees that write and no later write of its connection. Replies are built in
-    /// `scratch`.
+    /// Answers a read, or defers it until its quorum is reached and [`ReadContext::after`] is
+    /// applied, so that it sees that write and no later write of its connection. Replies are built
+    /// in `scratch`.
     ///
     /// # Errors
     /// The reason for rejecting the read.
@@ -39,7 +39,7 @@ impl Node {
     pub fn read<'a>(
         &'a mut self,
         now: &Now,
-        asker: &Asker,
+        asker: &ReadContext,
         read: &Read<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
@@ -60,7 +60,7 @@ impl Node {
 
     /// Whether a read is a GET that need not wait. The fast path around [`defer`](Node::defer).
     #[inline]
-    fn is_plain_get(&self, asker: &Asker, read: &Read<'_>) -> bool {
+    fn is_plain_get(&self, asker: &ReadContext, read: &Read<'_>) -> bool {
         let is_local = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
             Quorum::Count(1) => !self.raft.voters().is_empty(),
             Quorum::Majority => {
@@ -77,7 +77,7 @@ impl Node {
     fn defer(
         &mut self,
         now: &Now,
-        asker: &Asker,
+        asker: &ReadContext,
         read: &Read<'_>,
     ) -> Option<Result<ReadOutcome<'static>, Refusal>> {
         if self.is_loading() || !self.has_order_for(read) {
@@ -153,7 +153,7 @@ impl Node {
     fn wait_for(
         &mut self,
         after: LogIndex,
-        asker: &Asker,
+        asker: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
         condition: Option<Condition>,
@@ -173,7 +173,7 @@ impl Node {
         &mut self,
         needed: Needed,
         after: LogIndex,
-        asker: &Asker,
+        asker: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
@@ -202,7 +202,7 @@ impl Node {
         &mut self,
         quorum: Quorum,
         voters: usize,
-        asker: &Asker,
+        asker: &ReadContext,
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {

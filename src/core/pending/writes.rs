@@ -32,7 +32,7 @@ const _: () = assert!(COMMAND_BYTES_MAX < u32::MAX as usize);
 impl Node {
     /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
     #[must_use]
-    pub fn write_room_bytes(&self) -> usize {
+    pub fn write_capacity_bytes(&self) -> usize {
         let (staged, uncommitted) = (self.log.staged_bytes(), self.log.uncommitted_bytes());
         let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
         let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));

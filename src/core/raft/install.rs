@@ -107,13 +107,13 @@ impl Node {
     // Log compaction
 
     /// Reports that durable snapshots cover the log up to `snapshot`, and returns the index up to
-    /// which the log may be dropped. With `spares_members`, entries that reachable members need are
-    /// retained.
-    pub fn compact(&mut self, snapshot: LogIndex, spares_members: bool) -> LogIndex {
+    /// which the log may be dropped. With `retains_for_members`, entries that reachable members
+    /// need are retained.
+    pub fn compact(&mut self, snapshot: LogIndex, retains_for_members: bool) -> LogIndex {
         let reach = self.config.election_timeout * REACH_ELECTION_TIMEOUTS;
         inject_bug!(self, CompactsBeyondSnapshot, snapshot = self.log.committed());
         let mut upto = snapshot.min(self.log.committed());
-        if let Some(leading) = self.leading.as_ref().filter(|_| spares_members) {
+        if let Some(leading) = self.leading.as_ref().filter(|_| retains_for_members) {
             for member in &leading.members {
                 let is_within_reach =
                     member.last_contact.is_some_and(|at| self.now.since(at) < reach);

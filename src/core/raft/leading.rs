@@ -181,7 +181,7 @@ impl Node {
     }
 
     /// Reports a new connection to `member`. Messages sent earlier may have been lost.
-    pub fn member_joined(&mut self, now: &Now, member: NodeId) {
+    pub fn member_connected(&mut self, now: &Now, member: NodeId) {
         self.now = now.monotonic;
         self.raft.find(member);
         self.events.on_connected(self.raft.term(), member);
@@ -199,7 +199,7 @@ impl Node {
 
     /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do
     /// not count on the member until it reconnects.
-    pub fn member_parted(&mut self, member: NodeId) {
+    pub fn member_disconnected(&mut self, member: NodeId) {
         self.events.on_disconnected(self.raft.term(), member);
         if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.member_mut(member))
         {

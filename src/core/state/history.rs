@@ -103,7 +103,7 @@ impl Position {
 
 /// An event read from the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told<'a> {
+pub enum Notification<'a> {
     /// A change to keys.
     Event(Event<'a>),
     /// A key got a value that is no longer known, because it was changed again since. A watch of
@@ -375,7 +375,7 @@ impl History {
         position: &mut Position,
         applied: LogIndex,
         find: impl Fn(u8, &[u8]) -> Option<(LogIndex, &'a [u8])>,
-        mut each: impl FnMut(&Told<'a>),
+        mut each: impl FnMut(&Notification<'a>),
     ) -> Step {
         loop {
             let Some(at) = position.segment.checked_sub(self.first_number) else {
@@ -415,9 +415,9 @@ impl History {
             if !did_nothing {
                 for_each_plain_set(&command, |key, value| {
                     let what = What::Set { key, value };
-                    each(&Told::Event(Event { version, database: 0, what }));
+                    each(&Notification::Event(Event { version, database: 0, what }));
                     if self.names(Class::String) {
-                        each(&Told::Named { database: 0, key, name: b"set" });
+                        each(&Notification::Named { database: 0, key, name: b"set" });
                     }
                 });
             }
@@ -430,7 +430,7 @@ impl History {
         segment: &'a Segment,
         note: &Note<'a>,
         find: impl Fn(u8, &[u8]) -> Option<(LogIndex, &'a [u8])>,
-    ) -> Option<Told<'a>> {
+    ) -> Option<Notification<'a>> {
         let &Note { version, kind, database, key, value } = note;
         let value = match value {
             Stored::Inline(value) => Some(value),
@@ -448,21 +448,21 @@ impl History {
                 let current = || find(database, key).filter(|found| found.0 == version);
                 match value.or_else(|| current().map(|found| found.1)) {
                     Some(value) => What::Set { key, value },
-                    None => return Some(Told::Skipped { version, database, key }),
+                    None => return Some(Notification::Skipped { version, database, key }),
                 }
             }
             Kind::Deleted => What::Deleted(key),
             Kind::Expired => What::Expired(key),
             Kind::Evicted => What::Evicted(key),
             Kind::Replaced => What::Replaced,
-            Kind::Named => return Some(Told::Named { database, key, name: value? }),
+            Kind::Named => return Some(Notification::Named { database, key, name: value? }),
             Kind::Published | Kind::PublishedSharded => {
                 let is_sharded = kind == Kind::PublishedSharded;
-                return Some(Told::Published { channel: key, message: value?, is_sharded });
+                return Some(Notification::Published { channel: key, message: value?, is_sharded });
             }
             Kind::Nothing => return None,
         };
-        Some(Told::Event(Event { version, database, what }))
+        Some(Notification::Event(Event { version, database, what }))
     }
 }
 

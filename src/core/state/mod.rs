@@ -26,7 +26,7 @@ use kvorum_protocol::{Event, LogIndex, LogTimeMs, cluster_version};
 use kvorum_scripting::Scripts;
 
 use crate::injected_bugs::inject_bug;
-use crate::state::history::{History, Position, Step, Told};
+use crate::state::history::{History, Notification, Position, Step};
 use crate::state::keyspace::KeyspaceReader;
 use crate::state::metadata::StateMetadata;
 use crate::state::replies::Replies;
@@ -182,7 +182,7 @@ impl State {
         mut each: impl FnMut(&Event<'a>),
     ) -> Step {
         self.read_whole_history(position, applied, |told| {
-            if let Told::Event(event) = told {
+            if let Notification::Event(event) = told {
                 each(event);
             }
         })
@@ -193,7 +193,7 @@ impl State {
         &'a self,
         position: &mut Position,
         applied: LogIndex,
-        each: impl FnMut(&Told<'a>),
+        each: impl FnMut(&Notification<'a>),
     ) -> Step {
         let find = |database, key: &[u8]| {
             let item = self.store.item(self.metadata.db_index(database), key)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::pages::View;
 use super::response::Response;
 use crate::core::Refusal;
-use crate::server::reactor::Ending;
+use crate::server::reactor::ShutdownReason;
 
 /// A reactor that has not responded for this long counts as stuck.
 const STUCK: Duration = Duration::from_secs(5);
@@ -45,8 +45,8 @@ pub fn ready(view: &View) -> Vec<Check> {
     let report = &status.report;
     let lifecycle = match status.ending {
         None => Ok("the node is not shutting down".into()),
-        Some(Ending::Stopping) => Err("the node is stopping".into()),
-        Some(Ending::Removed) => Err("the cluster has removed this node".into()),
+        Some(ShutdownReason::Stopping) => Err("the node is stopping".into()),
+        Some(ShutdownReason::Removed) => Err("the cluster has removed this node".into()),
     };
     let leader = report.leader.map(|leader| format!("node {leader} is the leader"));
     let leader = leader.ok_or_else(|| "no leader is known".to_owned());

@@ -13,7 +13,7 @@ use kvorum_protocol::NodeId;
 use mio::Waker;
 
 use crate::core::{ClusterEvent, Refusal};
-use crate::server::reactor::Ending;
+use crate::server::reactor::ShutdownReason;
 use crate::server::stats::report::Report;
 use crate::server::workers::wal::SyncTimes;
 use crate::server::workers::watchdog::Activity;
@@ -61,7 +61,7 @@ pub struct ReactorStatus {
     /// The latest cluster events, oldest first, each with its time in milliseconds since 1970.
     pub events: VecDeque<(u64, ClusterEvent)>,
     /// Why the node no longer serves clients, if so.
-    pub ending: Option<Ending>,
+    pub ending: Option<ShutdownReason>,
 }
 
 /// The handles that the reactor provides when it starts.
@@ -161,7 +161,12 @@ impl StatusResponder {
     }
 
     /// Answers the query for the status.
-    pub fn send_status(&self, report: Report, snapshots: SnapshotCounts, ending: Option<Ending>) {
+    pub fn send_status(
+        &self,
+        report: Report,
+        snapshots: SnapshotCounts,
+        ending: Option<ShutdownReason>,
+    ) {
         let (leader_changes, events) = (self.leader_changes, self.events.clone());
         let status = ReactorStatus { report, snapshots, leader_changes, events, ending };
         self.send(QueryAnswer::Report(Box::new(status)));

@@ -152,7 +152,7 @@ impl HttpServer {
                     drop(stream);
                     self.listener.restore_spare();
                 }
-                Ok(Accepted::Nobody) => {
+                Ok(Accepted::Empty) => {
                     self.accept_at = None;
                     return;
                 }

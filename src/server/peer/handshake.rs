@@ -69,7 +69,7 @@ impl Peers {
                      if that address is wrong, restart this node with the correct --member \
                      {}=CLIENT/PEER",
                     route.member,
-                    self.place.peer,
+                    self.own.peer,
                     self.id
                 );
             }
@@ -241,7 +241,7 @@ impl Peers {
                     drop(stream);
                     self.listener.restore_spare();
                 }
-                Ok(Accepted::Nobody) => {
+                Ok(Accepted::Empty) => {
                     self.accept_at = None;
                     return;
                 }
@@ -540,14 +540,14 @@ impl Peers {
         let address = dial.address.clone();
         route.reached = Some(address.clone());
         self.moved = None;
-        self.is_doubtful = false;
+        self.is_cluster_unverified = false;
         if route.is_open() {
             route.is_joined = true;
             route.expected_at = now.monotonic.after(CALL_BACK_MAX);
             route.last_error = None;
             let tls = if link.is_secured() { " over TLS" } else { "" };
             log::info!("member {member} ({address}) is connected{tls}");
-            node.member_joined(now, route.member);
+            node.member_connected(now, route.member);
         }
         Ok(())
     }

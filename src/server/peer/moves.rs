@@ -25,11 +25,11 @@ impl Peers {
     pub(super) fn advertised_address(&self) -> String {
         let logged = self.roster.list().get(self.id);
         let is_logged = logged.is_none_or(|logged| {
-            (&logged.client, &logged.peer) == (&self.place.client, &self.place.peer)
+            (&logged.client, &logged.peer) == (&self.own.client, &self.own.peer)
         });
         match is_logged {
-            true => self.place.peer.clone(),
-            false => Introduction::address_of(&self.place.client, &self.place.peer),
+            true => self.own.peer.clone(),
+            false => Introduction::address_of(&self.own.client, &self.own.peer),
         }
     }
 
@@ -76,7 +76,7 @@ impl Peers {
         let mut moves: Vec<(NodeId, &str, &str)> = Vec::new();
         for member in list.members() {
             let (client, peer) = if member.id == self.id {
-                (self.place.client.as_str(), self.place.peer.as_str())
+                (self.own.client.as_str(), self.own.peer.as_str())
             } else {
                 let verified = self.routes.get(&member.id).and_then(|route| route.verified());
                 let Some(Advertised { client, peer }) = verified else { continue };
@@ -101,6 +101,6 @@ impl Peers {
         let is_configured =
             route.dials.iter().any(|dial| Some(&dial.address) == route.configured.as_ref());
         route.is_foreign |= is_configured && refusal.reason == Reason::Cluster;
-        self.is_doubtful && self.routes.values().all(|route| route.is_foreign)
+        self.is_cluster_unverified && self.routes.values().all(|route| route.is_foreign)
     }
 }

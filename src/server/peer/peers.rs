@@ -55,14 +55,14 @@ pub struct PeersConfig {
     /// All members.
     pub members: MemberList,
     /// The log index of that list, if this node is joining; otherwise 0.
-    pub told_index: LogIndex,
+    pub join_index: LogIndex,
     /// This node, with its advertised addresses.
-    pub place: Member,
+    pub own: Member,
     /// The configured members, whose addresses may be newer than those in the log.
     pub configured: Option<MemberList>,
     /// Whether the configuration and the log share no address, so that the data directory may
     /// belong to another cluster.
-    pub is_doubtful: bool,
+    pub is_cluster_unverified: bool,
     /// The cluster that the data directory belongs to.
     pub cluster: ClusterId,
     /// The incarnation of the data directory.
@@ -91,9 +91,9 @@ pub struct Peers {
     pub(super) id: NodeId,
     pub(super) roster: Roster,
     /// This node, with its advertised addresses.
-    pub(super) place: Member,
-    /// See [`PeersConfig::is_doubtful`]. Cleared by the first connection to a member.
-    pub(super) is_doubtful: bool,
+    pub(super) own: Member,
+    /// See [`PeersConfig::is_cluster_unverified`]. Cleared by the first connection to a member.
+    pub(super) is_cluster_unverified: bool,
     /// The cached member list with new addresses that the leader must log, if any. The outer `None`
     /// means that it must be recomputed.
     pub(super) moved: Option<Option<MemberList>>,
@@ -148,7 +148,7 @@ impl Peers {
         waker: Arc<Waker>,
     ) -> std::io::Result<Peers> {
         registry.register(config.listener.source(), listener, Interest::READABLE)?;
-        let roster = Roster::new(config.id, config.members, config.told_index);
+        let roster = Roster::new(config.id, config.members, config.join_index);
         let configured = |id| config.configured.as_ref().and_then(|list| list.get(id));
         let routes = roster.others().map(|member| {
             let configured = configured(member.id).map(|member| member.peer.clone());
@@ -158,8 +158,8 @@ impl Peers {
             id: config.id,
             routes: routes.collect(),
             roster,
-            place: config.place,
-            is_doubtful: config.is_doubtful,
+            own: config.own,
+            is_cluster_unverified: config.is_cluster_unverified,
             moved: None,
             cluster: config.cluster,
             incarnation: config.incarnation,
@@ -201,7 +201,7 @@ impl Peers {
     // Readiness events
 
     /// Records that a connection is pending on the peer port.
-    pub fn on_caller(&mut self, now: &Now) {
+    pub fn on_pending_connection(&mut self, now: &Now) {
         self.accept_at = Some(now.monotonic);
     }
 
@@ -302,7 +302,7 @@ impl Peers {
 
     /// Takes a rejection that must stop this node: it has lost data, was removed, or belongs to
     /// another cluster.
-    pub fn take_verdict(&mut self) -> Option<Rejection> {
+    pub fn take_fatal_rejection(&mut self) -> Option<Rejection> {
         self.fatal_rejection.take()
     }
 
@@ -498,7 +498,7 @@ impl Peers {
             _ => end.to_string(),
         };
         if std::mem::take(&mut route.is_joined) {
-            node.member_parted(member);
+            node.member_disconnected(member);
             log::warn!("member {member} ({address}): connection lost: {end}; reconnecting");
             // Do not also log the failed redials that follow.
             route.last_error = Some("unreachable".into());

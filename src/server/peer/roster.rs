@@ -15,7 +15,7 @@ pub struct Roster {
     committed: MemberList,
     committed_index: LogIndex,
     /// The index of the list that a joining node received; 0 for other nodes.
-    told_index: LogIndex,
+    join_index: LogIndex,
     /// [`Node::members_version`] at the last check.
     version: u64,
 }
@@ -36,13 +36,13 @@ pub struct Changes {
 impl Roster {
     /// Creates the initial roster of node `own`. A joining node passes the list that it received
     /// from the cluster, and its log index.
-    pub fn new(own: NodeId, list: MemberList, told_index: LogIndex) -> Roster {
+    pub fn new(own: NodeId, list: MemberList, join_index: LogIndex) -> Roster {
         Roster {
             own,
             committed: list.clone(),
             committed_index: LogIndex(0),
             list,
-            told_index,
+            join_index,
             version: 0,
         }
     }
@@ -54,7 +54,7 @@ impl Roster {
         }
         self.version = node.members_version();
         // While the log catches up, it lists members that were removed long ago.
-        if node.members_index() < self.told_index {
+        if node.members_index() < self.join_index {
             return None;
         }
         let before: Vec<NodeId> = self.others().map(|member| member.id).collect();
@@ -66,7 +66,7 @@ impl Roster {
         let list_changed = self.list != list;
         self.list = list;
         let (committed_index, committed) = node.committed_members();
-        if committed_index >= self.told_index {
+        if committed_index >= self.join_index {
             (self.committed_index, self.committed) = (committed_index, committed.clone());
         }
         let here: Vec<Member> = self.others().cloned().collect();

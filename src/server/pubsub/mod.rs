@@ -18,7 +18,7 @@ pub use self::frames::{Fanout, Frames};
 pub use self::sender::PushSender;
 use self::subscribers::Subscribers;
 use self::trackers::Trackers;
-use crate::core::state::history::{Position, Step, Told};
+use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{Instant, Node};
 use crate::server::connection::Connection;
 use crate::watch::Watchers;
@@ -63,7 +63,7 @@ impl PubSub {
         loop {
             let step = node.read_whole_history(&mut position, |item| {
                 subscribers.on_event(item, notices, sender);
-                if let Told::Event(event) = item {
+                if let Notification::Event(event) = item {
                     trackers.on_event(event, node, sender);
                 }
             });

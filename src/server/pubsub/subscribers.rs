@@ -9,7 +9,7 @@ use kvorum_protocol::{Class, Event, Notices, What};
 
 use super::PushSender;
 use super::frames::{Fanout, OpenBuffers};
-use crate::core::state::history::Told;
+use crate::core::state::history::Notification;
 
 /// The subscribers by channel name or pattern.
 type Listeners = HashMap<Arc<[u8]>, Recipients>;
@@ -137,21 +137,21 @@ impl Subscribers {
 
     /// Delivers a published message or a keyspace notification from the history.
     #[inline]
-    pub fn on_event(&self, item: &Told<'_>, notices: Notices, sender: &mut PushSender<'_>) {
+    pub fn on_event(&self, item: &Notification<'_>, notices: Notices, sender: &mut PushSender<'_>) {
         match *item {
-            Told::Published { channel, message, is_sharded: false } => {
+            Notification::Published { channel, message, is_sharded: false } => {
                 self.publish(channel, message, sender);
             }
-            Told::Published { channel, message, is_sharded: true } => {
+            Notification::Published { channel, message, is_sharded: true } => {
                 if let Some(recipients) = self.shard_channels.get(channel) {
                     recipients.send(&Push::ShardMessage { channel, message }, sender);
                 }
             }
-            Told::Skipped { .. } => {}
-            Told::Named { database, key, name } => {
+            Notification::Skipped { .. } => {}
+            Notification::Named { database, key, name } => {
                 self.notify(database, key, name, notices, sender)
             }
-            Told::Event(Event { database, what, .. }) => match what {
+            Notification::Event(Event { database, what, .. }) => match what {
                 What::Expired(key) if notices.have(Class::Expired) => {
                     self.notify(database, key, b"expired", notices, sender);
                 }

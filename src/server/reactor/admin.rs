@@ -12,7 +12,7 @@ const HEALTH_CHECK: ReplyTo = ReplyTo::new(u64::MAX - 1, 0);
 
 /// The reason why a node no longer serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum ShutdownReason {
     /// The node has received a stop signal.
     Stopping,
     /// The node was removed from the cluster.
@@ -67,8 +67,8 @@ impl Admin {
         if wants_report {
             let report = Report::new(&clients.turn(now, group));
             let ending = match group.removal.is_removed() {
-                true => Some(Ending::Removed),
-                false => is_stopping.then_some(Ending::Stopping),
+                true => Some(ShutdownReason::Removed),
+                false => is_stopping.then_some(ShutdownReason::Stopping),
             };
             responder.send_status(report, group.snapshot_counts(), ending);
         }

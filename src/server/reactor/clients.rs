@@ -212,7 +212,7 @@ impl Clients {
     pub fn resume_paused(&mut self, now: &Now, node: &Node) {
         // Retry the backlog periodically, so that its requests can time out.
         if self.backlog.restart_if_expired(now.monotonic) {
-            self.retry_backlog(node.write_room_bytes().max(RETRIED_BYTES_MIN));
+            self.retry_backlog(node.write_capacity_bytes().max(RETRIED_BYTES_MIN));
         }
         if self.rate_limited.restart_if_expired(now.monotonic) {
             while let Some(id) = self.rate_limited.pop() {

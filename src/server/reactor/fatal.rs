@@ -14,7 +14,7 @@ pub enum Fatal {
     /// The log cannot be trusted any more.
     Log(WalError),
     /// Another member reports that this node's log has lost acknowledged data.
-    Forgot(Rejection),
+    DataLost(Rejection),
     /// This node's state differs from the majority's.
     Outvoted(Disagreement),
     /// The cluster has removed this node.

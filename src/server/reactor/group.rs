@@ -18,7 +18,7 @@ use super::poller::Poller;
 use super::{Fatal, PEER_LISTENER};
 use crate::config::Fsync;
 use crate::core::{
-    Asker, Disagreement, Instant, Node, Now, Options, Output, RaftRole, ReadOutcome, Refusal,
+    Disagreement, Instant, Node, Now, Options, Output, RaftRole, ReadContext, ReadOutcome, Refusal,
     ReplyTo,
 };
 use crate::disk::Disk;
@@ -190,12 +190,12 @@ impl RaftGroup {
     fn receive_from_peers(&mut self, now: &Now) -> Result<(), Fatal> {
         let Some(peers) = &mut self.peers else { return Ok(()) };
         peers.receive(now, &mut self.node);
-        match peers.take_verdict() {
+        match peers.take_fatal_rejection() {
             Some(rejection) if rejection.reason == Reason::Removed => {
                 log::info!("{rejection}");
                 self.retire(now);
             }
-            Some(rejection) => return Err(Fatal::Forgot(rejection)),
+            Some(rejection) => return Err(Fatal::DataLost(rejection)),
             None => {}
         }
         match self.node.take_disagreement() {
@@ -295,7 +295,7 @@ impl RaftGroup {
         timeout: Option<Duration>,
     ) -> Option<Result<(), Refusal>> {
         let options = Options { quorum: Some(Quorum::Majority), timeout };
-        let asker = Asker { to, after: LogIndex(0), hash: None, options };
+        let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
         match self.node.read(now, &asker, &Read::Length(b""), &mut self.scratch) {
             Ok(ReadOutcome::Ready(..)) => Some(Ok(())),
             Ok(ReadOutcome::Waiting { .. }) => None,

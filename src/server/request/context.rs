@@ -30,7 +30,7 @@ pub struct ServerContext {
     /// This node's client address, with the actual port.
     pub address: String,
     /// Whether `address` follows the connection being served; see [`ServerContext::serve_at`].
-    pub tells_local: bool,
+    pub advertises_local_address: bool,
     /// Whether other machines can reach a client port.
     pub is_reachable: bool,
     /// The RESP-only port, if any.
@@ -67,7 +67,7 @@ impl ServerContext {
         let run_id: [u8; 20] = rand::random();
         ServerContext {
             run_id: run_id.iter().map(|byte| format!("{byte:02x}")).collect(),
-            tells_local: crate::config::is_wildcard(&address),
+            advertises_local_address: crate::config::is_wildcard(&address),
             address,
             is_reachable: false,
             resp_port: None,

@@ -114,7 +114,7 @@ pub fn apply_effect(
             turn.server.observers.monitors.add(client.id);
             turn.server.observers.reschedule();
         }
-        ServerEffect::TellNothing => {
+        ServerEffect::StopPushes => {
             turn.server.observers.remove_monitor(client.id);
             turn.pubsub.subscribers.remove_all(client.id);
             turn.pubsub.trackers.disable(client.id);

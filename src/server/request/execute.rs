@@ -16,8 +16,8 @@ use super::backups::{OLD_BACKUP_KEY, SnapshotForm};
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use crate::core::state::store::{Item, KeyHash};
 use crate::core::{
-    Asker, ChangeRefusal, Instant, Options, ReadOutcome, Refusal, ReplyTo, TransferError, Wait,
-    WriteOutcome,
+    ChangeRefusal, Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, TransferError,
+    Wait, WriteOutcome,
 };
 use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refusal_response};
 use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
@@ -453,7 +453,7 @@ impl ClientState {
         if matches!(read, Read::Length(OLD_BACKUP_KEY)) && options.level == Some(Quorum::Majority) {
             self.snapshot_form = SnapshotForm::Old;
         }
-        let asker = Asker {
+        let asker = ReadContext {
             to: self.reply_to(turn, tag, Group::of_read(read)),
             after: self.last_write.max(options.min_version),
             hash: options.hash,

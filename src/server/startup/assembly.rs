@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use super::addresses::Addresses;
 use super::credentials::Credentials;
 use super::data::Opened;
 use super::data::first_members::{self, Start};
 use super::error::ServeError;
-use super::places::Place;
 use super::ports::Ports;
 use crate::config::{self, Config, TlsMode};
 use crate::core::{Evict, Node, NodeConfig};
@@ -21,7 +21,7 @@ use crate::server::logging::{AuditFile, AuditLog};
 use crate::server::peer::{PeersConfig, load_known};
 use crate::server::reactor::{GroupParts, Parts, Reactor};
 use crate::server::request::ServerContext;
-use crate::server::startup::signals::{Orders, ToNode};
+use crate::server::startup::signals::{ControlReceiver, ControlSender};
 use crate::snapshot::SnapshotInfo;
 use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
@@ -35,7 +35,7 @@ pub struct Prepared {
     /// Its data and members.
     pub opened: Opened,
     /// Its addresses.
-    pub place: Place,
+    pub addresses: Addresses,
     /// Its bound ports.
     pub ports: Ports,
     /// The number of clients for which it has file descriptors.
@@ -45,11 +45,11 @@ pub struct Prepared {
 /// The channels between the node and the main thread, which handles signals.
 pub struct Shared {
     /// Commands from the signal thread.
-    pub orders: Orders,
+    pub controls: ControlReceiver,
     /// Requests to reload the certificates.
     pub read_certificates: Receiver<()>,
     /// Sends reloaded certificates to the reactor.
-    pub to_node: ToNode,
+    pub control_sender: ControlSender,
     /// The audit log.
     pub audit: Option<AuditFile>,
 }
@@ -62,15 +62,16 @@ impl Prepared {
     pub fn assemble(mut self, config: Config, shared: Shared) -> Result<Reactor, ServeError> {
         // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
-            None if !self.place.can_be_reached() => {
-                self.ports.lone_address().map_err(ServeError::system("read the client port"))?
-            }
-            _ => self.place.told.client.clone(),
+            None if !self.addresses.has_peer_address() => self
+                .ports
+                .single_node_address()
+                .map_err(ServeError::system("read the client port"))?,
+            _ => self.addresses.advertised.client.clone(),
         };
         let peers = self.peers_config(&config, &address)?;
         let Prepared { credentials, opened, ports, connections_max, .. } = self;
         let Opened { disk, data, start } = opened;
-        let is_reachable = ports.are_open();
+        let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
         let mut node = Node::new(node_config(&config, start), data.recovery, data.writer.room());
         node.set_notices(config.notices);
@@ -84,7 +85,7 @@ impl Prepared {
         server.is_reachable = is_reachable;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
-            certificates.watch(shared.read_certificates, shared.to_node);
+            certificates.watch(shared.read_certificates, shared.control_sender);
         }
         let mut listeners = vec![(Port::Main, ports.clients)];
         if let Some(listener) = ports.resp {
@@ -94,7 +95,7 @@ impl Prepared {
         }
         let group = GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk };
         let responder = ports.http.map(|http| http.responder);
-        Reactor::new(Parts { listeners, server, group, signals: shared.orders, responder })
+        Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })
             .map_err(ServeError::system("set up the event loop"))
     }
 
@@ -111,10 +112,14 @@ impl Prepared {
         Ok(Some(PeersConfig {
             id: config.id,
             members: start.members.clone(),
-            told_index: start.told_index,
-            place: self.place.told.clone(),
+            join_index: start.join_index,
+            own: self.addresses.advertised.clone(),
             configured: config.members.clone(),
-            is_doubtful: first_members::is_doubtful(config, &start.members, identity.cluster),
+            is_cluster_unverified: first_members::is_cluster_unverified(
+                config,
+                &start.members,
+                identity.cluster,
+            ),
             cluster: identity.cluster,
             incarnation: identity.incarnation,
             durable: LogTail { term: data.recovery.term(), last: data.recovery.claimed_index() },
@@ -123,7 +128,7 @@ impl Prepared {
             secret: self.credentials.cluster_secret.take(),
             security: self.credentials.tls.peers.take(),
             trace: config.trace_peers,
-            http_port: self.ports.http.as_ref().map_or(0, |http| http.told(address)),
+            http_port: self.ports.http.as_ref().map_or(0, |http| http.advertised(address)),
             disk: Arc::clone(disk),
         }))
     }

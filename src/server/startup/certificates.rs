@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::config::{Config, TlsMode};
 use crate::server::peer;
-use crate::server::startup::signals::{Order, ToNode};
+use crate::server::startup::signals::{Control, ControlSender};
 use crate::tls::{
     Concern, FileError, FileStamp, Identity, ServerConfig, ServerFiles, Validity, stamps,
 };
@@ -79,7 +79,7 @@ impl Certificates {
 
     /// Watches the files on a separate thread, which may block on the disk. A message on
     /// `reload_requests` forces a reload. The thread ends when that channel closes.
-    pub fn watch(mut self, reload_requests: Receiver<()>, node: ToNode) {
+    pub fn watch(mut self, reload_requests: Receiver<()>, node: ControlSender) {
         let watch = move || loop {
             self.warn_about_validity(SystemTime::now());
             let is_forced = match reload_requests.recv_timeout(CHECK_INTERVAL) {
@@ -88,7 +88,7 @@ impl Certificates {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             if let Some(loaded) = self.reload_if_changed(is_forced) {
-                node.send(Order::UseCertificates(loaded));
+                node.send(Control::UseCertificates(loaded));
             }
         };
         if let Err(error) = thread::Builder::new().name("kvorum-certs".into()).spawn(watch) {
@@ -119,13 +119,13 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::tls::{Authority, Subject, days_from_now};
+    use crate::tls::{CertificateAuthority, Subject, days_from_now};
 
     #[test]
     fn files_are_read_again_when_they_change_and_a_broken_one_changes_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let [certificate, key] = ["node.crt", "node.key"].map(|name| directory.path().join(name));
-        let (authority, _) = Authority::new(days_from_now(9)).unwrap();
+        let (authority, _) = CertificateAuthority::new(days_from_now(9)).unwrap();
         let renew = || {
             let made = authority.certify(Subject::User("node"), days_from_now(9)).unwrap();
             fs::write(&certificate, made.certificate).unwrap();

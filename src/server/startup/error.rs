@@ -228,10 +228,10 @@ impl ServeError {
         match fatal {
             Fatal::Log(error) => ServeError::Log(error),
             Fatal::LogStuck(patience) => ServeError::LogStuck { patience },
-            Fatal::Forgot(refusal) if refusal.reason == Reason::Cluster => {
+            Fatal::DataLost(refusal) if refusal.reason == Reason::Cluster => {
                 ServeError::OtherCluster { directory, found: None }
             }
-            Fatal::Forgot(refusal) => ServeError::Forgot { directory, id, refusal },
+            Fatal::DataLost(refusal) => ServeError::Forgot { directory, id, refusal },
             Fatal::Outvoted(disagreement) => {
                 ServeError::Outvoted { directory, id, words: disagreement.to_string() }
             }

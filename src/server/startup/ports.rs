@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
-use super::places::Place;
 use crate::config::Config;
 use crate::server::admin::{self, StatusResponder};
 use crate::server::listener::Listener;
@@ -70,16 +70,16 @@ impl EarlyPorts {
     ///
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
-    pub fn complete(self, config: &Config, place: &Place) -> Result<Ports, ServeError> {
+    pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
         let EarlyPorts { clients, resp, http } = self;
         let clients = match clients {
             Some(listener) => listener,
-            None => bind("--listen", &place.listens.client)?,
+            None => bind("--listen", &addresses.listen.client)?,
         };
-        let peers = match place.can_be_reached() {
+        let peers = match addresses.has_peer_address() {
             false => None,
             true => {
-                let address = config.peer_listen.as_deref().unwrap_or(&place.listens.peer);
+                let address = config.peer_listen.as_deref().unwrap_or(&addresses.listen.peer);
                 Some(bind_peers(address, config.proves_peers())?)
             }
         };
@@ -92,7 +92,7 @@ impl Ports {
     ///
     /// # Errors
     /// getsockname(2) fails.
-    pub fn lone_address(&self) -> io::Result<String> {
+    pub fn single_node_address(&self) -> io::Result<String> {
         Ok(match self.clients.local_addrs()?[..] {
             [only] => only.to_string(),
             [first, ..] => SocketAddr::from((Ipv4Addr::UNSPECIFIED, first.port())).to_string(),
@@ -101,7 +101,7 @@ impl Ports {
     }
 
     /// Whether a client port is reachable from other machines.
-    pub fn are_open(&self) -> bool {
+    pub fn are_exposed(&self) -> bool {
         let listeners = std::iter::once(&self.clients).chain(&self.resp);
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())
@@ -129,7 +129,7 @@ impl HttpPort {
     }
 
     /// Returns the HTTP port to advertise, or 0 if it is not reachable on the host of `client`.
-    pub fn told(&self, client: &str) -> u16 {
+    pub fn advertised(&self, client: &str) -> u16 {
         let is_loopback = |address: SocketAddr| address.ip().is_loopback();
         let is_found = !is_loopback(self.local) || client.parse().is_ok_and(is_loopback);
         if is_found { self.local.port() } else { 0 }

@@ -10,13 +10,13 @@ use std::{panic, thread};
 
 use kvorum_protocol::{Member, NodeId};
 
+use super::addresses::Addresses;
 use super::assembly::{Prepared, Shared};
 use super::credentials::Credentials;
 use super::data::join::AskMembers;
 use super::data::{self, directory, outvoted};
 use super::descriptors;
 use super::error::ServeError;
-use super::places::Place;
 use super::ports::EarlyPorts;
 use crate::config::{Config, LogFormat, Relaxed};
 use crate::disk::Disk;
@@ -45,7 +45,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     if let Some((level, plan)) = config.memory_plan() {
         log::log!(level, "{plan}");
     }
-    let (signals, orders) =
+    let (signals, controls) =
         signals::register().map_err(ServeError::system("install the signal handlers"))?;
     let (secret_file, password_file) =
         (config.cluster_secret_file.clone(), config.password_file.clone());
@@ -54,8 +54,9 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     });
     let audit = audit.transpose()?;
     let (read_certificates, asked) = channel();
-    let to_node = signals.to_node();
-    let shared = Shared { orders, read_certificates: asked, to_node, audit: audit.clone() };
+    let control_sender = signals.control_sender();
+    let shared =
+        Shared { controls, read_certificates: asked, control_sender, audit: audit.clone() };
     thread::scope(|scope| {
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
         let node = node.spawn_scoped(scope, || run(config, ask, shared));
@@ -75,23 +76,23 @@ fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeE
     let ports = EarlyPorts::bind(&config, credentials.certificates.as_ref())?;
     let opened = data::open(&config, ask)?;
     let (members, recovery) = (&opened.start.members, &opened.data.recovery);
-    let place = Place::find(&config, members, recovery)?;
-    let others = match place.can_be_reached() {
+    let addresses = Addresses::find(&config, members, recovery)?;
+    let others = match addresses.has_peer_address() {
         true => members.members().len().max(OTHERS_EXPECTED),
         false => 0,
     };
     let connections_max = descriptors::raise_limit(&config, others);
-    let ports = ports.complete(&config, &place)?;
+    let ports = ports.complete(&config, &addresses)?;
     let service = Service {
         id: config.id,
         listen: ports.clients.local_addr().map_err(ServeError::system("read the client port"))?,
-        moved_to: place.has_moved.then(|| place.told.clone()),
+        moved_to: addresses.has_moved.then(|| addresses.advertised.clone()),
         relaxed: config.relaxed(members.voters().count()),
         directory: config.data.clone(),
         disk: Arc::clone(&opened.disk),
     };
-    log::info!("{}", directory::whereabouts(&config.data, recovery.last_index()));
-    let prepared = Prepared { credentials, opened, place, ports, connections_max };
+    log::info!("{}", directory::describe_contents(&config.data, recovery.last_index()));
+    let prepared = Prepared { credentials, opened, addresses, ports, connections_max };
     service.run(prepared.assemble(config, shared)?)
 }
 
@@ -118,7 +119,9 @@ impl Service {
             reactor.warn_about_access();
             crate::allocator::start();
             if is_ready {
-                self.moved_to.iter().try_for_each(|place| reactor.update_own_addresses(place))?;
+                self.moved_to
+                    .iter()
+                    .try_for_each(|addresses| reactor.update_own_addresses(addresses))?;
                 announce(self.id, self.listen);
             }
             reactor.run()

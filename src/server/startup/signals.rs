@@ -36,7 +36,7 @@ pub const FINISH_MAX: Duration = Duration::from_millis(1500);
 const SECOND_AFTER: Duration = Duration::from_secs(1);
 
 /// A command from the signal thread to the reactor.
-pub enum Order {
+pub enum Control {
     /// Shut down gracefully.
     Stop,
     /// The cluster secret for new peer connections.
@@ -51,31 +51,31 @@ pub enum Order {
 pub struct Signals {
     stop: UnixStream,
     reload: UnixStream,
-    node: ToNode,
+    node: ControlSender,
     is_serving: Arc<AtomicBool>,
     activity: Arc<Activity>,
 }
 
 /// Sends commands to the reactor.
 #[derive(Clone)]
-pub struct ToNode {
-    orders: Sender<Order>,
+pub struct ControlSender {
+    controls: Sender<Control>,
     /// Closed by the node when it has ended.
     wake_pipe: Arc<UnixStream>,
 }
 
-impl ToNode {
+impl ControlSender {
     /// Queues a command and wakes the reactor.
-    pub fn send(&self, order: Order) {
+    pub fn send(&self, control: Control) {
         // Errors mean that the node is already stopping.
-        let _ = self.orders.send(order);
+        let _ = self.controls.send(control);
         let _ = (&*self.wake_pipe).write_all(&[0]);
     }
 }
 
 /// The reactor's side of the channel.
-pub struct Orders {
-    orders: Receiver<Order>,
+pub struct ControlReceiver {
+    controls: Receiver<Control>,
     /// Readable when commands are pending.
     wake_pipe: UnixStream,
     is_serving: Arc<AtomicBool>,
@@ -86,7 +86,7 @@ pub struct Orders {
 ///
 /// # Errors
 /// A system call fails.
-pub fn register() -> io::Result<(Signals, Orders)> {
+pub fn register() -> io::Result<(Signals, ControlReceiver)> {
     let pipe = |signals: &[i32]| {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_nonblocking(true)?;
@@ -98,18 +98,22 @@ pub fn register() -> io::Result<(Signals, Orders)> {
     let (stop, reload) = (pipe(&[SIGTERM, SIGINT])?, pipe(&[SIGHUP])?);
     let (ours, wake_pipe) = UnixStream::pair()?;
     wake_pipe.set_nonblocking(true)?;
-    let (sender, orders) = channel();
+    let (sender, controls) = channel();
     let is_serving = Arc::new(AtomicBool::new(false));
-    let node = ToNode { orders: sender, wake_pipe: Arc::new(ours) };
+    let node = ControlSender { controls: sender, wake_pipe: Arc::new(ours) };
     let activity = Arc::<Activity>::default();
-    let orders =
-        Orders { orders, wake_pipe, is_serving: is_serving.clone(), activity: activity.clone() };
-    Ok((Signals { stop, reload, node, is_serving, activity }, orders))
+    let controls = ControlReceiver {
+        controls,
+        wake_pipe,
+        is_serving: is_serving.clone(),
+        activity: activity.clone(),
+    };
+    Ok((Signals { stop, reload, node, is_serving, activity }, controls))
 }
 
 impl Signals {
     /// Returns a sender for other threads.
-    pub fn to_node(&self) -> ToNode {
+    pub fn control_sender(&self) -> ControlSender {
         self.node.clone()
     }
 
@@ -133,8 +137,8 @@ impl Signals {
                     "received SIGHUP: reloading credentials and reopening the audit log, if \
                      configured"
                 );
-                let use_secret = |file: &Path| read_secret(file).map(Order::UseSecret);
-                let use_password = |file: &Path| read_password(file).map(Order::UsePassword);
+                let use_secret = |file: &Path| read_secret(file).map(Control::UseSecret);
+                let use_password = |file: &Path| read_password(file).map(Control::UsePassword);
                 secret_file.inspect(|file| reload(file, use_secret, &self.node));
                 password_file.inspect(|file| reload(file, use_password, &self.node));
                 audit.inspect(|audit| audit.reopen());
@@ -148,7 +152,7 @@ impl Signals {
                 _ if !self.is_serving.load(Ordering::Acquire) => end(0, "stopped while starting"),
                 None => {
                     stop_requested_at = Some(Instant::now());
-                    self.node.send(Order::Stop);
+                    self.node.send(Control::Stop);
                 }
                 Some(at) if at.elapsed() >= SECOND_AFTER => {
                     end(1, "stopped by a second signal, without waiting for the log");
@@ -192,12 +196,12 @@ impl Signals {
 /// changes nothing.
 fn reload(
     file: &Path,
-    read: impl FnOnce(&Path) -> Result<Order, SecretError> + Send + 'static,
-    node: &ToNode,
+    read: impl FnOnce(&Path) -> Result<Control, SecretError> + Send + 'static,
+    node: &ControlSender,
 ) {
     let (file, node) = (file.to_owned(), node.clone());
     let read = move || match read(&file) {
-        Ok(order) => node.send(order),
+        Ok(control) => node.send(control),
         Err(error) => log::error!("{error}; keeping the current value"),
     };
     if let Err(error) = thread::Builder::new().name("kvorum-secret".into()).spawn(read) {
@@ -215,7 +219,7 @@ fn end(code: i32, why: &str) -> ! {
     signal_hook::low_level::exit(code)
 }
 
-impl Orders {
+impl ControlReceiver {
     /// Marks the end of startup. From now on a stop signal waits for pending work.
     pub fn begin(&self) {
         self.is_serving.store(true, Ordering::Release);
@@ -232,9 +236,9 @@ impl Orders {
     }
 
     /// Takes the pending commands.
-    pub fn take(&mut self) -> Vec<Order> {
+    pub fn take(&mut self) -> Vec<Control> {
         // Drain the pipe first: the sender writes to it after queueing, so no wake-up is lost.
         while self.wake_pipe.read(&mut [0; 16]).is_ok_and(|count| count > 0) {}
-        self.orders.try_iter().collect()
+        self.controls.try_iter().collect()
     }
 }

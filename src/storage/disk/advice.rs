@@ -4,7 +4,7 @@ use std::io::{Error, ErrorKind};
 
 use rustix::io::Errno;
 
-use super::fallbacks::{is_unknown_operation, knows_no_locks};
+use super::fallbacks::{is_locking_unsupported, is_unknown_operation};
 
 /// Returns whether the error is EMFILE or ENFILE (too many open files) rather than a disk fault.
 #[must_use]
@@ -18,7 +18,7 @@ pub fn is_out_of_descriptors(error: &Error) -> bool {
 pub fn advice(error: &Error) -> &'static str {
     match error.kind() {
         _ if is_out_of_descriptors(error) => "raise the limit of open files (ulimit -n)",
-        _ if is_unknown_operation(error) || knows_no_locks(error) => {
+        _ if is_unknown_operation(error) || is_locking_unsupported(error) => {
             "the file system does not support this operation: use a directory on another file \
              system"
         }

@@ -23,7 +23,7 @@ pub(super) fn is_unknown_operation(error: &io::Error) -> bool {
 
 /// Returns whether the error means that the file system does not support file locks.
 #[must_use]
-pub fn knows_no_locks(error: &io::Error) -> bool {
+pub fn is_locking_unsupported(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP))
 }
 

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
 
 use super::fallbacks::{
-    disable_copy_on_write, knows_no_locks, open_direct, read, read_around_faults, sync_directory,
-    write_all,
+    disable_copy_on_write, is_locking_unsupported, open_direct, read, read_around_faults,
+    sync_directory, write_all,
 };
 use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, advice};
 
@@ -150,7 +150,7 @@ impl FileDisk {
                 return Err(DiskError::Locked { directory: directory.to_owned() });
             }
             // A node cannot run on a file system without locks.
-            Some(Err(TryLockError::Error(error))) if knows_no_locks(&error) => None,
+            Some(Err(TryLockError::Error(error))) if is_locking_unsupported(&error) => None,
             Some(Err(TryLockError::Error(source))) => return Err(io("lock")(source)),
             Some(Ok(())) | None => lock,
         };

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 pub use advice::{advice, is_out_of_descriptors};
 pub use aligned::AlignedBuffer;
-pub use fallbacks::{knows_no_locks, sync_directory};
+pub use fallbacks::{is_locking_unsupported, sync_directory};
 pub use file::{DiskError, FileDisk};
 pub use map::Contents;
 

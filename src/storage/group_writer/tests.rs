@@ -46,7 +46,7 @@ fn write(log: &mut GroupWriter, records: Vec<(Lsn, Record)>, committed: LogIndex
     log.stage(&Group { records, committed });
     log.write().unwrap();
     log.sync().unwrap();
-    assert_eq!(log.news().durable, log.news().staged);
+    assert_eq!(log.status().durable, log.status().staged);
 }
 
 fn dump(directory: &Path) -> String {
@@ -134,12 +134,12 @@ fn an_interval_between_syncs_begins_with_the_first_write_behind_one() {
     let at = |ms| start + Duration::from_millis(ms);
     let first = noop(LogEnd::default(), 0);
     let second = noop(LogEnd::of(first.header()), 0);
-    log.tend(start).unwrap();
+    log.maintain(start).unwrap();
     write(&mut log, vec![(Lsn(1), Record::Batch(first))], LogIndex(0));
-    assert_eq!(log.tend(at(5)).unwrap(), Some(at(25)));
+    assert_eq!(log.maintain(at(5)).unwrap(), Some(at(25)));
     write(&mut log, vec![(Lsn(2), Record::Batch(second))], LogIndex(0));
-    assert_eq!(log.tend(at(10)).unwrap(), Some(at(25)));
+    assert_eq!(log.maintain(at(10)).unwrap(), Some(at(25)));
     assert!(log.writer.durable() < log.writer.written());
-    log.tend(at(25)).unwrap();
+    log.maintain(at(25)).unwrap();
     assert_eq!(log.writer.durable(), Lsn(2));
 }

@@ -4,10 +4,10 @@
 //! # Usage
 //! [`SnapshotWriter`] writes the output of a scan of the store, on a separate thread. [`Incoming`]
 //! receives another node's file, and [`SnapshotReceiver`] tracks which one. Both write a temporary
-//! file and rename it once it is complete and durable. At startup, [`remove_strays`] deletes
-//! leftover temporary files, [`list`] finds the snapshots, and [`load`] builds the state from the
-//! newest valid one. [`verify`] checks a file without building a state, [`Reader`] iterates over
-//! its contents, and [`write()`] writes a state that is not being modified.
+//! file and rename it once it is complete and durable. At startup, [`remove_temporary_files`]
+//! deletes leftover temporary files, [`list`] finds the snapshots, and [`load`] builds the state
+//! from the newest valid one. [`verify`] checks a file without building a state, [`Reader`]
+//! iterates over its contents, and [`write()`] writes a state that is not being modified.
 //!
 //! # Guarantees
 //! - A file gets a snapshot name only once it is complete and durable.
@@ -116,7 +116,7 @@ pub fn set_aside(disk: &dyn Disk, info: &SnapshotInfo) -> Result<(), SnapshotErr
 ///
 /// # Errors
 /// An I/O operation failed.
-pub fn remove_strays(disk: &dyn Disk) -> Result<(), SnapshotError> {
+pub fn remove_temporary_files(disk: &dyn Disk) -> Result<(), SnapshotError> {
     for name in [SNAPSHOT_TMP_NAME, INSTALL_TMP_NAME] {
         match disk.remove(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

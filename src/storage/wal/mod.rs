@@ -4,8 +4,8 @@
 //! # Usage
 //! [`open`] recovers the log and returns a [`Writer`] that appends to it. In each iteration, call
 //! [`Writer::stage_all`], then [`Writer::write`] once, [`Writer::sync`] if the records must be
-//! durable, and [`Writer::tend`] for maintenance (the next segment, marks). Call [`Writer::close`]
-//! at shutdown. A [`Fetcher`] can read durable records concurrently.
+//! durable, and [`Writer::maintain`] for maintenance (the next segment, marks). Call
+//! [`Writer::close`] at shutdown. A [`Fetcher`] can read durable records concurrently.
 //!
 //! # Guarantees
 //! - After any crash, recovery returns every record that [`Writer::sync`] reported, intact and in
@@ -16,7 +16,7 @@
 //!
 //! # Caveats
 //! - Corruption of the last synced group looks like a torn write until another record follows it.
-//!   To close this gap, [`Writer::tend`] appends a *mark* record after one idle second, as do
+//!   To close this gap, [`Writer::maintain`] appends a *mark* record after one idle second, as do
 //!   [`Writer::close`] and recovery. Writing a mark requires a sync, so with `--fsync never` the
 //!   gap stays open until the next segment starts or the node stops.
 //! - If the newest segment files are deleted, the log just ends earlier. Only the node's peers
@@ -77,7 +77,7 @@ pub struct WalConfig {
     pub reserve_bytes: u64,
     /// The maximum total size of released segments kept for recycling, in bytes.
     pub recycle_bytes_max: u64,
-    /// Prepare segments on a background thread. Otherwise [`Writer::tend`] prepares them.
+    /// Prepare segments on a background thread. Otherwise [`Writer::maintain`] prepares them.
     pub prepare_in_background: bool,
     /// While groups average at least this size, new segments are allocated but not zero-filled: the
     /// zeros would cost more than the metadata updates that they avoid.

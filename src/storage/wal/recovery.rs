@@ -59,7 +59,7 @@ impl RecoverySink for () {
 impl RecoverySink for Recovery {
     fn start(&mut self, lsn: Lsn, state: &LogState) {
         Recovery::start(self, lsn, state.term, state.voted_for, state.end);
-        self.once_ended(state.former_end);
+        self.set_former_end(state.former_end);
     }
 
     fn record(
@@ -139,7 +139,7 @@ pub fn open(
     let Some(identity) = read_identity(&*disk)? else {
         let files = list(&*disk)?;
         check_untouched(&*disk, &files.sequences)?;
-        remove_strays(&*disk, &files)?;
+        remove_temporary_files(&*disk, &files)?;
         return first_boot(disk, config);
     };
     check_identity(&*disk, &identity, &config)?;
@@ -151,7 +151,7 @@ pub fn open(
     let mut replay = Replay::new(sink);
     let log =
         read_segments(&*disk, &identity, &files.sequences, config.snapshot_index, &mut replay)?;
-    remove_strays(&*disk, &files)?;
+    remove_temporary_files(&*disk, &files)?;
     let (mut writer, mut recovered) = resume(Arc::clone(&disk), config, identity, log)?;
     if let Some(plan) = plan {
         finish_repair(&*disk, &plan, &mut writer, &mut recovered, sink)?;
@@ -256,7 +256,7 @@ fn check_untouched(disk: &dyn Disk, sequences: &[u64]) -> Result<(), WalError> {
 }
 
 /// Removes the temporary files left by a crash.
-fn remove_strays(disk: &dyn Disk, files: &Files) -> Result<(), WalError> {
+fn remove_temporary_files(disk: &dyn Disk, files: &Files) -> Result<(), WalError> {
     for name in &files.strays {
         disk.remove(name).map_err(|source| io_error(disk, "remove", name, source))?;
     }

@@ -31,7 +31,7 @@ struct Failure {
     reason: io::ErrorKind,
     is_out_of_descriptors: bool,
     pause: Duration,
-    /// `None` until `tend` supplies the time.
+    /// `None` until `maintain` supplies the time.
     retry_at: Option<Instant>,
 }
 
@@ -48,8 +48,8 @@ pub(super) struct Spares {
     /// The most bytes of released segments to keep for recycling.
     kept_bytes_max: u64,
     failure: Option<Failure>,
-    /// The time of the last [`tend`](Spares::tend), also used to date failures until the next one.
-    /// The caller supplies the clock so that it can be simulated.
+    /// The time of the last [`maintain`](Spares::maintain), also used to date failures until the
+    /// next one. The caller supplies the clock so that it can be simulated.
     maintained_at: Option<Instant>,
 }
 
@@ -112,7 +112,7 @@ impl Spares {
     /// Collects finished jobs and starts due ones. `sequence` and `bytes` describe the next
     /// segment, and `is_urgent` means that it is needed soon. Returns the deadline for the next
     /// call.
-    pub fn tend(
+    pub fn maintain(
         &mut self,
         now: Instant,
         sequence: u64,
@@ -261,7 +261,7 @@ impl Spares {
         if let Some(spare) = self.ready.take_if(|spare| spare.bytes >= bytes) {
             return Ok(spare);
         }
-        // `tend` has not run since the last take, or it failed, or the spare is too short.
+        // `maintain` has not run since the last take, or it failed, or the spare is too short.
         let job = self.preparation(sequence, bytes);
         // As in `start`.
         self.ready = None;

@@ -308,8 +308,8 @@ impl Writer {
 
     /// Appends a mark, which proves that all earlier records were durable, so that their corruption
     /// is not mistaken for a torn write. The mark is synced immediately, because losing it would
-    /// break the chain for later records. If the disk is full, [`tend`](Writer::tend) retries
-    /// later.
+    /// break the chain for later records. If the disk is full, [`maintain`](Writer::maintain)
+    /// retries later.
     ///
     /// # Errors
     /// Every error is fatal.
@@ -355,7 +355,7 @@ impl Writer {
     }
 
     /// Releases the sealed segments with no entries after `index`, which a snapshot covers.
-    /// [`tend`](Writer::tend) recycles or removes them.
+    /// [`maintain`](Writer::maintain) recycles or removes them.
     pub fn release(&mut self, index: LogIndex) {
         while let Some(oldest) = self.sealed.front().filter(|sealed| sealed.last_index <= index) {
             self.spares.release(Released { sequence: oldest.sequence, bytes: oldest.bytes });

@@ -182,8 +182,8 @@ impl Cluster {
         if one == other || is_cut || !self.nodes[&one].is_up || !self.nodes[&other].is_up {
             return String::new();
         }
-        self.machine(one).member_joined(other);
-        self.machine(other).member_joined(one);
+        self.machine(one).member_connected(other);
+        self.machine(other).member_connected(one);
         self.turn_among_others(one) + &self.turn_among_others(other)
     }
 

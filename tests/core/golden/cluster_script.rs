@@ -410,7 +410,7 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
         Step::Compact { spares } => cluster.machine(id).compact(spares.unwrap_or(true)),
         Step::Install => cluster.machine(id).install(),
         Step::Parted(other) => {
-            cluster.machine(id).member_parted(NodeId(*other));
+            cluster.machine(id).member_disconnected(NodeId(*other));
             String::new()
         }
         Step::Refused(other) => {

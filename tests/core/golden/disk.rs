@@ -58,7 +58,7 @@ impl Disk {
     pub fn recover(&self, recovery: &mut Recovery) {
         let LogState { term, voted_for, end, former_end } = self.base.state;
         recovery.start(self.base.lsn, term, voted_for, end);
-        recovery.once_ended(former_end);
+        recovery.set_former_end(former_end);
         for Written { lsn, content, commit } in &self.records {
             recovery.committed(*commit);
             let record = match content {

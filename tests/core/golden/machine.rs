@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum::core::injected_bugs::Bug;
 use kvorum::core::state::history::Step;
 use kvorum::core::{
-    Asker, Disagreement, Fetch, Instant, NextSegment, Node, NodeConfig, Now, Options, Output,
+    Disagreement, Fetch, Instant, NextSegment, Node, NodeConfig, Now, Options, Output, ReadContext,
     ReadOutcome, Recovery, ReplyTo, SessionBounds, TransferError, Violation, Wait, WriteOutcome,
 };
 use kvorum_protocol::peer::Message;
@@ -34,7 +34,7 @@ pub struct Setup {
     /// The members behind them.
     pub learners: u16,
     pub memory_max: Option<u64>,
-    pub log_room_bytes: u64,
+    pub log_capacity_bytes: u64,
     pub sessions: SessionBounds,
     /// The state hash is noted at the multiples of it.
     pub checkpoint_entries: u64,
@@ -57,7 +57,7 @@ impl Default for Setup {
             voters: 1,
             learners: 0,
             memory_max: None,
-            log_room_bytes: 1 << 40,
+            log_capacity_bytes: 1 << 40,
             sessions: SessionBounds::default(),
             checkpoint_entries: 4096,
             slice_steps: 1 << 20,
@@ -179,7 +179,7 @@ impl Machine {
         let to = self.next_request(client);
         let request = words::read(read);
         let after = min_version.max(self.clients[&client].last_write);
-        let asker = Asker { to, after, hash: None, options: *options };
+        let asker = ReadContext { to, after, hash: None, options: *options };
         let said = match self.node.read(&self.now, &asker, read, &mut Vec::new()) {
             Ok(ReadOutcome::Ready(response, _)) => words::response(&response),
             Ok(ReadOutcome::Waiting { .. }) => {
@@ -266,10 +266,10 @@ impl Machine {
     }
 
     /// A connection to a member stands.
-    pub fn member_joined(&mut self, member: NodeId) {
+    pub fn member_connected(&mut self, member: NodeId) {
         let version = self.known.get(&member).copied().or(self.setup.knows);
         self.node.met(member, version.unwrap_or(cluster_version::OLDEST));
-        self.node.member_joined(&self.now, member);
+        self.node.member_connected(&self.now, member);
     }
 
     /// The program of a member knows this cluster version.
@@ -279,8 +279,8 @@ impl Machine {
     }
 
     /// The connection to a member broke.
-    pub fn member_parted(&mut self, member: NodeId) {
-        self.node.member_parted(member);
+    pub fn member_disconnected(&mut self, member: NodeId) {
+        self.node.member_disconnected(member);
     }
 
     /// A member's process is known to be gone.
@@ -331,9 +331,9 @@ impl Machine {
     }
 
     /// Gives up what the newest snapshot covers.
-    pub fn compact(&mut self, spares_members: bool) -> String {
+    pub fn compact(&mut self, retains_for_members: bool) -> String {
         let Some(newest) = self.snapshots.newest() else { return "no snapshot\n".to_owned() };
-        let upto = self.node.compact(newest.head.end.index, spares_members);
+        let upto = self.node.compact(newest.head.end.index, retains_for_members);
         self.disk.release(upto);
         format!("log given up to {upto}\n")
     }
@@ -383,11 +383,11 @@ impl Machine {
 
     pub fn room(&mut self, bytes: u64, behind: Option<Lsn>, next: NextSegment) {
         let behind = behind.unwrap_or_else(|| self.disk.written());
-        self.node.set_log_room(behind, bytes, next);
+        self.node.set_log_capacity(behind, bytes, next);
     }
 
     pub fn wanted_room(&mut self) -> String {
-        let wanted = self.node.take_wanted_room();
+        let wanted = self.node.take_wanted_capacity();
         wanted.map_or_else(String::new, |bytes| format!("wants room for {bytes} bytes\n"))
     }
 
@@ -526,7 +526,7 @@ fn start(setup: &Setup, snapshot: Option<&Snapshot>, disk: &Disk) -> Node {
         seed: u64::from(setup.id.0),
         ..NodeConfig::new(setup.id, members)
     };
-    let mut node = Node::new(config, recovery, setup.log_room_bytes);
+    let mut node = Node::new(config, recovery, setup.log_capacity_bytes);
     let version = setup.knows.unwrap_or(cluster_version::OLDEST);
     (1..=setup.voters + setup.learners).for_each(|id| node.met(NodeId(id), version));
     if let Some(bug) = setup.bug {

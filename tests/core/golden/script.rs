@@ -168,7 +168,7 @@ impl goldenscript::Runner for Script {
             let machine = Machine::new(Setup {
                 voters: voters.unwrap_or(default.voters),
                 memory_max: *memory_max,
-                log_room_bytes: room.unwrap_or(default.log_room_bytes),
+                log_capacity_bytes: room.unwrap_or(default.log_capacity_bytes),
                 sessions: bounds(*sessions, *slots, *idle),
                 ..default
             });

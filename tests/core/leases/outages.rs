@@ -112,9 +112,9 @@ fn a_full_disk_ends_no_lease() {
     let mut world = World::new();
     let id = world.lease();
     let written = world.records.last().expect("the grant").0;
-    world.node.set_log_room(written, 0, NextSegment::Lacking);
+    world.node.set_log_capacity(written, 0, NextSegment::Lacking);
     world.run(10_000);
-    world.node.set_log_room(written, 1 << 30, NextSegment::Ready);
+    world.node.set_log_capacity(written, 1 << 30, NextSegment::Ready);
     world.run(500);
     assert_eq!(world.say(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
 }

@@ -97,7 +97,7 @@ impl KvorumNode {
 
     /// Connections to all others are made anew.
     pub fn joined(&mut self, other: NodeId) {
-        self.node.member_joined(&self.now, other);
+        self.node.member_connected(&self.now, other);
         self.turn();
     }
 

@@ -15,7 +15,7 @@ enum Step {
     Truncate(usize),
     Write,
     Sync,
-    Tend,
+    Maintain,
     Mark,
     Release,
     Kill,
@@ -32,7 +32,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (1..8usize).prop_map(Step::Truncate),
         4 => Just(Step::Write),
         4 => Just(Step::Sync),
-        2 => Just(Step::Tend),
+        2 => Just(Step::Maintain),
         1 => Just(Step::Mark),
         1 => Just(Step::Release),
         1 => Just(Step::Kill),
@@ -58,7 +58,7 @@ fn run(steps: Vec<Step>) {
             Step::Truncate(batches) => log.truncate(&mut journal, batches),
             Step::Write => drop(log.writer.write().unwrap()),
             Step::Sync => log.sync(&mut journal).unwrap(),
-            Step::Tend => log.tend().unwrap(),
+            Step::Maintain => log.maintain().unwrap(),
             Step::Mark => {
                 log.sync(&mut journal).unwrap();
                 log.writer.mark().unwrap();

@@ -44,7 +44,7 @@ fn log() -> (MemoryDisk, Journal) {
         log.vote_for(&mut journal, NodeId(3));
         log.sync(&mut journal).unwrap();
     }
-    log.writer.tend(Instant::now()).unwrap();
+    log.writer.maintain(Instant::now()).unwrap();
     log.writer.close().unwrap();
     (disk, journal)
 }

@@ -47,7 +47,7 @@ fn with_older() -> (MemoryDisk, SnapshotInfo, Contents) {
 /// What the next process finds must be usable: the older snapshot as it was, the newer one whole
 /// or not at all. Says whether the newer one is there.
 fn check(disk: &MemoryDisk, older: &SnapshotInfo, contents: &Contents) -> bool {
-    snapshot::remove_strays(disk).unwrap();
+    snapshot::remove_temporary_files(disk).unwrap();
     let names = disk.list().unwrap();
     assert!(names.iter().all(|name| name.starts_with("snapshot-")), "{names:?}");
     let mut found = snapshot::list(disk).unwrap();

@@ -24,7 +24,7 @@ fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
     log.sync(&mut journal).unwrap();
     let mut batches = 0;
     loop {
-        log.writer.tend(now).unwrap();
+        log.writer.maintain(now).unwrap();
         if log.writer.room() < BATCH_FOOTPRINT {
             break;
         }
@@ -51,10 +51,10 @@ fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
     assert!(log.writer.staged() > log.writer.durable());
     // The next attempt comes after a second and not before.
     disk.set_space(None);
-    let retry = log.writer.tend(now).unwrap().expect("it is tried again");
+    let retry = log.writer.maintain(now).unwrap().expect("it is tried again");
     assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
     now = retry.max(now + Duration::from_secs(1)) + Duration::from_secs(5);
-    log.writer.tend(now).unwrap();
+    log.writer.maintain(now).unwrap();
     assert_ne!(log.writer.next_segment(), NextSegment::Lacking);
     log.sync(&mut journal).unwrap();
     assert!(log.writer.room() >= BATCH_FOOTPRINT);
@@ -78,7 +78,7 @@ fn a_write_that_finds_no_space_is_made_up_for_later() {
         for _ in 0..24 {
             log.batch(&mut journal, VALUE_BYTES);
             let Err(error) = log.sync(&mut journal) else {
-                log.writer.tend(now).unwrap();
+                log.writer.maintain(now).unwrap();
                 continue;
             };
             refused += 1;
@@ -88,9 +88,9 @@ fn a_write_that_finds_no_space_is_made_up_for_later() {
             Running::open(&crashed, &mut journal.clone()).unwrap();
             // More may be staged meanwhile, though it is told that there is no room.
             log.batch(&mut journal, VALUE_BYTES);
-            now = log.writer.tend(now).unwrap().expect("it is tried again");
+            now = log.writer.maintain(now).unwrap().expect("it is tried again");
             assert!(log.writer.lacks_next_segment());
-            log.writer.tend(now).unwrap();
+            log.writer.maintain(now).unwrap();
             assert!(!log.writer.lacks_next_segment());
             log.sync(&mut journal).unwrap();
             assert_ne!(log.writer.next_segment(), NextSegment::Lacking);
@@ -112,11 +112,11 @@ fn a_mark_that_finds_no_space_is_set_later() {
     log.sync(&mut journal).unwrap();
     let mut now = Instant::now();
     // The next segment is made before.
-    now = log.writer.tend(now).unwrap().expect("a mark is due");
+    now = log.writer.maintain(now).unwrap().expect("a mark is due");
     disk.fail_next(Operation::Write, 0, Failure::Full);
-    now = log.writer.tend(now).unwrap().expect("it is tried again");
+    now = log.writer.maintain(now).unwrap().expect("it is tried again");
     assert_eq!(log.writer.room(), 0);
-    while let Some(next) = log.writer.tend(now).unwrap() {
+    while let Some(next) = log.writer.maintain(now).unwrap() {
         now = next;
     }
     assert!(log.writer.room() > 0);
@@ -126,12 +126,13 @@ fn a_mark_that_finds_no_space_is_set_later() {
     Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
 }
 
-/// Keeps `tend` going for a minute after the disk became full; answers how often it was looked at.
-fn tend_for_a_minute(log: &mut Running, start: Instant) -> u32 {
+/// Keeps `maintain` going for a minute after the disk became full; answers how often it was looked
+/// at.
+fn maintain_for_a_minute(log: &mut Running, start: Instant) -> u32 {
     let mut looks = 0;
     let mut now = start;
     while now < start + Duration::from_secs(60) {
-        let next = log.writer.tend(now).unwrap().expect("it is tried again");
+        let next = log.writer.maintain(now).unwrap().expect("it is tried again");
         assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
         assert!(next > now && next <= now + Duration::from_secs(10));
         now = next;
@@ -165,10 +166,10 @@ fn a_full_file_system_is_asked_often_and_not_written_to() {
     let mut log = Running::open(&disk, &mut Journal::default()).unwrap();
     disk.set_space(Some(33 << 10));
     let start = Instant::now();
-    assert_eq!(tend_for_a_minute(&mut log, start), 60);
+    assert_eq!(maintain_for_a_minute(&mut log, start), 60);
     assert_eq!(disk.full_writes(), 0);
     disk.set_space(None);
-    assert_eq!(log.writer.tend(start + Duration::from_secs(61)).unwrap(), None);
+    assert_eq!(log.writer.maintain(start + Duration::from_secs(61)).unwrap(), None);
     assert!(!log.writer.lacks_next_segment());
 }
 
@@ -179,7 +180,7 @@ fn a_limit_that_nobody_tells_is_tried_ever_less_often() {
     disk.set_space(Some(33 << 10));
     disk.hide_limit();
     // After 1, 2, 4, 8 seconds, then every 10.
-    let looks = tend_for_a_minute(&mut log, Instant::now());
+    let looks = maintain_for_a_minute(&mut log, Instant::now());
     assert_eq!((looks, disk.full_writes()), (9, 9));
 }
 
@@ -188,10 +189,10 @@ fn a_want_of_descriptors_is_not_taken_for_a_full_disk() {
     let disk = MemoryDisk::new();
     let mut log = Running::open(&disk, &mut Journal::default()).unwrap();
     disk.fail_at(1, Failure::Descriptors);
-    let retry = log.writer.tend(Instant::now()).unwrap().expect("it is tried again");
+    let retry = log.writer.maintain(Instant::now()).unwrap().expect("it is tried again");
     assert_eq!(log.writer.next_segment(), NextSegment::Coming);
     assert!(log.writer.lacks_next_segment());
-    log.writer.tend(retry).unwrap();
+    log.writer.maintain(retry).unwrap();
     assert!(!log.writer.lacks_next_segment());
 }
 
@@ -201,13 +202,13 @@ fn a_batch_of_the_largest_size_always_fits_into_a_segment() {
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
     log.vote(&mut journal);
-    log.tend().unwrap();
+    log.maintain().unwrap();
     let largest = config().batch_bytes_max;
     for _ in 0..20 {
         assert!(log.writer.room() >= footprint(largest));
         log.batch(&mut journal, largest - 100);
         log.sync(&mut journal).unwrap();
-        log.tend().unwrap();
+        log.maintain().unwrap();
     }
 }
 
@@ -218,7 +219,7 @@ fn a_spare_from_before_the_limits_were_raised_is_replaced() {
     let mut log = Running::open(&disk, &mut journal).unwrap();
     log.vote(&mut journal);
     log.sync(&mut journal).unwrap();
-    log.tend().unwrap();
+    log.maintain().unwrap();
     drop(log);
     assert_eq!(disk.contents("segment-0000000000000002.log").len(), 32 << 10);
     let largest = 100 << 10;
@@ -227,7 +228,7 @@ fn a_spare_from_before_the_limits_were_raised_is_replaced() {
     disk.set_space(Some(144 << 10));
     let mut log = Running::open_with(&disk, &mut journal, raised()).unwrap();
     assert!(log.writer.room() < footprint(largest), "{}", log.writer.room());
-    log.tend().unwrap();
+    log.maintain().unwrap();
     assert_ne!(log.writer.next_segment(), NextSegment::Lacking);
     assert!(log.writer.room() >= footprint(largest), "{}", log.writer.room());
     log.batch(&mut journal, largest - 100);
@@ -244,17 +245,17 @@ fn a_batch_that_waits_gets_a_longer_segment_and_costs_no_room_when_there_is_no_s
     log.vote(&mut journal);
     log.sync(&mut journal).unwrap();
     let (now, large) = (Instant::now(), 200 << 10);
-    log.writer.tend(now).unwrap();
+    log.writer.maintain(now).unwrap();
     let usual_room = log.writer.room();
     disk.set_space(Some(large));
-    log.writer.make_room(now, large);
-    let again = log.writer.tend(now).unwrap().expect("it looks again");
+    log.writer.make_space(now, large);
+    let again = log.writer.maintain(now).unwrap().expect("it looks again");
     assert_eq!((log.writer.room(), log.writer.next_segment()), (usual_room, NextSegment::Lacking));
     disk.set_space(None);
-    log.writer.tend(again).unwrap();
+    log.writer.maintain(again).unwrap();
     assert_eq!((log.writer.room(), log.writer.next_segment()), (usual_room, NextSegment::Ready));
-    log.writer.make_room(again, large);
-    log.writer.tend(again).unwrap();
+    log.writer.make_space(again, large);
+    log.writer.maintain(again).unwrap();
     assert!(log.writer.room() >= footprint(large), "{}", log.writer.room());
     // What was promised takes no further space.
     disk.set_space(Some(0));
@@ -271,7 +272,7 @@ fn an_even_larger_batch_gets_a_segment_of_its_own() {
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
     log.vote(&mut journal);
-    log.tend().unwrap();
+    log.maintain().unwrap();
     log.batch(&mut journal, 200 << 10);
     log.batch(&mut journal, 10);
     log.sync(&mut journal).unwrap();
@@ -285,23 +286,23 @@ fn a_mark_is_set_once_after_a_second_without_writes() {
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
     let start = Instant::now();
-    assert_eq!(log.writer.tend(start).unwrap(), None, "nothing to mark");
+    assert_eq!(log.writer.maintain(start).unwrap(), None, "nothing to mark");
     log.vote(&mut journal);
     log.writer.write().unwrap();
-    assert_eq!(log.writer.tend(start).unwrap(), None, "a mark would have to sync");
+    assert_eq!(log.writer.maintain(start).unwrap(), None, "a mark would have to sync");
     log.sync(&mut journal).unwrap();
-    let due = log.writer.tend(start).unwrap().expect("a mark is due");
+    let due = log.writer.maintain(start).unwrap().expect("a mark is due");
     let room = log.writer.room();
-    assert_eq!(log.writer.tend(start).unwrap(), Some(due));
-    assert_eq!(log.writer.tend(due).unwrap(), None);
-    assert_eq!(log.writer.tend(due + Duration::from_secs(9)).unwrap(), None);
+    assert_eq!(log.writer.maintain(start).unwrap(), Some(due));
+    assert_eq!(log.writer.maintain(due).unwrap(), None);
+    assert_eq!(log.writer.maintain(due + Duration::from_secs(9)).unwrap(), None);
     assert!(log.writer.room() <= room);
     // A sync that comes late does not let the second begin again.
     log.vote(&mut journal);
     log.writer.write().unwrap();
-    assert_eq!(log.writer.tend(start).unwrap(), None);
+    assert_eq!(log.writer.maintain(start).unwrap(), None);
     log.sync(&mut journal).unwrap();
-    assert_eq!(log.writer.tend(start + Duration::from_secs(1)).unwrap(), None);
+    assert_eq!(log.writer.maintain(start + Duration::from_secs(1)).unwrap(), None);
     drop(log);
     let bytes = disk.contents("segment-0000000000000001.log");
     let records = bytes.chunks(4096).filter(|block| block.starts_with(b"KVR1")).count();

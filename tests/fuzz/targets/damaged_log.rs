@@ -15,10 +15,10 @@ mod memory_disk;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use kvorum_storage::disk::Disk as _;
-use kvorum_storage::wal::WalConfig;
 use kvorum_fuzz::{bounded, choice};
 use kvorum_protocol::Lsn;
+use kvorum_storage::disk::Disk as _;
+use kvorum_storage::wal::WalConfig;
 use libfuzzer_sys::fuzz_target;
 use log_workload::{Journal, Running};
 use memory_disk::MemoryDisk;
@@ -91,13 +91,13 @@ fn live() -> Result<Vec<(Files, Journal)>, kvorum_storage::wal::WalError> {
     note(&journal);
     log.vote(&mut journal);
     log.sync(&mut journal)?;
-    log.tend()?;
+    log.maintain()?;
     note(&journal);
     for round in 0..6 {
         log.batch(&mut journal, 10 + 200 * round);
         log.batch(&mut journal, 1500);
         log.sync(&mut journal)?;
-        log.tend()?;
+        log.maintain()?;
         note(&journal);
     }
     // Written and not synced.
@@ -112,7 +112,7 @@ fn live() -> Result<Vec<(Files, Journal)>, kvorum_storage::wal::WalError> {
     // Old segments come back as new ones.
     log.release(&mut journal);
     for round in 0..5 {
-        log.tend()?;
+        log.maintain()?;
         log.batch(&mut journal, 300 * round);
         log.batch(&mut journal, 1800);
         log.sync(&mut journal)?;

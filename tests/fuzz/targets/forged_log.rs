@@ -6,10 +6,12 @@
 mod memory_disk;
 
 use kvorum_core::{LogEnd, Recovery, ReplayError};
-use kvorum_storage::disk::BLOCK_BYTES;
-use kvorum_storage::wal::{Identity, RecordView, RecoverySink, WalConfig, self};
 use kvorum_fuzz::bounded;
-use kvorum_protocol::{BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term};
+use kvorum_protocol::{
+    BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, NodeId, Op, Term,
+};
+use kvorum_storage::disk::BLOCK_BYTES;
+use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig};
 use libfuzzer_sys::fuzz_target;
 use memory_disk::MemoryDisk;
 

@@ -7,15 +7,15 @@ mod memory_disk;
 
 use std::collections::BTreeMap;
 
-use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum_core::state::State;
-use kvorum_core::state::digest::{Sum, self};
+use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::Session;
 use kvorum_core::state::store::EncodedItem;
-use kvorum_storage::snapshot::{Fault, SnapshotError, SnapshotInfo, SnapshotWriter, self};
+use kvorum_core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum_fuzz::{bounded, choice, decoder_bytes};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList, NodeId, Term};
+use kvorum_storage::snapshot::{self, Fault, SnapshotError, SnapshotInfo, SnapshotWriter};
 use libfuzzer_sys::fuzz_target;
 use memory_disk::MemoryDisk;
 

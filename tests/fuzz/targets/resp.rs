@@ -2,9 +2,13 @@
 //! reply, or one per channel.
 #![no_main]
 
-use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes, reply};
 use kvorum_commands::acl::Denials;
-use kvorum_commands::{Action, After, ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys, LeaderFacts, LogLevel, NodeRole, ServerFacts, SlowLog, StatsFacts, UserFacts, dispatch, execute};
+use kvorum_commands::{
+    Action, After, ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys,
+    LeaderFacts, LogLevel, NodeRole, ServerFacts, SlowLog, StatsFacts, UserFacts, dispatch,
+    execute,
+};
+use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes, reply};
 use kvorum_protocol::resp::{Args, Arguments, Decoded, Decoder, ProtocolError, encode};
 use kvorum_protocol::{
     ClusterId, Copies, ErrorCode, LogIndex, NodeId, Notices, Op, Quorum, Read, Request, Response,

@@ -77,7 +77,10 @@ fn a_node_without_a_certificate_tells_a_client_of_tls_so() {
     raw.send(b"\x16");
     assert!(!raw.has_reply());
     raw.send(b"\x03\x01");
-    assert_eq!(raw.line().unwrap(), "ERROR BAD_REQUEST this server has no TLS certificate; connect without TLS");
+    assert_eq!(
+        raw.line().unwrap(),
+        "ERROR BAD_REQUEST this server has no TLS certificate; connect without TLS"
+    );
     assert_eq!(raw.line(), None);
 }
 

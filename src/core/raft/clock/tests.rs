@@ -71,7 +71,7 @@ impl World {
                     self.times.push((term, first, header.log_time.0));
                 }
             }
-            node.set_log_room(node.log.durable_lsn(), 1 << 30, NextSegment::Ready);
+            node.set_log_capacity(node.log.durable_lsn(), 1 << 30, NextSegment::Ready);
             for (to, message) in out.messages.drain(..) {
                 let other = usize::from(to.0) - 1;
                 if self.is_up[other] {

@@ -82,7 +82,7 @@ impl Acceptor {
                     reject(stream, port, "the process is out of file descriptors");
                     self.listeners.iter_mut().for_each(|(_, listener)| listener.restore_spare());
                 }
-                Ok((Accepted::Nobody, _)) => self.deadline = Instant::NEVER,
+                Ok((Accepted::Empty, _)) => self.deadline = Instant::NEVER,
                 Err(error) => {
                     log::warn!("cannot accept a connection: {error}");
                     self.deadline = now.after(RETRY);
@@ -96,11 +96,11 @@ impl Acceptor {
     fn accept_any(&mut self) -> io::Result<(Accepted, Port)> {
         for (port, listener) in &mut self.listeners {
             match listener.accept()? {
-                Accepted::Nobody => {}
+                Accepted::Empty => {}
                 accepted => return Ok((accepted, *port)),
             }
         }
-        Ok((Accepted::Nobody, Port::Main))
+        Ok((Accepted::Empty, Port::Main))
     }
 }
 

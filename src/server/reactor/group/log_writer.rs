@@ -84,8 +84,8 @@ impl LogWriter {
     /// Reserves the log space that the core needs, and returns whether group commit waits for more
     /// writes.
     pub fn keeps_batch_open(&mut self, node: &mut Node) -> bool {
-        if let Some(batch_bytes) = node.take_wanted_room() {
-            self.thread.make_room(batch_bytes);
+        if let Some(batch_bytes) = node.take_wanted_capacity() {
+            self.thread.make_space(batch_bytes);
         }
         let may_gather = !self.is_busy() && node.records().is_empty();
         may_gather && self.group_commit.gathers(node.writers(), clock::monotonic)
@@ -125,14 +125,14 @@ impl LogWriter {
 
     /// Reports durable records to the core. Returns `None` if the log thread has made no progress.
     pub(super) fn take_progress(&mut self, node: &mut Node) -> Result<Option<Progress>, WalError> {
-        let Some(news) = self.thread.news()? else { return Ok(None) };
-        let durable = self.queue.take_news(&news, node);
+        let Some(status) = self.thread.status()? else { return Ok(None) };
+        let durable = self.queue.on_status(&status, node);
         if durable.is_some() {
-            let tempo = self.thread.tempo();
-            self.group_commit.note_sync(tempo.sync_time);
-            self.busy_poll_window = tempo.window;
+            let timing = self.thread.timing();
+            self.group_commit.note_sync(timing.sync_time);
+            self.busy_poll_window = timing.window;
         }
-        let (appended_bytes, log_bytes) = (news.appended_bytes, news.log_bytes);
+        let (appended_bytes, log_bytes) = (status.appended_bytes, status.log_bytes);
         Ok(Some(Progress { appended_bytes, log_bytes, durable }))
     }
 

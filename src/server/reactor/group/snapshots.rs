@@ -64,7 +64,7 @@ impl SnapshotDriver {
     /// Queues the snapshot chunks that the leader has sent, to be written to disk.
     pub fn store_chunks(&mut self, out: &mut Output) {
         for (from, chunk) in out.snapshot_parts.drain(..) {
-            self.scheduler.keep_part(from, chunk);
+            self.scheduler.store_chunk(from, chunk);
         }
     }
 

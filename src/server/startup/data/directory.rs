@@ -58,7 +58,7 @@ pub fn open(
 
 /// Describes the directory's location and contents, so that a start in the wrong working directory
 /// is not mistaken for data loss.
-pub fn whereabouts(directory: &Path, last: LogIndex) -> String {
+pub fn describe_contents(directory: &Path, last: LogIndex) -> String {
     let absolute = path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
     let prefix = format!("data directory {}", absolute.display());
     match last {
@@ -84,7 +84,7 @@ fn read(
     disk: &Arc<dyn Disk>,
     cluster: Option<ClusterId>,
 ) -> Result<Data, ServeError> {
-    snapshot::remove_strays(&**disk).map_err(ServeError::Snapshot)?;
+    snapshot::remove_temporary_files(&**disk).map_err(ServeError::Snapshot)?;
     let secret = hash_secret::read(&**disk).unwrap_or_else(|| HashSecret(rand::random()));
     let Loaded { snapshots, newest, mut damaged } = load_newest(disk, secret)?;
     let snapshot_index = snapshots.first().map_or(LogIndex(0), |newest| newest.index);

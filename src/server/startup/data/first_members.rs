@@ -7,8 +7,8 @@ use super::join::Invitation;
 use crate::config::Config;
 use crate::core::Recovery;
 use crate::server::peer::list_members;
+use crate::server::startup::addresses::{advertised, lone};
 use crate::server::startup::error::ServeError;
-use crate::server::startup::places::{lone, told};
 
 /// The membership that a node uses until its log has a newer one.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Start {
     /// The members.
     pub members: MemberList,
     /// The log index of the list, if the node is joining; otherwise 0.
-    pub told_index: LogIndex,
+    pub join_index: LogIndex,
     /// Whether the node is joining, and gets its first entries from the cluster.
     pub joins: bool,
 }
@@ -43,7 +43,7 @@ pub fn at_start(
         directory: config.data.clone(),
         found: found.cloned(),
     };
-    let own = |members| Start { members, told_index: LogIndex(0), joins: false };
+    let own = |members| Start { members, join_index: LogIndex(0), joins: false };
     let logged = recovery.members().filter(|_| invitation.is_none());
     match (logged, invitation, &config.members) {
         (Some(logged), _, configured) => {
@@ -54,7 +54,7 @@ pub fn at_start(
                 let has_been = |member: &Member| {
                     logged.get(member.id).is_some() || logged.is_retired(member.id)
                 };
-                if is_doubtful(config, logged, cluster)
+                if is_cluster_unverified(config, logged, cluster)
                     && !configured.members().iter().all(has_been)
                 {
                     return Err(other_cluster(Some(logged)));
@@ -71,7 +71,7 @@ pub fn at_start(
             if theirs != cluster {
                 return Err(other_cluster(Some(&members)));
             }
-            Ok(Start { members, told_index: index, joins: true })
+            Ok(Start { members, join_index: index, joins: true })
         }
         (None, None, Some(configured)) => {
             if configured.members().len() > 1 && configured.cluster_id() != cluster {
@@ -80,7 +80,7 @@ pub fn at_start(
             Ok(own(configured.clone()))
         }
         (None, None, None) => {
-            let lone = told(config, &lone(config));
+            let lone = advertised(config, &lone(config));
             Ok(own(MemberList::new(vec![lone]).expect("a single member is a valid list")))
         }
     }
@@ -88,7 +88,7 @@ pub fn at_start(
 
 /// Whether the flags share no address with the current list. Then either the cluster has moved or
 /// the directory belongs to another one; the peer handshake decides.
-pub fn is_doubtful(config: &Config, members: &MemberList, cluster: ClusterId) -> bool {
+pub fn is_cluster_unverified(config: &Config, members: &MemberList, cluster: ClusterId) -> bool {
     let configured = config.members.as_ref();
     configured.is_some_and(|configured| {
         configured.cluster_id() != cluster && !share_an_address(configured, members)

@@ -1,8 +1,8 @@
 //! The thread that writes and syncs the log, so that the reactor never waits for the disk.
 //!
 //! It owns only the [`GroupWriter`]. The reactor submits a turn's records ([`LogThread::submit`])
-//! and reads the result from [`LogThread::news`]. At most one group is in flight, and the next one
-//! grows meanwhile, so batches grow with the disk's latency.
+//! and reads the result from [`LogThread::status`]. At most one group is in flight, and the next
+//! one grows meanwhile, so batches grow with the disk's latency.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
@@ -14,12 +14,12 @@ use mio::Waker;
 use super::times::SyncTimes;
 use crate::config::Fsync;
 use crate::server::busy_poll::{self, BusyPoll};
-use crate::storage::{Group, GroupWriter, LogNews};
+use crate::storage::{Group, GroupWriter, LogStatus};
 use crate::wal::{WalError, Writer};
 
 /// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tempo {
+pub struct SyncTiming {
     /// The time to write and sync it.
     pub sync_time: Duration,
     /// How long threads [busy-poll](busy_poll) after it.
@@ -34,8 +34,8 @@ struct Mailbox {
     release: Option<LogIndex>,
     /// A batch of this length waits for space.
     wanted_bytes: Option<usize>,
-    news: Option<Result<LogNews, WalError>>,
-    tempo: Tempo,
+    status: Option<Result<LogStatus, WalError>>,
+    timing: SyncTiming,
     /// The thread sleeps on `group_signal`.
     thread_waits: bool,
     stop: bool,
@@ -120,7 +120,7 @@ impl LogThread {
     }
 
     /// Asks the log to make space for a waiting batch of `batch_bytes`.
-    pub fn make_room(&mut self, batch_bytes: usize) {
+    pub fn make_space(&mut self, batch_bytes: usize) {
         self.order(|mailbox| mailbox.wanted_bytes = Some(batch_bytes));
     }
 
@@ -138,13 +138,13 @@ impl LogThread {
     ///
     /// # Errors
     /// A fatal log error: the process must stop.
-    pub fn news(&mut self) -> Result<Option<LogNews>, WalError> {
-        self.shared.lock().news.take().transpose()
+    pub fn status(&mut self) -> Result<Option<LogStatus>, WalError> {
+        self.shared.lock().status.take().transpose()
     }
 
     /// Returns the timing of the last group.
-    pub fn tempo(&self) -> Tempo {
-        self.shared.lock().tempo
+    pub fn timing(&self) -> SyncTiming {
+        self.shared.lock().timing
     }
 
     /// Closes the log, and waits until the remaining records are synced and the end is marked.
@@ -158,7 +158,7 @@ impl LogThread {
         self.shared.group_signal.notify_one();
         // The thread panics only on a broken invariant, which ends the process.
         let _ = thread.join();
-        match self.shared.lock().news.take() {
+        match self.shared.lock().status.take() {
             Some(Err(error)) => Err(error),
             _ => Ok(()),
         }
@@ -179,7 +179,7 @@ struct LogLoop {
     log: GroupWriter,
     shared: Arc<Shared>,
     waker: Arc<Waker>,
-    told: Option<LogNews>,
+    told: Option<LogStatus>,
     times: Arc<SyncTimes>,
     window_max: Duration,
     busy_poll: BusyPoll,
@@ -192,8 +192,8 @@ enum Task {
     Release(LogIndex),
     /// Make space for a batch of this length.
     MakeSpace(usize),
-    /// The deadline that `tend` returned has passed.
-    Tend,
+    /// The deadline that `maintain` returned has passed.
+    Maintain,
     Stop,
 }
 
@@ -202,13 +202,13 @@ impl LogLoop {
         let served = self.serve();
         let ended = served.and_then(|()| self.log.close());
         if let Err(error) = ended {
-            self.shared.post(&self.waker, |mailbox| mailbox.news = Some(Err(error)));
+            self.shared.post(&self.waker, |mailbox| mailbox.status = Some(Err(error)));
         }
     }
 
     fn serve(&mut self) -> Result<(), WalError> {
         // Tend first: the first group may not fit until the next segment exists.
-        let mut wake_at = self.log.tend(Instant::now())?;
+        let mut wake_at = self.log.maintain(Instant::now())?;
         self.publish_status();
         loop {
             let is_due = match self.next_task(wake_at) {
@@ -218,32 +218,32 @@ impl LogLoop {
                     false
                 }
                 Task::MakeSpace(batch_bytes) => {
-                    self.log.make_room(Instant::now(), batch_bytes);
+                    self.log.make_space(Instant::now(), batch_bytes);
                     false
                 }
-                Task::Tend => self.log.has_room_again(),
+                Task::Maintain => self.log.has_space_again(),
                 Task::Group(group) => {
                     self.log.stage(&group);
                     true
                 }
             };
-            let tempo = if is_due { self.write()? } else { Tempo::default() };
-            (wake_at, _) = self.measure(|log| log.tend(Instant::now()))?;
+            let timing = if is_due { self.write()? } else { SyncTiming::default() };
+            (wake_at, _) = self.measure(|log| log.maintain(Instant::now()))?;
             self.publish_status();
-            self.busy_poll.wait(tempo.window, || self.shared.lock().group.is_some().then_some(()));
+            self.busy_poll.wait(timing.window, || self.shared.lock().group.is_some().then_some(()));
         }
     }
 
     /// Writes and syncs the staged records, and notifies the reactor.
-    fn write(&mut self) -> Result<Tempo, WalError> {
-        let bytes_before = self.log.news().appended_bytes;
+    fn write(&mut self) -> Result<SyncTiming, WalError> {
+        let bytes_before = self.log.status().appended_bytes;
         let ((), sync_time) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
-        let bytes = self.log.news().appended_bytes - bytes_before;
-        let tempo =
-            Tempo { sync_time, window: busy_poll::window(self.window_max, sync_time, bytes) };
-        self.shared.lock().tempo = tempo;
+        let bytes = self.log.status().appended_bytes - bytes_before;
+        let timing =
+            SyncTiming { sync_time, window: busy_poll::window(self.window_max, sync_time, bytes) };
+        self.shared.lock().timing = timing;
         self.publish_status();
-        Ok(tempo)
+        Ok(timing)
     }
 
     /// Runs and times a disk operation. Records a sync in `times`.
@@ -258,10 +258,10 @@ impl LogLoop {
 
     /// Sends the log's status to the reactor, if it has changed.
     fn publish_status(&mut self) {
-        let news = self.log.news();
-        if self.told != Some(news) {
-            self.told = Some(news);
-            self.shared.post(&self.waker, |mailbox| mailbox.news = Some(Ok(news)));
+        let status = self.log.status();
+        if self.told != Some(status) {
+            self.told = Some(status);
+            self.shared.post(&self.waker, |mailbox| mailbox.status = Some(Ok(status)));
         }
     }
 
@@ -289,7 +289,7 @@ impl LogLoop {
             };
             let left = wake_at.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Task::Tend;
+                return Task::Maintain;
             }
             mailbox.thread_waits = true;
             let waited = self.shared.group_signal.wait_timeout(mailbox, left);
@@ -332,7 +332,7 @@ mod tests {
             let mut durable = Lsn(0);
             while durable == Lsn(0) && Instant::now() < deadline {
                 poll.poll(&mut events, Some(PATIENCE)).unwrap();
-                durable = log.news().unwrap().map_or(durable, |news| news.durable);
+                durable = log.status().unwrap().map_or(durable, |status| status.durable);
             }
             assert_eq!(durable, Lsn(1), "with {fsync}");
             let is_marked = || {

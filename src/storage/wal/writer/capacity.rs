@@ -36,7 +36,7 @@ impl Writer {
 
     /// Returns whether the next segment could not be created, or the active one could not be
     /// overwritten. While this is true, there is no point in retrying a [`write`](Writer::write)
-    /// that failed with `NoSpace`. [`tend`](Writer::tend) returns when to check again.
+    /// that failed with `NoSpace`. [`maintain`](Writer::maintain) returns when to check again.
     #[must_use]
     pub fn lacks_next_segment(&self) -> bool {
         match &self.refused {
@@ -60,9 +60,9 @@ impl Writer {
     }
 
     /// Requests capacity for a batch that did not fit. If the next segment is too short,
-    /// [`tend`](Writer::tend) creates a longer one. If the disk has no space for that, the short
-    /// one is kept and reported as `Lacking` for a while.
-    pub fn make_room(&mut self, now: Instant, batch_bytes: usize) {
+    /// [`maintain`](Writer::maintain) creates a longer one. If the disk has no space for that, the
+    /// short one is kept and reported as `Lacking` for a while.
+    pub fn make_space(&mut self, now: Instant, batch_bytes: usize) {
         let beside =
             SEGMENT_HEADER_BYTES as u64 + RECORD_OVERHEAD_BYTES + self.config.reserve_bytes;
         let needed = batch_bytes as u64 + beside;
@@ -84,7 +84,7 @@ impl Writer {
         let bytes = self.config.segment_bytes(next).max(self.wanted_bytes);
         let is_urgent =
             self.wanted_bytes > 0 || self.config.needs_next(self.active.bytes, self.active.offset);
-        let at = self.spares.tend(now, next, bytes, is_urgent);
+        let at = self.spares.maintain(now, next, bytes, is_urgent);
         if self.spares.has_failed() || self.spares.ready(bytes).is_some() {
             self.wanted_bytes = 0;
         }

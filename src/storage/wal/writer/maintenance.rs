@@ -27,7 +27,7 @@ pub(super) struct Idle {
 
 /// A write failed for lack of space despite preallocation, as on a copy-on-write file system.
 pub(super) struct Refused {
-    /// `None` until `tend` supplies the time.
+    /// `None` until `maintain` supplies the time.
     retry_at: Option<Instant>,
     is_due: bool,
 }
@@ -53,7 +53,7 @@ impl Writer {
     ///
     /// # Errors
     /// A mark could not be written, or the directory is gone. Both are fatal.
-    pub fn tend(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
+    pub fn maintain(&mut self, now: Instant) -> Result<Option<Instant>, WalError> {
         self.check_running()?;
         let look = self.check_log_exists(now)?;
         let spares = self.maintain_spares(now);

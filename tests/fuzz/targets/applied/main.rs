@@ -13,17 +13,17 @@ mod scripts;
 use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
+use kvorum_commands::run_read;
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
 use kvorum_core::state::apply::{apply, for_each_entry};
 use kvorum_fuzz::{bounded, reply};
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit, WhenFull};
+use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::cluster_version::{COMMANDS, HARDENED, NEWEST};
 use kvorum_protocol::command::{Call, Reason, Removal, Removed, Transaction, TransactionBuilder};
-use kvorum_protocol::limits::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS, DATABASES};
+use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
-use kvorum_protocol::catalog::is_read;
-use kvorum_commands::run_read;
 use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
 use libfuzzer_sys::fuzz_target;
 

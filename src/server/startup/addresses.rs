@@ -11,16 +11,16 @@ use crate::core::Recovery;
 use crate::server::request::context::ServerContext;
 
 /// This node's addresses.
-pub struct Place {
+pub struct Addresses {
     /// The listen addresses.
-    pub listens: Member,
+    pub listen: Member,
     /// The advertised addresses.
-    pub told: Member,
+    pub advertised: Member,
     /// The advertised addresses differ from those in the member list.
     pub has_moved: bool,
 }
 
-impl Place {
+impl Addresses {
     /// Determines the addresses from the flags and the log.
     ///
     /// # Errors
@@ -29,18 +29,19 @@ impl Place {
         config: &Config,
         members: &MemberList,
         recovery: &Recovery,
-    ) -> Result<Place, ServeError> {
-        let listens = own_entry(config, members, recovery)?;
-        let told = told(config, &listens);
-        let known = members.get(config.id).filter(|_| !told.peer.is_empty());
-        let has_moved =
-            known.is_some_and(|known| (&known.client, &known.peer) != (&told.client, &told.peer));
-        Ok(Place { listens, told, has_moved })
+    ) -> Result<Addresses, ServeError> {
+        let listen = own_entry(config, members, recovery)?;
+        let advertised = advertised(config, &listen);
+        let known = members.get(config.id).filter(|_| !advertised.peer.is_empty());
+        let has_moved = known.is_some_and(|known| {
+            (&known.client, &known.peer) != (&advertised.client, &advertised.peer)
+        });
+        Ok(Addresses { listen, advertised, has_moved })
     }
 
     /// Whether it has a peer address. Without one it remains a single node.
-    pub fn can_be_reached(&self) -> bool {
-        !self.told.peer.is_empty()
+    pub fn has_peer_address(&self) -> bool {
+        !self.advertised.peer.is_empty()
     }
 }
 
@@ -49,7 +50,7 @@ impl ServerContext {
     /// client, so `address` becomes the local address of this connection.
     #[inline]
     pub fn serve_at(&mut self, client: &TcpStream) {
-        if self.tells_local
+        if self.advertises_local_address
             && let Ok(local) = client.local_addr()
         {
             // Give an IPv4 client an IPv4 address, even on a dual-stack `[::]` socket.
@@ -113,7 +114,7 @@ fn own_entry(
 
 /// Returns the advertised addresses of the node that listens at `entry`. A member never advertises
 /// a wildcard, which would lead each peer to itself.
-pub fn told(config: &Config, entry: &Member) -> Member {
+pub fn advertised(config: &Config, entry: &Member) -> Member {
     if entry.peer.is_empty() {
         let client = config.advertise.as_ref().unwrap_or(&entry.client).clone();
         return Member { client, ..entry.clone() };
@@ -158,12 +159,12 @@ mod tests {
             ("1=0.0.0.0:1/0.0.0.0:2", "1=127.0.0.1:1/127.0.0.1:2"),
         ] {
             let entry = Member::parse(entry, Role::Voter).unwrap();
-            assert_eq!(told(&config, &entry).to_string(), expected);
+            assert_eq!(advertised(&config, &entry).to_string(), expected);
         }
         config.advertise = Some("b:3".into());
         let entry = Member::parse("1=0.0.0.0:1/0.0.0.0:2", Role::Voter).unwrap();
-        assert_eq!(told(&config, &entry).to_string(), "1=b:3/b:2");
+        assert_eq!(advertised(&config, &entry).to_string(), "1=b:3/b:2");
         config.peer_advertise = Some("c:4".into());
-        assert_eq!(told(&config, &entry).to_string(), "1=b:3/c:4");
+        assert_eq!(advertised(&config, &entry).to_string(), "1=b:3/c:4");
     }
 }
