@@ -3,7 +3,12 @@
 //!
 //! Helpers wait for an event or a condition, never for a fixed time, and panic after [`PATIENCE`].
 
-#![allow(missing_docs, reason = "only tests use this crate")]
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    clippy::should_implement_trait,
+    reason = "only tests use this crate"
+)]
 
 pub mod browser;
 pub mod certificates;
