@@ -1,0 +1,230 @@
+//! A collection in either representation, and the operations that all kinds share.
+
+use std::ops::Range;
+
+use crate::tree::{Iter, clamp};
+use crate::{
+    Element, Hash, HashMut, Kind, Large, List, ListMut, Set, SetMut, SortedSet, SortedSetMut,
+    packed,
+};
+
+/// An owned collection. Equality includes the representation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Collection {
+    /// A small collection. The bytes come from this crate or have passed [`crate::check_packed`].
+    Packed(Kind, Vec<u8>),
+    /// A collection that has outgrown the packed format.
+    Large(Large),
+}
+
+/// A borrowed [`Collection`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CollectionRef<'a> {
+    /// A small collection. The bytes come from this crate or have passed [`crate::check_packed`].
+    Packed(Kind, &'a [u8]),
+    /// A collection that has outgrown the packed format.
+    Large(&'a Large),
+}
+
+impl Collection {
+    /// Returns an empty collection, without allocating.
+    pub fn new(kind: Kind) -> Self {
+        Self::Packed(kind, Vec::new())
+    }
+
+    /// Borrows the collection.
+    pub fn as_ref(&self) -> CollectionRef<'_> {
+        match self {
+            Self::Packed(kind, bytes) => CollectionRef::Packed(*kind, bytes),
+            Self::Large(large) => CollectionRef::Large(large),
+        }
+    }
+
+    /// Returns the collection as a mutable hash. Panics if it has another kind.
+    pub fn hash_mut(&mut self) -> HashMut<'_> {
+        HashMut(self.expect_kind(Kind::Hash))
+    }
+
+    /// Returns the collection as a mutable set. Panics if it has another kind.
+    pub fn set_mut(&mut self) -> SetMut<'_> {
+        SetMut(self.expect_kind(Kind::Set))
+    }
+
+    /// Returns the collection as a mutable sorted set. Panics if it has another kind.
+    pub fn sorted_set_mut(&mut self) -> SortedSetMut<'_> {
+        SortedSetMut(self.expect_kind(Kind::SortedSet))
+    }
+
+    /// Returns the collection as a mutable list. Panics if it has another kind.
+    pub fn list_mut(&mut self) -> ListMut<'_> {
+        ListMut(self.expect_kind(Kind::List))
+    }
+
+    fn expect_kind(&mut self, kind: Kind) -> &mut Self {
+        assert_eq!(self.as_ref().kind(), kind, "the caller checks the type of the key");
+        self
+    }
+
+    /// Makes the collection large, unless it already is.
+    pub(crate) fn make_large(&mut self) -> &mut Large {
+        match self {
+            Self::Large(large) => large,
+            Self::Packed(kind, _) => {
+                let mut large = Large::new(*kind);
+                for element in self.as_ref().elements() {
+                    large.add(element);
+                }
+                *self = Self::Large(large);
+                self.make_large()
+            }
+        }
+    }
+
+    /// Removes the element with this name, and returns whether it existed.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        match self {
+            Self::Packed(kind, bytes) => {
+                let Some((rank, _)) = packed::find(*kind, bytes, name) else { return false };
+                packed::remove(bytes, rank..rank + 1);
+                true
+            }
+            Self::Large(large) => large.remove(name),
+        }
+    }
+
+    pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
+        match self {
+            Self::Packed(_, bytes) => packed::remove(bytes, ranks),
+            Self::Large(large) => large.remove_range(ranks),
+        }
+    }
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Returns the type of the collection.
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::Packed(kind, _) => kind,
+            Self::Large(large) => large.kind(),
+        }
+    }
+
+    /// Returns the number of elements.
+    pub fn len(self) -> usize {
+        match self {
+            Self::Packed(_, bytes) => packed::len(bytes),
+            Self::Large(large) => large.len(),
+        }
+    }
+
+    /// Returns whether there are no elements.
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// Copies packed bytes, or shares a large collection.
+    pub fn to_owned(&self) -> Collection {
+        match *self {
+            Self::Packed(kind, bytes) => Collection::Packed(kind, bytes.to_vec()),
+            Self::Large(large) => Collection::Large(large.clone()),
+        }
+    }
+
+    /// Returns the name of the corresponding encoding of Redis, for `OBJECT ENCODING`.
+    pub fn encoding(self) -> &'static str {
+        match self {
+            Self::Packed(Kind::Hash, bytes) if packed::flag(bytes) => "listpackex",
+            Self::Packed(Kind::Set, bytes) if packed::flag(bytes) => "intset",
+            Self::Packed(..) => "listpack",
+            Self::Large(large) => match large.kind() {
+                Kind::Hash | Kind::Set => "hashtable",
+                Kind::SortedSet => "skiplist",
+                Kind::List => "quicklist",
+            },
+        }
+    }
+
+    /// Returns the earliest deadline of a field. Only a packed hash that has one is searched.
+    pub fn first_deadline(self) -> Option<u64> {
+        match self {
+            Self::Packed(Kind::Hash, bytes) if packed::flag(bytes) => {
+                packed::deadlines(bytes).min()
+            }
+            Self::Packed(..) => None,
+            Self::Large(large) => large.first_deadline(),
+        }
+    }
+
+    /// Returns the elements in the order of the collection.
+    pub fn elements(self) -> impl DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator {
+        self.range(0..self.len())
+    }
+
+    /// Returns the collection as a hash, if it is one.
+    pub fn hash(self) -> Option<Hash<'a>> {
+        (self.kind() == Kind::Hash).then_some(Hash(self))
+    }
+
+    /// Returns the collection as a set, if it is one.
+    pub fn set(self) -> Option<Set<'a>> {
+        (self.kind() == Kind::Set).then_some(Set(self))
+    }
+
+    /// Returns the collection as a sorted set, if it is one.
+    pub fn sorted_set(self) -> Option<SortedSet<'a>> {
+        (self.kind() == Kind::SortedSet).then_some(SortedSet(self))
+    }
+
+    /// Returns the collection as a list, if it is one.
+    pub fn list(self) -> Option<List<'a>> {
+        (self.kind() == Kind::List).then_some(List(self))
+    }
+
+    /// Decodes a record of the packed bytes or of [`Large::ordered`].
+    #[inline]
+    pub(crate) fn decode(self, record: &[u8]) -> Element<'_> {
+        match self {
+            Self::Packed(kind, _) => Element::decode(kind, record),
+            Self::Large(large) => Large::decode_ordered(large.kind(), record),
+        }
+    }
+
+    pub(crate) fn range(
+        self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator + Clone {
+        let records = match self {
+            Self::Packed(_, bytes) => {
+                Iter::from(packed::records(bytes).slice(clamp(ranks, self.len())))
+            }
+            Self::Large(large) => large.ordered().range(ranks),
+        };
+        records.map(move |record| self.decode(record))
+    }
+
+    pub(crate) fn nth(self, rank: usize) -> Option<Element<'a>> {
+        let record = match self {
+            Self::Packed(_, bytes) => packed::records(bytes).get(rank),
+            Self::Large(large) => large.ordered().get(rank),
+        };
+        record.map(|record| self.decode(record))
+    }
+
+    /// Looks up a name in a collection that is not a list.
+    pub(crate) fn find(self, name: &[u8]) -> Option<Element<'a>> {
+        match self {
+            Self::Packed(kind, bytes) => packed::find(kind, bytes, name).map(|(_, found)| found),
+            Self::Large(large) => large.find(name).1,
+        }
+    }
+
+    pub(crate) fn scan(self, cursor: u64, count: usize, visit: impl FnMut(Element<'a>)) -> u64 {
+        match self {
+            Self::Packed(..) => {
+                self.elements().for_each(visit);
+                0
+            }
+            Self::Large(large) => large.scan(cursor, count, visit),
+        }
+    }
+}

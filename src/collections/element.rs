@@ -1,0 +1,247 @@
+//! Elements, their encoding as records, and their summaries.
+//!
+//! The decoders accept any bytes. Untrusted records are validated by encoding the result again.
+
+use std::ops::{Add, AddAssign, SubAssign};
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::{ELEMENT_BYTES_MAX, Invalid, Kind};
+
+/// The largest magnitude of a score that is encoded as an integer.
+const INTEGER_SCORE_MAX: u64 = 1 << 53;
+
+/// The first byte of a score that is encoded as an `f64`.
+const FLOAT_SCORE: u8 = 1;
+
+/// A field of a hash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Field<'a> {
+    /// The name, which is unique in its hash.
+    pub name: &'a [u8],
+    /// The value.
+    pub value: &'a [u8],
+    /// The expiry time, in milliseconds of log time.
+    pub deadline: Option<u64>,
+}
+
+impl<'a> Field<'a> {
+    pub(crate) fn decode(mut record: &'a [u8]) -> Self {
+        let tag = take_varint(&mut record).unwrap_or_default();
+        let deadline = if tag & 1 == 1 { take_u64(&mut record) } else { None };
+        let name_len = usize::try_from(tag >> 1).unwrap_or(usize::MAX);
+        let (name, value) = record.split_at(name_len.min(record.len()));
+        Self { name, value, deadline }
+    }
+}
+
+/// Returns the member and the score in a record of a sorted set.
+pub(crate) fn decode_scored(mut record: &[u8]) -> (&[u8], f64) {
+    let tag = take_varint(&mut record).unwrap_or_default();
+    let score = if tag == u64::from(FLOAT_SCORE) {
+        f64::from_bits(take_u64(&mut record).unwrap_or_default())
+    } else if tag & 2 == 0 {
+        (tag >> 2) as f64
+    } else {
+        -((tag >> 2) as f64)
+    };
+    (record, score)
+}
+
+/// An element of a collection of any kind.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Element<'a> {
+    /// A field of a hash.
+    Field(Field<'a>),
+    /// A member of a set.
+    Member(&'a [u8]),
+    /// A member of a sorted set, with its score.
+    Scored(&'a [u8], f64),
+    /// An element of a list.
+    Item(&'a [u8]),
+}
+
+impl<'a> Element<'a> {
+    #[inline]
+    pub(crate) fn decode(kind: Kind, record: &'a [u8]) -> Self {
+        match kind {
+            Kind::Hash => Self::Field(Field::decode(record)),
+            Kind::Set => Self::Member(record),
+            Kind::SortedSet => {
+                let (member, score) = decode_scored(record);
+                Self::Scored(member, score)
+            }
+            Kind::List => Self::Item(record),
+        }
+    }
+
+    /// Decodes an untrusted record.
+    pub(crate) fn check(kind: Kind, record: &'a [u8]) -> Result<Self, Invalid> {
+        let element = Self::decode(kind, record);
+        let (name, value) = (element.name(), element.value());
+        let head = &record[..record.len() - name.len() - value.len()];
+        if head != element.head().bytes() || element.score().is_some_and(f64::is_nan) {
+            return Err(Invalid::RECORD);
+        }
+        if name.len().max(value.len()) > ELEMENT_BYTES_MAX {
+            return Err(Invalid::LIMIT);
+        }
+        Ok(element)
+    }
+
+    /// Returns the start of the record, which the name and the value follow.
+    pub(crate) fn head(self) -> Head {
+        match self {
+            Self::Field(Field { name, deadline, .. }) => {
+                let head = Head::varint((name.len() as u64) << 1 | u64::from(deadline.is_some()));
+                deadline.map_or(head, |deadline| head.with_u64(deadline))
+            }
+            Self::Scored(_, score) => {
+                #[expect(clippy::cast_possible_truncation, reason = "checked by converting back")]
+                let integer = score as i64;
+                let magnitude = integer.unsigned_abs();
+                if magnitude <= INTEGER_SCORE_MAX && (integer as f64).to_bits() == score.to_bits() {
+                    Head::varint(magnitude << 2 | u64::from(integer < 0) << 1)
+                } else {
+                    Head::varint(FLOAT_SCORE.into()).with_u64(score.to_bits())
+                }
+            }
+            Self::Member(_) | Self::Item(_) => Head::default(),
+        }
+    }
+
+    /// Returns the field name, the member or the list element.
+    pub(crate) fn name(self) -> &'a [u8] {
+        match self {
+            Self::Field(Field { name, .. })
+            | Self::Member(name)
+            | Self::Scored(name, _)
+            | Self::Item(name) => name,
+        }
+    }
+
+    /// Returns the value of a field. Other elements have an empty value.
+    pub(crate) fn value(self) -> &'a [u8] {
+        self.field().map_or(&[], |field| field.value)
+    }
+
+    pub(crate) fn field(self) -> Option<Field<'a>> {
+        if let Self::Field(field) = self { Some(field) } else { None }
+    }
+
+    pub(crate) fn score(self) -> Option<f64> {
+        if let Self::Scored(_, score) = self { Some(score) } else { None }
+    }
+
+    /// Returns the deadline of a field or the bits of a score.
+    pub(crate) fn number(self) -> Option<u64> {
+        self.field().map_or(self.score().map(f64::to_bits), |field| field.deadline)
+    }
+
+    pub(crate) fn summary(self) -> Summary {
+        let (name, value, number) = (self.name(), self.value(), self.number());
+        let mut digest = number.map_or(0, |number| xxh3_64(&number.to_le_bytes()));
+        if self.field().is_some() {
+            digest = xxh3_64_with_seed(value, digest);
+        }
+        let payload = name.len() + value.len() + number.map_or(0, |_| size_of::<u64>());
+        Summary {
+            len: 1,
+            bytes: payload as u64 + Summary::ELEMENT_OVERHEAD,
+            digest: xxh3_64_with_seed(name, digest),
+        }
+    }
+}
+
+/// Totals over elements. They do not depend on the order, so the summaries of a collection's pieces
+/// add up to the summary of the collection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The number of elements.
+    pub len: u64,
+    /// The bytes of names and values, 8 per score or deadline, and 8 of overhead per element.
+    pub bytes: u64,
+    /// The wrapping sum of one term per element. A term is a chain of 64-bit XXH3 hashes, each the
+    /// seed of the next, starting from 0: of the score or deadline if there is one (8 bytes), of
+    /// the value if the element is a field, and of the name.
+    pub digest: u64,
+}
+
+impl Summary {
+    pub(crate) const ELEMENT_OVERHEAD: u64 = 8;
+}
+
+impl AddAssign for Summary {
+    fn add_assign(&mut self, other: Self) {
+        self.len = self.len.wrapping_add(other.len);
+        self.bytes = self.bytes.wrapping_add(other.bytes);
+        self.digest = self.digest.wrapping_add(other.digest);
+    }
+}
+
+impl SubAssign for Summary {
+    fn sub_assign(&mut self, other: Self) {
+        self.len = self.len.wrapping_sub(other.len);
+        self.bytes = self.bytes.wrapping_sub(other.bytes);
+        self.digest = self.digest.wrapping_sub(other.digest);
+    }
+}
+
+impl Add for Summary {
+    type Output = Self;
+
+    fn add(mut self, other: Self) -> Self {
+        self += other;
+        self
+    }
+}
+
+/// A varint and an optional `u64`, encoded on the stack.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Head {
+    bytes: [u8; 18],
+    len: usize,
+}
+
+impl Head {
+    pub(crate) fn varint(mut number: u64) -> Self {
+        let mut head = Self::default();
+        loop {
+            head.bytes[head.len] = (number & 0x7f) as u8 | u8::from(number > 0x7f) << 7;
+            head.len += 1;
+            number >>= 7;
+            if number == 0 {
+                return head;
+            }
+        }
+    }
+
+    fn with_u64(mut self, number: u64) -> Self {
+        self.bytes[self.len..][..8].copy_from_slice(&number.to_le_bytes());
+        self.len += 8;
+        self
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+/// Removes a varint of minimal length and at most 63 bits from the front of `bytes`.
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..63).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return (byte != 0 || shift == 0).then_some(number);
+        }
+    }
+    None
+}
+
+fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
+    let (number, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(u64::from_le_bytes(*number))
+}

@@ -1,0 +1,327 @@
+//! Large collections: one or two trees, and a summary that every write keeps current.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::tree::{Garbage, Tree, prefix};
+use crate::{Element, Invalid, Kind, Piece, Pieces, Summary};
+
+/// A collection that has outgrown the packed format. Cloning takes constant time, and a later write
+/// to either copy duplicates only the nodes that it changes.
+#[derive(Clone)]
+pub struct Large(Arc<Trees>);
+
+#[derive(Clone)]
+struct Trees {
+    kind: Kind,
+    summary: Summary,
+    /// The records. Those of a list are in list order. Others come after their big-endian name
+    /// hash, and are ordered by name hash and name.
+    main: Tree,
+    /// The elements that have an [`Element::number`], which is a score or a deadline, as that
+    /// big-endian number and the name. They are ordered by number and name.
+    index: Tree,
+}
+
+/// The position of a name in the main tree. It is valid until the next write.
+#[derive(Clone, Copy)]
+pub(crate) struct Slot {
+    name_hash: u32,
+    rank: usize,
+    is_occupied: bool,
+}
+
+impl Large {
+    /// Returns an empty collection.
+    pub fn new(kind: Kind) -> Self {
+        let (main, index) = Default::default();
+        Self(Arc::new(Trees { kind, summary: Summary::default(), main, index }))
+    }
+
+    /// Returns the type of the collection.
+    pub fn kind(&self) -> Kind {
+        self.0.kind
+    }
+
+    /// Returns the totals over all elements, in constant time.
+    pub fn summary(&self) -> Summary {
+        self.0.summary
+    }
+
+    /// Estimates the allocated bytes in constant time. The estimate assumes typically filled
+    /// leaves, so that it is the same on every node of a cluster.
+    pub fn heap_bytes(&self) -> usize {
+        const FIXED: u64 = 256;
+        let Summary { len, bytes, .. } = self.summary();
+        let payload = bytes - len * Summary::ELEMENT_OVERHEAD;
+        let (records, overhead_percent) = match self.kind() {
+            Kind::Hash => (payload + 6 * len + 25 * self.0.index.len() as u64, 18),
+            Kind::Set => (payload + 5 * len, 18),
+            Kind::SortedSet => (2 * payload + 6 * len, 18),
+            Kind::List => (payload + len, 6),
+        };
+        usize::try_from(FIXED + records + records * overhead_percent / 100).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the current contents as a sequence of pieces. Later writes do not affect them.
+    pub fn pieces(&self) -> Pieces {
+        Pieces::new(self.clone())
+    }
+
+    /// Adds the elements of a piece.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the piece has another kind or repeats a name. The elements before the duplicate
+    /// remain added.
+    pub fn extend(&mut self, piece: Piece<'_>) -> Result<(), Invalid> {
+        if piece.kind() != self.kind() {
+            return Err(Invalid::KIND);
+        }
+        let is_unique = piece.elements().all(|element| self.add(element));
+        if is_unique { Ok(()) } else { Err(Invalid::DUPLICATE) }
+    }
+
+    /// Drops the collection without freeing its nodes yet.
+    pub fn into_garbage(self) -> Garbage {
+        let trees = Arc::into_inner(self.0);
+        trees.map_or_else(Garbage::default, |trees| Garbage::new([trees.main, trees.index]))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.main.len()
+    }
+
+    /// Returns the tree whose order is the order of the collection.
+    pub(crate) fn ordered(&self) -> &Tree {
+        if self.kind() == Kind::SortedSet { &self.0.index } else { &self.0.main }
+    }
+
+    /// Decodes a record of [`Self::ordered`].
+    #[inline]
+    pub(crate) fn decode_ordered(kind: Kind, record: &[u8]) -> Element<'_> {
+        match kind {
+            Kind::SortedSet => {
+                Element::Scored(indexed_name(record), f64::from_bits(prefix(record)))
+            }
+            _ => decode_main(kind, record),
+        }
+    }
+
+    pub(crate) fn elements(&self, ranks: Range<usize>) -> impl Iterator<Item = Element<'_>> {
+        self.ordered().range(ranks).map(|record| Self::decode_ordered(self.kind(), record))
+    }
+
+    /// Looks up a name in a collection that is not a list.
+    pub(crate) fn find(&self, name: &[u8]) -> (Slot, Option<Element<'_>>) {
+        find(&self.0.main, self.kind(), name)
+    }
+
+    /// Stores an element in the slot of its name.
+    pub(crate) fn put(&mut self, slot: Slot, element: Element<'_>) {
+        let trees = Arc::make_mut(&mut self.0);
+        if slot.is_occupied {
+            trees.remove_main(slot.rank..slot.rank + 1);
+        }
+        let (name, head) = (element.name(), element.head());
+        let parts = [&slot.name_hash.to_be_bytes(), head.bytes(), name, element.value()];
+        trees.main.insert(slot.rank, &parts);
+        if let Some(number) = element.number() {
+            let rank = index_rank(&trees.index, trees.kind, number, name);
+            trees.index.insert(rank, &[&number.to_be_bytes(), name]);
+        }
+        trees.summary += element.summary();
+    }
+
+    /// Inserts an element into a list.
+    pub(crate) fn insert_item(&mut self, rank: usize, item: &[u8]) {
+        let trees = Arc::make_mut(&mut self.0);
+        trees.main.insert(rank, &[item]);
+        trees.summary += Element::Item(item).summary();
+    }
+
+    /// Appends to a list, or adds an element unless its name exists. Returns whether it was added.
+    pub(crate) fn add(&mut self, element: Element<'_>) -> bool {
+        if let Element::Item(item) = element {
+            self.insert_item(self.len(), item);
+            return true;
+        }
+        let (slot, _) = self.find(element.name());
+        if !slot.is_occupied {
+            self.put(slot, element);
+        }
+        !slot.is_occupied
+    }
+
+    /// Removes the element with this name, and returns whether it existed.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let (slot, _) = self.find(name);
+        if slot.is_occupied {
+            Arc::make_mut(&mut self.0).remove_main(slot.rank..slot.rank + 1);
+        }
+        slot.is_occupied
+    }
+
+    /// Removes elements by their ranks in the order of the collection.
+    pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
+        let trees = Arc::make_mut(&mut self.0);
+        match trees.kind {
+            Kind::SortedSet => trees.remove_indexed(ranks),
+            _ => trees.remove_main(ranks),
+        }
+    }
+
+    /// Returns the rank of a member of a sorted set, given its score.
+    pub(crate) fn rank(&self, member: &[u8], score: f64) -> usize {
+        index_rank(&self.0.index, Kind::SortedSet, score.to_bits(), member)
+    }
+
+    /// Returns the number of scores that `is_below` accepts. They must be the lowest ones.
+    pub(crate) fn count_scores(&self, is_below: impl Fn(f64) -> bool) -> usize {
+        let compare = |bits| match is_below(f64::from_bits(bits)) {
+            true => Ordering::Less,
+            false => Ordering::Greater,
+        };
+        self.0.index.search(compare, |_| false).0
+    }
+
+    pub(crate) fn first_deadline(&self) -> Option<u64> {
+        self.0.index.first_prefix().filter(|_| self.kind() == Kind::Hash)
+    }
+
+    /// Removes the fields whose deadline is `now_ms` or earlier.
+    pub(crate) fn remove_expired(&mut self, now_ms: u64) {
+        let (expired, _) = self.0.index.search(|deadline| deadline.cmp(&now_ms), |_| true);
+        if expired > 0 {
+            Arc::make_mut(&mut self.0).remove_indexed(0..expired);
+        }
+    }
+
+    /// Visits `count` elements from the name hash `cursor` on, and returns the next cursor. A page
+    /// never ends between equal name hashes, because no cursor could point there.
+    pub(crate) fn scan<'a>(
+        &'a self,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(Element<'a>),
+    ) -> u64 {
+        let main = &self.0.main;
+        let (start, _) = main.search(|prefix| name_hash_in(prefix).cmp(&cursor), |_| false);
+        let mut previous = None;
+        for (visited, record) in main.range(start..main.len()).enumerate() {
+            let name_hash = name_hash_in(prefix(record));
+            if visited >= count && previous.is_some_and(|previous| previous != name_hash) {
+                return name_hash;
+            }
+            previous = Some(name_hash);
+            visit(decode_main(self.kind(), record));
+        }
+        0
+    }
+}
+
+impl Trees {
+    /// Removes elements by their ranks in the main tree.
+    fn remove_main(&mut self, ranks: Range<usize>) {
+        for record in self.main.range(ranks.clone()) {
+            let element = decode_main(self.kind, record);
+            self.summary -= element.summary();
+            if let Some(number) = element.number() {
+                let rank = index_rank(&self.index, self.kind, number, element.name());
+                self.index.remove(rank..rank + 1);
+            }
+        }
+        self.main.remove(ranks);
+    }
+
+    /// Removes elements by their ranks in the index.
+    fn remove_indexed(&mut self, ranks: Range<usize>) {
+        for record in self.index.range(ranks.clone()) {
+            if let (slot, Some(element)) = find(&self.main, self.kind, indexed_name(record)) {
+                self.summary -= element.summary();
+                self.main.remove(slot.rank..slot.rank + 1);
+            }
+        }
+        self.index.remove(ranks);
+    }
+}
+
+fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
+    let name_hash = (xxh3_64(name) >> 32) as u32;
+    let (end, last) = main.search(
+        |prefix| name_hash_in(prefix).cmp(&name_hash.into()),
+        |record| decode_main(kind, record).name() <= name,
+    );
+    let found = last.map(|record| decode_main(kind, record)).filter(|last| last.name() == name);
+    let is_occupied = found.is_some();
+    (Slot { name_hash, rank: end - usize::from(is_occupied), is_occupied }, found)
+}
+
+/// Returns the name hash in the prefix of a record of the main tree.
+fn name_hash_in(prefix: u64) -> u64 {
+    prefix >> 32
+}
+
+#[inline]
+fn decode_main(kind: Kind, record: &[u8]) -> Element<'_> {
+    Element::decode(kind, if kind == Kind::List { record } else { &record[size_of::<u32>()..] })
+}
+
+fn indexed_name(record: &[u8]) -> &[u8] {
+    &record[size_of::<u64>()..]
+}
+
+/// Returns the number of records in the index that precede `number` and `name`.
+fn index_rank(index: &Tree, kind: Kind, number: u64, name: &[u8]) -> usize {
+    let compare = |other: u64| match kind {
+        // Unlike `total_cmp`, this treats -0 and 0 as equal, as Redis does.
+        Kind::SortedSet => {
+            f64::from_bits(other).partial_cmp(&f64::from_bits(number)).unwrap_or(Ordering::Equal)
+        }
+        _ => other.cmp(&number),
+    };
+    index.search(compare, |record| indexed_name(record) < name).0
+}
+
+impl PartialEq for Large {
+    fn eq(&self, other: &Self) -> bool {
+        (self.kind(), self.summary()) == (other.kind(), other.summary())
+            && self.elements(0..self.len()).eq(other.elements(0..other.len()))
+    }
+}
+
+impl Eq for Large {}
+
+impl fmt::Debug for Large {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Large").field(&self.kind()).field(&self.summary()).finish()
+    }
+}
+
+#[cfg(test)]
+impl Large {
+    /// Asserts the invariants of both trees and of the summary, and returns the allocated bytes.
+    pub(crate) fn verify(&self) -> usize {
+        let Trees { kind, summary, main, index } = &*self.0;
+        let (mut total, mut indexed) = (Summary::default(), 0);
+        for (rank, record) in main.range(0..main.len()).enumerate() {
+            let element = decode_main(*kind, record);
+            total += element.summary();
+            if *kind != Kind::List {
+                let (slot, found) = self.find(element.name());
+                assert_eq!((slot.rank, found), (rank, Some(element)));
+            }
+            if let Some(number) = element.number() {
+                let record = index.get(index_rank(index, *kind, number, element.name())).unwrap();
+                assert_eq!((prefix(record), indexed_name(record)), (number, element.name()));
+                indexed += 1;
+            }
+        }
+        assert_eq!((total, indexed), (*summary, index.len()));
+        main.verify() + index.verify()
+    }
+}

@@ -1,0 +1,144 @@
+//! Hashes, sets, sorted sets and lists, as pure data structures.
+//!
+//! A collection starts *packed*: one byte string that the store keeps inside the key's item. When
+//! it outgrows that format it becomes [`Large`], and stays so. A large collection is made of
+//! copy-on-write B-trees, so a snapshot, a `COPY` or an undo record costs one pointer.
+//!
+//! One tree implementation serves all kinds. Its leaves hold many elements in one allocation.
+//! Persistent collections such as those of `imbl` need an allocation and a pointer per element,
+//! which would double the memory of a 16-byte element.
+//!
+//! # Determinism
+//!
+//! Every result depends only on the history of operations, never on the shape of a tree. A
+//! collection that was rebuilt from its [`Pieces`] therefore behaves like the original.
+//!
+//! | kind | order when packed | order when large |
+//! |---|---|---|
+//! | hash | insertion | name hash, then name |
+//! | set | numeric while it has only held integers, then insertion | name hash, then name |
+//! | sorted set | score, then member | the same; scans use name hash, then name |
+//! | list | position | position |
+//!
+//! The *name* of an element is its field name or member. The *name hash* is the upper 32 bits of
+//! the name's 64-bit XXH3. A scan cursor is the name hash at which the next page starts.
+//!
+//! # Panics
+//!
+//! This code runs while log entries are applied, so it tolerates bad arguments: ranges are clamped,
+//! and a rank past the end reads as an empty element. Only asking for a mutable view of the wrong
+//! kind, or changing packed bytes that [`check_packed`] would reject, can panic.
+//!
+//! # File formats
+//!
+//! Snapshots contain the formats below, the name hash and the [`Summary`], so none may change.
+//! Fixed-width numbers are little-endian. A varint is an unsigned LEB128 number of minimal length.
+//!
+//! A *record* encodes one element. Its length is stored outside it.
+//!
+//! | kind | record |
+//! |---|---|
+//! | hash | varint `2 * name length + has deadline`, the deadline (`u64`) if any, name, value |
+//! | set, list | the element |
+//! | sorted set | score, member |
+//!
+//! A score that is an integer of magnitude at most 2^53, other than -0, is the varint
+//! `4 * magnitude + 2 * is negative`. Any other score is the byte 1 and an `f64` that is not NaN.
+//!
+//! A *piece* is one or more records in the collection's order, each after its length as a varint.
+//!
+//! A *packed collection* is the `u16` `2 * count + flag`, one length byte per record, and the
+//! records. The flag is set in a hash that has a deadline, and in a set in numeric order, whose
+//! members are all `i64` in canonical decimal form. Such a set has at most 512 members. A hash has
+//! at most 512 fields and any other packed collection at most 128 elements, with names and values
+//! of at most 64 bytes. Beyond these limits a collection becomes large. An empty one has no bytes.
+
+mod collection;
+mod element;
+mod hash;
+mod large;
+mod list;
+mod packed;
+mod piece;
+mod set;
+mod sorted_set;
+mod tree;
+
+use std::fmt;
+
+pub use collection::{Collection, CollectionRef};
+pub use element::{Element, Field, Summary};
+pub use hash::{Hash, HashMut};
+pub use large::Large;
+pub use list::{List, ListMut};
+pub use packed::check_packed;
+pub use piece::{Piece, Pieces};
+pub use set::{Set, SetMut};
+pub use sorted_set::{SortedSet, SortedSetMut};
+pub use tree::Garbage;
+
+/// Maximum size of a field name, value, member or list element. Callers check it before they
+/// insert, because [`Piece::check`] rejects anything longer.
+pub const ELEMENT_BYTES_MAX: usize = 16 << 20;
+
+/// The latest expiry time of a hash field, in Unix milliseconds: that of Redis, in the year 4199.
+pub const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
+
+/// The type of a collection. The discriminant is its code in files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[repr(u8)]
+pub enum Kind {
+    /// Fields with values and optional deadlines.
+    Hash = 1,
+    /// Unique members.
+    Set,
+    /// Unique members, ordered by score.
+    SortedSet,
+    /// A sequence of elements.
+    List,
+}
+
+impl Kind {
+    /// Returns the name that `TYPE` reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hash => "hash",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::List => "list",
+        }
+    }
+
+    /// Returns the kind whose discriminant is `code`.
+    pub fn from_code(code: u8) -> Option<Self> {
+        [Self::Hash, Self::Set, Self::SortedSet, Self::List]
+            .into_iter()
+            .find(|&kind| kind as u8 == code)
+    }
+}
+
+/// The reason why bytes are not a valid collection or piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Invalid(&'static str);
+
+impl Invalid {
+    const EMPTY: Self = Self("it has no elements");
+    const LENGTH: Self = Self("its lengths do not match its size");
+    const RECORD: Self = Self("an element is malformed");
+    const LIMIT: Self = Self("it exceeds a limit of its encoding");
+    const FLAG: Self = Self("its header does not match its elements");
+    const ORDER: Self = Self("its elements are out of order");
+    const DUPLICATE: Self = Self("an element occurs twice");
+    const KIND: Self = Self("its pieces have different types");
+}
+
+impl fmt::Display for Invalid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "invalid collection: {}", self.0)
+    }
+}
+
+impl std::error::Error for Invalid {}
+
+#[cfg(test)]
+mod tests;

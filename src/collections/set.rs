@@ -1,0 +1,86 @@
+//! Sets.
+
+use crate::tree::bisect;
+use crate::{Collection, CollectionRef, Element, Kind, packed};
+
+/// A read-only set. The default is empty.
+#[derive(Clone, Copy, Debug)]
+pub struct Set<'a>(pub(crate) CollectionRef<'a>);
+
+impl Default for Set<'_> {
+    fn default() -> Self {
+        Self(CollectionRef::Packed(Kind::Set, &[]))
+    }
+}
+
+impl<'a> Set<'a> {
+    /// Returns the number of members.
+    pub fn len(self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether there are no members.
+    pub fn is_empty(self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether `member` is in the set.
+    pub fn contains(self, member: &[u8]) -> bool {
+        self.0.find(member).is_some()
+    }
+
+    /// Returns all members.
+    pub fn iter(self) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
+        self.0.range(0..self.len()).map(Element::name)
+    }
+
+    /// Returns the member at `rank` in the order of [`Self::iter`].
+    pub fn nth(self, rank: usize) -> &'a [u8] {
+        self.0.nth(rank).map(Element::name).unwrap_or_default()
+    }
+
+    /// Visits a page of members, like [`Hash::scan`](crate::Hash::scan).
+    pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&'a [u8])) -> u64 {
+        self.0.scan(cursor, count, |element| visit(element.name()))
+    }
+}
+
+/// A mutable set.
+#[derive(Debug)]
+pub struct SetMut<'a>(pub(crate) &'a mut Collection);
+
+impl SetMut<'_> {
+    /// Returns the set for reading.
+    pub fn view(&self) -> Set<'_> {
+        Set(Collection::as_ref(self.0))
+    }
+
+    /// Adds a member, and returns whether it is new.
+    pub fn insert(&mut self, member: &[u8]) -> bool {
+        let element = Element::Member(member);
+        if let Collection::Packed(_, bytes) = self.0 {
+            if packed::find(Kind::Set, bytes, member).is_some() {
+                return false;
+            }
+            let len = packed::len(bytes);
+            let integer = packed::integer(member).filter(|_| len == 0 || packed::flag(bytes));
+            let rank = if integer.is_some() && packed::fits_integers(len + 1) {
+                let records = packed::records(bytes);
+                Some(bisect(0..len, |rank| records.get(rank).and_then(packed::integer) < integer))
+            } else {
+                packed::fits(len + 1, element).then_some(len)
+            };
+            if let Some(rank) = rank {
+                packed::insert(bytes, rank, element);
+                packed::set_flag(bytes, integer.is_some());
+                return true;
+            }
+        }
+        self.0.make_large().add(element)
+    }
+
+    /// Removes a member, and returns whether it existed.
+    pub fn remove(&mut self, member: &[u8]) -> bool {
+        self.0.remove(member)
+    }
+}

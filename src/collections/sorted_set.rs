@@ -1,0 +1,136 @@
+//! Sorted sets, ordered by score and then by member. The scores -0 and 0 are equal in that order,
+//! but each is returned as it was stored.
+
+use std::ops::Range;
+
+use crate::tree::bisect;
+use crate::{Collection, CollectionRef, Element, Kind, packed};
+
+/// A read-only sorted set. The default is empty.
+#[derive(Clone, Copy, Debug)]
+pub struct SortedSet<'a>(pub(crate) CollectionRef<'a>);
+
+impl Default for SortedSet<'_> {
+    fn default() -> Self {
+        Self(CollectionRef::Packed(Kind::SortedSet, &[]))
+    }
+}
+
+impl<'a> SortedSet<'a> {
+    /// Returns the number of members.
+    pub fn len(self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether there are no members.
+    pub fn is_empty(self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the score of a member.
+    pub fn score(self, member: &[u8]) -> Option<f64> {
+        self.0.find(member)?.score()
+    }
+
+    /// Returns the number of members that precede `member`, if it exists.
+    pub fn rank(self, member: &[u8]) -> Option<usize> {
+        match self.0 {
+            CollectionRef::Packed(kind, bytes) => Some(packed::find(kind, bytes, member)?.0),
+            CollectionRef::Large(large) => Some(large.rank(member, self.score(member)?)),
+        }
+    }
+
+    /// Returns the member at `rank` and its score.
+    pub fn nth(self, rank: usize) -> (&'a [u8], f64) {
+        self.0.nth(rank).map(scored).unwrap_or_default()
+    }
+
+    /// Returns the members at `ranks` and their scores.
+    pub fn range(
+        self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], f64)> + ExactSizeIterator + Clone {
+        self.0.range(ranks).map(scored)
+    }
+
+    /// Returns the number of members with a score below `score`, or also equal to it if `or_equal`.
+    /// It descends the tree once, whereas [`Self::partition_point`] does so for every probe.
+    pub fn count_below(self, score: f64, or_equal: bool) -> usize {
+        let is_below = |other: f64| other < score || or_equal && other == score;
+        match self.0 {
+            CollectionRef::Packed(..) => self.partition_point(|_, other| is_below(other)),
+            CollectionRef::Large(large) => large.count_scores(is_below),
+        }
+    }
+
+    /// Returns the rank of the first member that `is_before` rejects, by binary search.
+    ///
+    /// The predicate must accept a prefix of the members and reject the rest. Otherwise the result
+    /// is arbitrary, but the same on every node of a cluster.
+    pub fn partition_point(self, mut is_before: impl FnMut(&[u8], f64) -> bool) -> usize {
+        // Searching node by node would be faster, but the members that it probes depend on the
+        // shape of the tree. A lexicographical range over unequal scores would expose that.
+        bisect(0..self.len(), |rank| {
+            let (member, score) = self.nth(rank);
+            is_before(member, score)
+        })
+    }
+
+    /// Visits a page of members and their scores, like [`Hash::scan`](crate::Hash::scan).
+    pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
+        self.0.scan(cursor, count, |element| {
+            let (member, score) = scored(element);
+            visit(member, score);
+        })
+    }
+}
+
+/// A mutable sorted set.
+#[derive(Debug)]
+pub struct SortedSetMut<'a>(pub(crate) &'a mut Collection);
+
+impl SortedSetMut<'_> {
+    /// Returns the sorted set for reading.
+    pub fn view(&self) -> SortedSet<'_> {
+        SortedSet(Collection::as_ref(self.0))
+    }
+
+    /// Sets the score of a member, and returns its former score. Callers reject NaN, which has no
+    /// place in the order and would be stored as 0.
+    pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        let score = if score.is_nan() { 0.0 } else { score };
+        let element = Element::Scored(member, score);
+        if let Collection::Packed(kind, bytes) = self.0 {
+            let found = packed::find(*kind, bytes, member);
+            let former = found.and_then(|(_, former)| former.score());
+            if packed::fits(packed::len(bytes) + usize::from(found.is_none()), element) {
+                if let Some((rank, _)) = found {
+                    packed::remove(bytes, rank..rank + 1);
+                }
+                let others = SortedSet(CollectionRef::Packed(*kind, bytes));
+                let rank = others.partition_point(|name, other| (other, name) < (score, member));
+                packed::insert(bytes, rank, element);
+                return former;
+            }
+        }
+        let large = self.0.make_large();
+        let (slot, found) = large.find(member);
+        let former = found.and_then(Element::score);
+        large.put(slot, element);
+        former
+    }
+
+    /// Removes a member, and returns whether it existed.
+    pub fn remove(&mut self, member: &[u8]) -> bool {
+        self.0.remove(member)
+    }
+
+    /// Removes the members at `ranks`.
+    pub fn remove_range(&mut self, ranks: Range<usize>) {
+        self.0.remove_range(ranks);
+    }
+}
+
+fn scored(element: Element<'_>) -> (&[u8], f64) {
+    (element.name(), element.score().unwrap_or_default())
+}

@@ -1,0 +1,414 @@
+//! A copy-on-write B-tree of byte strings (records), addressed by rank.
+//!
+//! The tree does not know how records are ordered. A caller that keeps them sorted finds a rank
+//! with [`Tree::search`], and then inserts or removes at that rank. Instead of separator keys,
+//! which could be megabytes long, each subtree carries the first 8 bytes of its first record.
+//!
+//! All leaves have the same depth, and no node is empty. Every node is at least a quarter full,
+//! except for the root and the first and last leaf. A write copies the nodes on its path that are
+//! shared with a clone, and changes the others in place.
+
+mod leaf;
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+
+use leaf::{Leaf, WEIGHT_MAX};
+pub(crate) use leaf::{Records, total_len};
+
+const CHILDREN_MAX: usize = 32;
+
+#[derive(Clone, Default)]
+pub(crate) struct Tree {
+    root: Option<Subtree>,
+}
+
+#[derive(Clone)]
+struct Subtree {
+    node: Arc<Node>,
+    /// The number of records.
+    len: usize,
+    /// The [`prefix`] of the first record.
+    prefix: u64,
+}
+
+#[derive(Clone)]
+enum Node {
+    Leaf(Leaf),
+    Inner(Vec<Subtree>),
+}
+
+impl Tree {
+    pub(crate) fn len(&self) -> usize {
+        self.root.as_ref().map_or(0, |root| root.len)
+    }
+
+    pub(crate) fn get(&self, rank: usize) -> Option<&[u8]> {
+        let (records, index) = self.leaf_at(rank)?;
+        records.get(index)
+    }
+
+    /// Returns the [`prefix`] of the first record, in constant time.
+    pub(crate) fn first_prefix(&self) -> Option<u64> {
+        self.root.as_ref().map(|root| root.prefix)
+    }
+
+    pub(crate) fn range(&self, ranks: Range<usize>) -> Iter<'_> {
+        Iter { tree: Some(self), unread: clamp(ranks, self.len()), ..Iter::default() }
+    }
+
+    /// Returns the number of leading records that match, and the last of them.
+    ///
+    /// A record matches if `compare` returns `Less` for its [`prefix`], or if it returns `Equal`
+    /// and `break_tie` accepts the record.
+    pub(crate) fn search(
+        &self,
+        compare: impl Fn(u64) -> Ordering,
+        mut break_tie: impl FnMut(&[u8]) -> bool,
+    ) -> (usize, Option<&[u8]>) {
+        let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
+        let mut rank = 0;
+        loop {
+            match &*subtree.node {
+                Node::Inner(children) => {
+                    let others = &children[1..];
+                    let ties = ties(others.iter().map(|child| compare(child.prefix)));
+                    let at = bisect(ties, |at| others[at].first().is_some_and(&mut break_tie));
+                    rank += children[..at].iter().map(|child| child.len).sum::<usize>();
+                    subtree = &children[at];
+                }
+                Node::Leaf(leaf) => {
+                    let records = leaf.records();
+                    let ties = ties(records.clone().map(|record| compare(prefix(record))));
+                    let at = bisect(ties, |at| records.get(at).is_some_and(&mut break_tie));
+                    return (rank + at, at.checked_sub(1).and_then(|last| records.get(last)));
+                }
+            }
+        }
+    }
+
+    /// Inserts the concatenation of `parts` as the record at `rank`.
+    pub(crate) fn insert(&mut self, rank: usize, parts: &[&[u8]]) {
+        let root = self.root.get_or_insert_with(|| Subtree::new(Node::Leaf(Leaf::default())));
+        let rank = rank.min(root.len);
+        if let Some(right) = root.insert(rank, parts, rank == 0 || rank == root.len) {
+            *root = Subtree::new(Node::Inner(vec![root.clone(), right]));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, ranks: Range<usize>) {
+        let ranks = clamp(ranks, self.len());
+        if ranks.len() == self.len() {
+            self.root = None;
+        } else if let Some(root) = &mut self.root
+            && !ranks.is_empty()
+        {
+            root.remove(ranks);
+            while let Node::Inner(children) = &*root.node
+                && let [only] = children.as_slice()
+            {
+                *root = only.clone();
+            }
+        }
+    }
+
+    /// Returns the leaf that holds `rank`, and the index in it.
+    fn leaf_at(&self, mut rank: usize) -> Option<(Records<'_>, usize)> {
+        let mut subtree = self.root.as_ref().filter(|root| rank < root.len)?;
+        loop {
+            match &*subtree.node {
+                Node::Leaf(leaf) => return Some((leaf.records(), rank)),
+                Node::Inner(children) => {
+                    let (at, rest) = locate(children, subtree.len, rank);
+                    (subtree, rank) = (&children[at], rest);
+                }
+            }
+        }
+    }
+}
+
+impl Subtree {
+    fn new(node: Node) -> Self {
+        let len = match &node {
+            Node::Leaf(leaf) => leaf.len(),
+            Node::Inner(children) => children.iter().map(|child| child.len).sum(),
+        };
+        Self { len, prefix: node.prefix(), node: Arc::new(node) }
+    }
+
+    fn first(&self) -> Option<&[u8]> {
+        match &*self.node {
+            Node::Leaf(leaf) => leaf.records().next(),
+            Node::Inner(children) => children.first()?.first(),
+        }
+    }
+
+    /// Inserts a record, and returns the new right sibling if the node had to split. `is_at_end`
+    /// is true if the record becomes the first or last of the whole tree.
+    fn insert(&mut self, rank: usize, parts: &[&[u8]], is_at_end: bool) -> Option<Self> {
+        // Starting a new leaf keeps the old one full, so pushes and ascending keys waste no space.
+        if is_at_end
+            && let Node::Leaf(leaf) = &*self.node
+            && leaf.weight() + Leaf::weight_of(total_len(parts)) > WEIGHT_MAX
+        {
+            let mut leaf = Leaf::default();
+            leaf.insert(0, parts);
+            let new = Self::new(Node::Leaf(leaf));
+            return Some(if rank == 0 { std::mem::replace(self, new) } else { new });
+        }
+        let node = Arc::make_mut(&mut self.node);
+        match node {
+            Node::Leaf(leaf) => leaf.insert(rank, parts),
+            Node::Inner(children) => {
+                let (at, rest) = locate(children, self.len, rank);
+                if let Some(right) = children[at].insert(rest, parts, is_at_end) {
+                    children.reserve_exact(1);
+                    children.insert(at + 1, right);
+                }
+            }
+        }
+        if rank == 0 {
+            self.prefix = node.prefix();
+        }
+        let right = node.split_if_overfull();
+        self.len = self.len + 1 - right.as_ref().map_or(0, |right| right.len);
+        right
+    }
+
+    /// Removes some, but not all, records. The node may be left underfull, and so may a chain of
+    /// only children below it.
+    fn remove(&mut self, ranks: Range<usize>) {
+        let node = Arc::make_mut(&mut self.node);
+        match node {
+            Node::Leaf(leaf) => leaf.remove(ranks.clone()),
+            Node::Inner(children) => {
+                let (first, mut start) = locate(children, self.len, ranks.start);
+                let (mut at, mut remaining) = (first, ranks.len());
+                while remaining > 0 {
+                    let count = remaining.min(children[at].len - start);
+                    if count == children[at].len {
+                        children.remove(at);
+                    } else {
+                        children[at].remove(start..start + count);
+                        at += 1;
+                    }
+                    (start, remaining) = (0, remaining - count);
+                }
+                (first..at).rev().for_each(|changed| refill(children, changed));
+            }
+        }
+        self.len -= ranks.len();
+        if ranks.start == 0 {
+            self.prefix = node.prefix();
+        }
+    }
+}
+
+impl Node {
+    fn prefix(&self) -> u64 {
+        match self {
+            Self::Leaf(leaf) => leaf.records().next().map_or(0, prefix),
+            Self::Inner(children) => children.first().map_or(0, |child| child.prefix),
+        }
+    }
+
+    fn is_underfull(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.weight() < WEIGHT_MAX / 4,
+            Self::Inner(children) => children.len() < CHILDREN_MAX / 4,
+        }
+    }
+
+    fn split_if_overfull(&mut self) -> Option<Subtree> {
+        let right = match self {
+            Self::Leaf(leaf) if leaf.weight() > WEIGHT_MAX => Self::Leaf(leaf.split()),
+            Self::Inner(children) if children.len() > CHILDREN_MAX => {
+                let right = children.split_off(children.len() / 2);
+                children.shrink_to_fit();
+                Self::Inner(right)
+            }
+            _ => return None,
+        };
+        Some(Subtree::new(right))
+    }
+
+    /// Returns the concatenation of two siblings, which may be overfull.
+    fn concat(&self, right: &Self) -> Self {
+        match (self, right) {
+            (Self::Leaf(left), Self::Leaf(right)) => {
+                Self::Leaf(Leaf::concat(left.records(), right.records()))
+            }
+            (Self::Inner(left), Self::Inner(right)) => {
+                let mut children = [left.as_slice(), right].concat();
+                // An only child could not be refilled so far, because it had no sibling.
+                refill(&mut children, left.len());
+                refill(&mut children, left.len() - 1);
+                Self::Inner(children)
+            }
+            _ => unreachable!("all leaves have the same depth"),
+        }
+    }
+}
+
+/// Merges the child at `at`, if there is one, with its siblings until it is no longer underfull.
+fn refill(children: &mut Vec<Subtree>, mut at: usize) {
+    while children.len() > 1 && children.get(at).is_some_and(|child| child.node.is_underfull()) {
+        at = at.min(children.len() - 2);
+        let mut merged = children[at].node.concat(&children[at + 1].node);
+        let right = merged.split_if_overfull();
+        children.splice(at..at + 2, std::iter::once(Subtree::new(merged)).chain(right));
+    }
+}
+
+/// Returns the child that holds `rank`, and the rank within it. The `children` hold `len` records,
+/// and the rank `len` belongs to the last one. Starts from the nearer end.
+fn locate(children: &[Subtree], len: usize, rank: usize) -> (usize, usize) {
+    let (mut at, mut start);
+    if rank < len / 2 {
+        (at, start) = (0, 0);
+        while start + children[at].len <= rank {
+            start += children[at].len;
+            at += 1;
+        }
+    } else {
+        at = children.len() - 1;
+        start = len - children[at].len;
+        while start > rank {
+            at -= 1;
+            start -= children[at].len;
+        }
+    }
+    (at, rank - start)
+}
+
+/// Returns the first 8 bytes of a record as a big-endian number, padded with zeros.
+#[inline]
+pub(crate) fn prefix(record: &[u8]) -> u64 {
+    u64::from_be_bytes(record.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; 8];
+        padded[..record.len()].copy_from_slice(record);
+        padded
+    }))
+}
+
+/// Returns the positions of `Equal` in a sorted sequence. The scan is linear so that its cache
+/// misses overlap.
+fn ties(orderings: impl Iterator<Item = Ordering>) -> Range<usize> {
+    let mut ties = 0..0;
+    for ordering in orderings.take_while(|ordering| ordering.is_le()) {
+        ties.start += usize::from(ordering.is_lt());
+        ties.end += 1;
+    }
+    ties
+}
+
+/// Returns the first position in `range` that does not match, by binary search.
+pub(crate) fn bisect(mut range: Range<usize>, mut matches: impl FnMut(usize) -> bool) -> usize {
+    while !range.is_empty() {
+        let middle = range.start.midpoint(range.end);
+        if matches(middle) {
+            range.start = middle + 1;
+        } else {
+            range.end = middle;
+        }
+    }
+    range.start
+}
+
+/// Returns the part of `ranks` that is below `len`.
+pub(crate) fn clamp(ranks: Range<usize>, len: usize) -> Range<usize> {
+    let end = ranks.end.min(len);
+    ranks.start.min(end)..end
+}
+
+/// An iterator over records. It descends from the root for each leaf, so it needs no stack.
+#[derive(Clone, Default)]
+pub(crate) struct Iter<'a> {
+    tree: Option<&'a Tree>,
+    front: Records<'a>,
+    /// The ranks between `front` and `back`.
+    unread: Range<usize>,
+    back: Records<'a>,
+}
+
+impl<'a> From<Records<'a>> for Iter<'a> {
+    fn from(front: Records<'a>) -> Self {
+        Self { front, ..Self::default() }
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        if self.front.len() == 0 && !self.unread.is_empty() {
+            let (records, start) = self.tree?.leaf_at(self.unread.start)?;
+            self.front = records.slice(start..records.len().min(start + self.unread.len()));
+            self.unread.start += self.front.len();
+        }
+        self.front.next().or_else(|| self.back.next())
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let len = self.front.len() + self.unread.len() + self.back.len();
+        (len, Some(len))
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    #[inline]
+    fn next_back(&mut self) -> Option<Self::Item> {
+        if self.back.len() == 0 && !self.unread.is_empty() {
+            let (records, last) = self.tree?.leaf_at(self.unread.end - 1)?;
+            self.back = records.slice((last + 1).saturating_sub(self.unread.len())..last + 1);
+            self.unread.end -= self.back.len();
+        }
+        self.back.next_back().or_else(|| self.front.next_back())
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
+
+/// The memory of a removed collection, to be freed in slices. Dropping it frees the rest at once.
+#[derive(Default)]
+pub struct Garbage {
+    nodes: Vec<Arc<Node>>,
+    spilled: Vec<Arc<[u8]>>,
+}
+
+impl Garbage {
+    pub(crate) fn new(trees: [Tree; 2]) -> Self {
+        let nodes = trees.into_iter().filter_map(|tree| Some(tree.root?.node)).collect();
+        Self { nodes, spilled: Vec::new() }
+    }
+
+    /// Frees up to `nodes_max` nodes of about 2 KiB, and returns whether nothing is left. A long
+    /// element counts as a node. Nodes that a clone still uses are left to that clone.
+    pub fn free(&mut self, nodes_max: usize) -> bool {
+        for _ in 0..nodes_max {
+            if self.spilled.pop().is_some() {
+                continue;
+            }
+            let Some(node) = self.nodes.pop() else { break };
+            match Arc::into_inner(node) {
+                Some(Node::Leaf(leaf)) => self.spilled = leaf.into_spilled(),
+                Some(Node::Inner(children)) => {
+                    self.nodes.extend(children.into_iter().map(|child| child.node));
+                }
+                None => {}
+            }
+        }
+        self.nodes.is_empty() && self.spilled.is_empty()
+    }
+}
+
+impl std::fmt::Debug for Garbage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Garbage").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;
