@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 6] = [
+const PURE: [&str; 7] = [
+    "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
     "src/client/route/",
@@ -46,8 +47,8 @@ const IMPURE: [&str; 17] = [
     "thread_local!",
 ];
 
-/// Constants of the compiler, and nothing of the environment.
-const PURE_AFTER_ALL: [&str; 1] = ["std::env::consts::"];
+/// Compiler constants, formatting into a vector, and the sharing of immutable data.
+const PURE_AFTER_ALL: [&str; 3] = ["std::env::consts::", "std::io::Write as _", "std::sync::Arc;"];
 
 /// Code that writes files under the control of the simulator: the time is an argument, and the
 /// caller chooses the thread.
@@ -227,10 +228,11 @@ fn nothing_is_left_over() {
 }
 
 /// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 8] = [
+const WAITS_FOR_TIME: [&str; 9] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
     "src/client/cluster.rs",
+    "src/client/collections/list.rs",
     "src/client/scan.rs",
     "src/client/watch/mod.rs",
     "src/server/startup/data/join.rs",

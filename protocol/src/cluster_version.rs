@@ -18,5 +18,8 @@ pub const COUNTED_LOOPS: u16 = 3;
 /// `docs/operations.md` lists the changes.
 pub const HARDENED: u16 = 4;
 
+/// Adds hashes, sets, sorted sets and lists.
+pub const COLLECTIONS: u16 = 5;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = HARDENED;
+pub const NEWEST: u16 = COLLECTIONS;

@@ -172,6 +172,8 @@ pub struct StatsFacts {
     pub patterns: u64,
     /// Shard channels with subscribers.
     pub shard_channels: u64,
+    /// Commands that wait for an element of a list or a sorted set.
+    pub blocked_clients: u64,
     /// Connections with client-side cache tracking enabled.
     pub tracking_clients: u64,
     /// Keys in the tracking table.

@@ -117,8 +117,16 @@ pub const PASSWORD_BYTES_MAX: usize = 4096;
 /// The most bytes of an incomplete request on a connection that has yet to authenticate.
 pub const BYTES_BEFORE_LOGIN_MAX: usize = 16 << 10;
 
-/// The most bytes that BITOP combines, because the command blocks every node while it runs.
+/// The most bytes that a command such as BITOP, ZUNION or SORT processes, because the command
+/// blocks every node while it runs.
 pub const COMBINED_BYTES_MAX: usize = 1 << 30;
+
+/// The most elements that a command such as ZUNION or SORT visits or looks up.
+pub const COMBINED_ELEMENTS_MAX: usize = 1 << 24;
+
+/// The most elements that a negative count of SRANDMEMBER, HRANDFIELD or ZRANDMEMBER may ask for.
+/// They may repeat, so the size of the collection does not bound the work.
+pub const REPEATED_PICKS_MAX: usize = 1 << 20;
 
 /// A batch is sealed at the first entry that takes it past this many bytes.
 pub const BATCH_BYTES_SOFT: usize = 1 << 20;

@@ -10,6 +10,14 @@ pub enum Class {
     Generic = 1,
     /// String events.
     String = 1 << 1,
+    /// List events.
+    List = 1 << 2,
+    /// Set events.
+    Set = 1 << 3,
+    /// Hash events.
+    Hash = 1 << 4,
+    /// Sorted set events.
+    SortedSet = 1 << 5,
     /// A key expired.
     Expired = 1 << 6,
     /// A key was evicted.

@@ -185,7 +185,9 @@ fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, St
     let mut empty = Vec::new();
     TransactionBuilder::default().encode(&mut empty);
     let read = Read::Transaction(Transaction::decode(&empty).expect("it was just encoded"));
-    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+    // Every log has index 1. The server recognizes the release with cluster version 4 by a 0 here.
+    let (level, min_version) = (Some(Quorum::Majority), LogIndex(1));
+    let head = RequestHead { level, min_version, ..RequestHead::default() };
     let reply = connection.call(head, &Request::Read(read), flags.deadline());
     let is_value = |reply: &Reply| matches!(reply, Reply::Value { .. }).then_some(());
     refusal(reply.map_err(|error| error.to_string())?, is_value)?;

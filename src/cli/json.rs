@@ -45,7 +45,9 @@ pub(super) fn number_or_string(value: &str) -> Json {
 pub(super) fn of_reply(value: &Value) -> Json {
     match value {
         Value::Integer(number) => json!(number),
-        Value::Double(number) => json!(number),
+        Value::Double(number) if number.is_finite() => json!(number),
+        // JSON has no infinite numbers. An export has the same strings.
+        Value::Double(number) => json!(number.to_string()),
         Value::Boolean(flag) => json!(flag),
         Value::Status(status) => json!(status),
         Value::Bytes(bytes) => str::from_utf8(bytes)

@@ -19,6 +19,7 @@ mod manual;
 mod member;
 mod pair;
 mod pairs;
+mod part;
 mod partial;
 mod progress;
 mod prompt;

@@ -1,5 +1,5 @@
-//! Parses one JSON object of an import: a [line of an export](crate::snapshot::Line), whose key may
-//! also expire by `ttl`, `ttl_ms` or `expires_at`.
+//! Parses one JSON object of an import: a line of an [export](crate::snapshot::Export), whose key
+//! may also expire by `ttl`, `ttl_ms` or `expires_at`.
 
 use std::fmt;
 
@@ -10,6 +10,7 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::Value;
 
 use super::client::time;
+use super::part::Part;
 
 /// The longest text that can be a pair: each byte of it as `\u0000`.
 pub(super) const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;
@@ -40,8 +41,15 @@ pub(super) fn no_pair(error: &serde_json::Error) -> String {
 pub(super) struct Pair {
     pub(super) database: u8,
     pub(super) key: Vec<u8>,
-    pub(super) value: Vec<u8>,
+    pub(super) value: Content,
     pub(super) expiry: Option<Expiry>,
+}
+
+/// The value of a pair.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    String(Vec<u8>),
+    Collection(Part),
 }
 
 /// When a key expires.
@@ -102,6 +110,7 @@ impl<'de> Visitor<'de> for PairVisitor {
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
         let (mut key, mut value, mut database, mut expiry) = (None, None, None, None);
+        let (mut part, mut offset) = (None, None);
         while let Some(name) = map.next_key::<String>()? {
             let (place, is_encoded) = match name.as_str() {
                 "key" => (&mut key, false),
@@ -129,7 +138,21 @@ impl<'de> Visitor<'de> for PairVisitor {
                     }
                     continue;
                 }
+                "offset" => {
+                    if offset.replace(map.next_value()?).is_some() {
+                        return Err(M::Error::custom("duplicate offset"));
+                    }
+                    continue;
+                }
                 other => {
+                    if let Some(kind) = Part::kind_named(other) {
+                        let parsed = Part::parse(kind, &map.next_value::<Vec<_>>()?)
+                            .map_err(M::Error::custom)?;
+                        if part.replace(parsed).is_some() {
+                            return Err(M::Error::custom("duplicate value"));
+                        }
+                        continue;
+                    }
                     let start: String = other.chars().take(NAME_CHARS_SHOWN).collect();
                     let remedy = match (&key, &value) {
                         (None, None) => " (jq 'to_entries' converts an object to pairs)",
@@ -152,12 +175,18 @@ impl<'de> Visitor<'de> for PairVisitor {
             }
         }
         let missing = |what| M::Error::custom(format_args!("missing {what}"));
-        Ok(Pair {
-            database: database.unwrap_or(0),
-            key: key.ok_or_else(|| missing("key"))?,
-            value: value.ok_or_else(|| missing("value"))?,
-            expiry,
-        })
+        let key = key.ok_or_else(|| missing("key"))?;
+        let value = match (value, part) {
+            (Some(value), None) if offset.is_none() => Content::String(value),
+            (Some(_), None) => return Err(M::Error::custom("a string cannot have an offset")),
+            (Some(_), Some(_)) => return Err(M::Error::custom("duplicate value")),
+            (None, None) => return Err(missing("value")),
+            (None, Some(mut part)) => {
+                part.offset = offset;
+                Content::Collection(part)
+            }
+        };
+        Ok(Pair { database: database.unwrap_or(0), key, value, expiry })
     }
 }
 
@@ -194,7 +223,7 @@ mod tests {
             let (mut line, expires_at) = (Vec::new(), at.map(|at| LogTimeMs(at.unsigned_abs())));
             Line { database, key: &key, value: &value, expires_at }.write(&mut line).unwrap();
             prop_assert!(line.len() <= PAIR_BYTES_MAX);
-            let expiry = at.map(Expiry::At);
+            let (value, expiry) = (Content::String(value), at.map(Expiry::At));
             prop_assert_eq!(parse_pair(&line), Ok(Pair { database, key, value, expiry }));
         }
     }
@@ -234,6 +263,13 @@ mod tests {
             (b"\"k\"", "expected an object with a key"),
             (br#"{"key":"k"}"#, "missing value"),
             (br#"{"value":"v"}"#, "missing key"),
+            (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
+            (br#"{"key":"k","value":"v","set":[]}"#, "duplicate value"),
+            (br#"{"key":"k","list":[],"set":[]}"#, "duplicate value"),
+            (br#"{"key":"k","list":["a",1]}"#, "element 2 of list must be a string"),
+            (br#"{"key":"k","set":[{"base64":"a"}]}"#, "element 1 of set must be"),
+            (br#"{"key":"k","hash":[["a","b",-1]]}"#, "element 1 of hash must be"),
+            (br#"{"key":"k","zset":[["a","nan"]]}"#, "element 1 of zset must be"),
             (br#"{"key":"k","value":1}"#, "expected a string"),
             (br#"{"key":"k","value":null}"#, "expected a string"),
             (br#"{"key":"k","value":"v","more":1}"#, r#"unknown field "more" at column"#),
@@ -263,7 +299,12 @@ mod tests {
         }
         // Escaped, any character may stand in a pair.
         let nul = br#" {"value":"\ud83d\ude00","key":"\u0000"} "#;
-        let pair = Pair { database: 0, key: vec![0], value: "\u{1f600}".into(), expiry: None };
+        let pair = Pair {
+            database: 0,
+            key: vec![0],
+            value: Content::String("\u{1f600}".into()),
+            expiry: None,
+        };
         assert_eq!(parse_pair(nul), Ok(pair));
     }
 }

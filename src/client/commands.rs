@@ -263,35 +263,30 @@ impl<'a> Calls<'a> {
         self.run(words)?.1.as_integer().ok_or_else(|| wrong_answer(UNKNOWN))
     }
 
-    /// Runs writes, which may be in different databases, as one entry of the log. Returns whether
-    /// all of them succeeded.
+    /// Runs writes, which may be in different databases, as one entry of the log. Returns the
+    /// error of the first write that failed; the others still take effect.
     #[doc(hidden)]
-    pub fn write_all(&self, writes: &TransactionBuilder) -> Result<bool, Error> {
+    pub fn write_all(&self, writes: &TransactionBuilder) -> Result<(), Error> {
         let mut encoded = Vec::new();
         writes.encode(&mut encoded);
         let written = self.write(Op::Transaction(Transaction::decode(&encoded)?))?;
-        let Value::Array(answers) = answer(written, UNKNOWN)?.1 else { return Ok(false) };
-        Ok(!answers.iter().any(|answer| matches!(answer, Value::Error(_))))
+        let Value::Array(answers) = answer(written, UNKNOWN)?.1 else {
+            return Err(wrong_answer(UNKNOWN));
+        };
+        answers.iter().try_for_each(|answer| match answer {
+            Value::Error(words) => Err(Error::failed(words)),
+            _ => Ok(()),
+        })
     }
 
     /// Executes a command and returns its log index and reply.
     pub(super) fn run<W: AsRef<[u8]>>(&self, words: &[W]) -> Result<(LogIndex, Value), Error> {
-        self.run_in(0, words)
-    }
-
-    /// Like `run`, in the given database, as after `SELECT`.
-    #[doc(hidden)]
-    pub fn run_in<W: AsRef<[u8]>>(
-        &self,
-        database: u8,
-        words: &[W],
-    ) -> Result<(LogIndex, Value), Error> {
         if words.is_empty() {
             return Err(Error::wrong_usage("the command is empty"));
         }
         with_scratch(|scratch| {
             scratch.clear();
-            Call::encode(database, words.iter().map(AsRef::as_ref), scratch);
+            Call::encode(0, words.iter().map(AsRef::as_ref), scratch);
             let call = Call::decode(scratch)?;
             match is_read(call) {
                 true => answer(self.read(&Read::Call(call))?, ErrorKind::NotApplied),

@@ -169,6 +169,16 @@ impl Error {
         &self.0.cause
     }
 
+    /// Returns whether the key holds another type than the call needs: Redis's `WRONGTYPE`. The
+    /// cause is then [`Cause::CommandFailed`], or [`Cause::BadRequest`] for [`get`].
+    ///
+    /// [`get`]: super::Calls::get
+    #[must_use]
+    pub fn is_wrong_type(&self) -> bool {
+        matches!(self.0.cause, Cause::CommandFailed | Cause::BadRequest)
+            && self.message().is_some_and(|message| message.starts_with("WRONGTYPE "))
+    }
+
     /// Whether the remaining servers all reject this client, so that retrying cannot help.
     #[doc(hidden)]
     pub fn is_lasting(&self) -> bool {

@@ -78,7 +78,7 @@
 //! - [`route`] selects servers and decides on retries, without I/O.
 //! - [`pool`] holds the connections to one server.
 //! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
-//! - [`Calls`] and `commands` are the public API.
+//! - [`Calls`], `commands` and `collections` are the public API.
 //! - `keeper` renews the leases of `lease` and `lock`, and `watch` uses a dedicated connection.
 
 mod access;
@@ -86,6 +86,7 @@ mod calls;
 mod check;
 mod client;
 mod cluster;
+mod collections;
 mod commands;
 mod connection;
 mod error;
@@ -114,6 +115,7 @@ mod watch;
 pub use access::{Login, Tls};
 pub use calls::{Calls, Deleted, Versioned};
 pub use client::Client;
+pub use collections::{HashKey, ListEnd, ListKey, SetKey, SortedSetKey};
 pub use commands::{SetOptions, SetOutcome, Ttl};
 pub use connection::{Connection, ConnectionError, Reason, RequestId};
 pub use error::{Cause, Error, ErrorKind};

@@ -1,8 +1,8 @@
 //! Errors that reject a command before it has any effect, with Redis's error texts.
 
 use kvorum_protocol::error::{DecodeError, ErrorCode};
-use kvorum_protocol::limits::RESP_NAME_BYTES_MAX;
-use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::limits::{REPLY_BYTES_MAX, RESP_NAME_BYTES_MAX};
+use kvorum_protocol::resp::{Arguments, Reply, WRONG_TYPE};
 
 use crate::acl::Refusal;
 use crate::connection::NameError;
@@ -19,6 +19,12 @@ pub(crate) enum CommandError<'a> {
     UnknownSubcommand { subcommand: &'a [u8], command: &'static str },
     /// Too few or too many arguments for this command (`get`, `client|id`).
     WrongArity(&'static str),
+    /// The key holds a value of another type.
+    WrongType,
+    /// The reply would exceed its limit.
+    ReplyTooLarge,
+    /// A script has no steps left. Its reply is discarded.
+    OutOfSteps,
     /// An unknown or misplaced option.
     Syntax,
     /// A key, value or request is over its limit.
@@ -135,6 +141,11 @@ impl CommandError<'_> {
             CommandError::WrongArity(name) => {
                 format!("ERR wrong number of arguments for '{name}' command").into()
             }
+            CommandError::WrongType => WRONG_TYPE.into(),
+            CommandError::ReplyTooLarge => {
+                format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes").into()
+            }
+            CommandError::OutOfSteps => b"ERR the script has no steps left".into(),
             CommandError::Syntax => b"ERR syntax error".into(),
             CommandError::OverLimit(error) => format!("ERR {error}").into(),
             CommandError::NotAnInteger => b"ERR value is not an integer or out of range".into(),

@@ -18,6 +18,13 @@ pub const SCRIPT_STEPS_MAX: &str = "script-steps-max";
 pub enum ServerEffect {
     /// Close the connections with these ids.
     Kill(Vec<u64>),
+    /// End the wait of a blocked connection (`CLIENT UNBLOCK`).
+    Unblock {
+        /// The connection's id.
+        id: u64,
+        /// Whether its command fails. Otherwise it times out.
+        with_error: bool,
+    },
     /// Pause command execution (`CLIENT PAUSE`).
     Pause {
         /// The duration, in milliseconds.

@@ -1,17 +1,19 @@
 //! The interface through which commands read and change the state.
 //!
 //! The server's store implements both traits, so commands need not maintain the state hash, memory
-//! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time
-//! and arguments. The exception is [`Keyspace::random`], which only reads may use.
+//! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time,
+//! arguments, and random numbers that are seeded from the log.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
+use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
 use crate::acl::User;
+use crate::command_error::CommandError;
 
 /// A script invocation.
 #[derive(Clone, Copy, Debug)]
@@ -52,17 +54,114 @@ pub struct Function {
     pub may_write: bool,
 }
 
+/// The value of a key.
+#[derive(Clone, Copy, Debug)]
+pub enum Value<'a> {
+    /// A string.
+    String(&'a [u8]),
+    /// A hash, set, sorted set or list. It is never empty.
+    Collection(CollectionRef<'a>),
+}
+
+impl<'a> Value<'a> {
+    /// Returns the name that `TYPE` reports.
+    #[must_use]
+    pub fn type_name(self) -> &'static str {
+        match self {
+            Value::String(_) => "string",
+            Value::Collection(collection) => collection.kind().name(),
+        }
+    }
+
+    /// Returns the bytes of a string, or `None` for a collection.
+    #[inline]
+    #[must_use]
+    pub fn as_string(self) -> Option<&'a [u8]> {
+        match self {
+            Value::String(bytes) => Some(bytes),
+            Value::Collection(_) => None,
+        }
+    }
+
+    /// Returns the size in bytes. It is the same on all nodes, however they allocate the value.
+    #[must_use]
+    pub fn size(self) -> usize {
+        match self {
+            Value::String(bytes) | Value::Collection(CollectionRef::Packed(_, bytes)) => {
+                bytes.len()
+            }
+            Value::Collection(CollectionRef::Large(large)) => {
+                usize::try_from(large.summary().bytes).unwrap_or(usize::MAX)
+            }
+        }
+    }
+
+    /// Returns a copy. A large collection is shared until one of the two is changed.
+    #[must_use]
+    pub fn to_owned(self) -> OwnedValue {
+        match self {
+            Value::String(bytes) => OwnedValue::String(bytes.to_vec()),
+            Value::Collection(collection) => OwnedValue::Collection(collection.to_owned()),
+        }
+    }
+}
+
+/// A [`Value`] that is independent of the keyspace.
+#[derive(Clone, Debug)]
+pub enum OwnedValue {
+    /// A string.
+    String(Vec<u8>),
+    /// A hash, set, sorted set or list.
+    Collection(Collection),
+}
+
+impl OwnedValue {
+    /// Borrows the value.
+    #[must_use]
+    pub fn as_ref(&self) -> Value<'_> {
+        match self {
+            OwnedValue::String(bytes) => Value::String(bytes),
+            OwnedValue::Collection(collection) => Value::Collection(collection.as_ref()),
+        }
+    }
+
+    /// Stores the value under a key, in place of any other.
+    pub fn store(self, keys: &mut dyn KeyspaceMut, key: &[u8], deadline: Option<LogTimeMs>) {
+        match self {
+            OwnedValue::String(bytes) => keys.set(key, &bytes, deadline),
+            OwnedValue::Collection(collection) => keys.put(key, collection, deadline),
+        }
+    }
+}
+
 /// A key that exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct Found<'a> {
     /// Its value.
-    pub value: &'a [u8],
+    pub value: Value<'a>,
     /// The entry that last changed it.
     pub version: LogIndex,
     /// The entry that created it.
     pub created: LogIndex,
     /// Its expiry time, if any.
     pub deadline: Option<LogTimeMs>,
+}
+
+impl<'a> Found<'a> {
+    /// Returns the value for a string command.
+    #[inline]
+    pub(crate) fn string(&self) -> Result<&'a [u8], CommandError<'static>> {
+        self.value.as_string().ok_or(CommandError::WrongType)
+    }
+}
+
+/// Returns the string at `key`, or `None` if the key is absent.
+#[inline]
+pub(crate) fn find_string<'k>(
+    keys: &'k dyn Keyspace,
+    key: &[u8],
+) -> Result<Option<&'k [u8]>, CommandError<'static>> {
+    keys.find(key).map(|found| found.string()).transpose()
 }
 
 /// A live lease.
@@ -146,7 +245,7 @@ pub trait Keyspace {
     /// Returns an arbitrary key.
     fn any(&self) -> Option<Cow<'_, [u8]>>;
 
-    /// Returns a random number, which differs for each read.
+    /// Returns the next random number. In a log entry it is the same on all nodes.
     fn random(&self) -> u64;
 
     /// Returns a lease, if it is live.
@@ -198,7 +297,15 @@ pub trait KeyspaceMut: Keyspace {
     /// Stores a value with an optional expiry time.
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>);
 
-    /// Overwrites a value from offset `at`, padding it with zeros as needed. A missing key counts
+    /// Changes the collection at `key`, which must be absent or of this kind. An absent one starts
+    /// empty. The key gets a new version, so call this only to change something. Keeps the expiry
+    /// time, and removes the key if the collection ends up empty.
+    fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection));
+
+    /// Stores a collection, which must not be empty, in place of any value.
+    fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>);
+
+    /// Overwrites a string from offset `at`, padding it with zeros as needed. A missing key counts
     /// as an empty value. Keeps the expiry time.
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]);
 

@@ -4,7 +4,7 @@ use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::resp::{Args, Arguments, OUT_OF_MEMORY};
 
 use crate::command_error::CommandError;
-use crate::table::resolve;
+use crate::table::resolve_in;
 use crate::table::traits::Role;
 
 pub(crate) const OOM: CommandError<'static> = CommandError::Words(OUT_OF_MEMORY);
@@ -21,10 +21,12 @@ pub enum MemoryNeed {
 }
 
 impl MemoryNeed {
-    /// Returns the need of a write. For a transaction it is the highest one in either branch.
+    /// Returns the need of a write. For a transaction it is the highest one in either branch. A
+    /// command that the cluster version lacks fails, and so needs nothing.
     #[must_use]
-    pub fn of(op: &Op<'_>) -> MemoryNeed {
-        let of_call = |call: Call<'_>| MemoryNeed::of_arguments(Args::new().load(call));
+    pub fn of(op: &Op<'_>, cluster_version: u16) -> MemoryNeed {
+        let of_call =
+            |call: Call<'_>| MemoryNeed::of_arguments(Args::new().load(call), cluster_version);
         match *op {
             Op::Call(call) => of_call(call),
             Op::Transaction(transaction) => {
@@ -36,12 +38,12 @@ impl MemoryNeed {
         }
     }
 
-    fn of_arguments(mut args: Arguments<'_>) -> MemoryNeed {
+    fn of_arguments(mut args: Arguments<'_>, cluster_version: u16) -> MemoryNeed {
         // `ACL RUN user COMMAND ...` needs what COMMAND needs.
-        if resolve(args).is_ok_and(|row| row.about.role == Role::RunsAsUser) {
+        if resolve_in(args, cluster_version).is_ok_and(|row| row.about.role == Role::RunsAsUser) {
             args = args.rest(3);
         }
-        match resolve(args) {
+        match resolve_in(args, cluster_version) {
             Ok(row) if row.about.role == Role::WritingScript => MemoryNeed::Script,
             Ok(row) if row.grows_data() => MemoryNeed::Always,
             _ => MemoryNeed::None,

@@ -12,7 +12,8 @@ use kvorum_protocol::types::LogIndex;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::spec::{Handler, StateHandler};
-use crate::table::{resolve, resolve_in};
+use crate::table::traits::Role;
+use crate::table::{resolve, resolve_in, role_of};
 
 /// Whether a call publishes a message, and does nothing else.
 #[must_use]
@@ -118,10 +119,20 @@ pub fn run_transaction(
     out: &mut Vec<u8>,
 ) {
     let holds = transaction.checks().all(|check| holds(keys, &check));
-    let Some((calls, end)) = begin(transaction, holds, out) else { return };
+    let Some((calls, mut end)) = begin(transaction, holds, out) else { return };
+    // A pop fails if its reply does not fit, so the capacity left to it must be the same on all
+    // nodes. The pages of SCAN are not, and therefore have a limit of their own.
+    let mut scan_capacity = REPLY_BYTES_MAX;
     for call in calls {
         keys.select(call.database());
-        run_up_to(end, Handler::state, keys, call, args, out);
+        if call.iter().next().is_some_and(|name| role_of(name) == Role::Scans) {
+            let start = out.len();
+            run_up_to(start + scan_capacity, Handler::state, keys, call, args, out);
+            scan_capacity = scan_capacity.saturating_sub(out.len() - start);
+            end += out.len() - start;
+        } else {
+            run_up_to(end, Handler::state, keys, call, args, out);
+        }
     }
 }
 
@@ -174,7 +185,7 @@ fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {
             expected == version || found.is_some() && expected == watch_stamp(&*keys, version)
         }
         Expected::CreatedBy(index) => found.map_or(none, |found| found.created) == index,
-        Expected::Value(value) => found.is_some_and(|found| found.value == value),
+        Expected::Value(value) => found.is_some_and(|found| found.value.as_string() == Some(value)),
         Expected::Exists(exists) => found.is_some() == exists,
     }
 }

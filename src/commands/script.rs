@@ -8,7 +8,8 @@ use kvorum_protocol::types::LogTimeMs;
 
 use crate::acl::User;
 use crate::command_error::CommandError;
-use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::data::string::extended::Extended;
+use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::table::resolve_in;
 use crate::table::spec::{CommandSpec, StateHandler};
 use crate::table::traits::{Role, ScriptWork};
@@ -66,6 +67,9 @@ pub fn run_for_script(
     // Work is charged even if the command fails.
     let mut work = 0;
     if let Err(refusal) = run(user, keys, args, work_max, &mut work, &mut reply) {
+        if matches!(refusal, CommandError::ReplyTooLarge) {
+            work = work.saturating_add(reply.out.len() - start);
+        }
         reply.out.truncate(start);
         refusal.write(&mut reply);
     }
@@ -93,10 +97,16 @@ fn scan_count(args: Arguments<'_>) -> usize {
     counts.flatten().max().map_or(10, |count| usize::try_from(count).unwrap_or(0))
 }
 
+/// Returns the bytes that a string command processes. It rejects a collection at once.
+fn string_of(found: Found<'_>) -> &[u8] {
+    found.value.as_string().unwrap_or_default()
+}
+
 /// Returns the work of commands that read much more than they return.
 fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usize {
     let length = |at: usize| {
-        let found = |keys: &dyn Keyspace| keys.find(args.get(at)).map_or(0, |key| key.value.len());
+        let found =
+            |keys: &dyn Keyspace| keys.find(args.get(at)).map_or(0, |key| string_of(key).len());
         match keys {
             ScriptKeys::Read(keys, number) => found(&*keys.of(*number)),
             ScriptKeys::Write(keys, _) => found(*keys),
@@ -139,12 +149,11 @@ fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>
         ScriptWork::DigestCondition
             if args.from(3).any(|word| is(word, "IFDEQ") || is(word, "IFDNE")) =>
         {
-            keys.find(args.get(1)).map_or(0, |found| found.value.len())
+            keys.find(args.get(1)).map_or(0, |found| string_of(found).len())
         }
         ScriptWork::Float => {
-            let words = [args.get(2), keys.find(args.get(1)).map_or(&[][..], |found| found.value)];
-            let is_long = |word: &[u8]| word.len() > 40 || word.iter().any(u8::is_ascii_alphabetic);
-            if words.into_iter().any(is_long) { 1 << 20 } else { 6 << 10 }
+            let words = [args.get(2), keys.find(args.get(1)).map_or(&[][..], string_of)];
+            Extended::work(words[0]).max(Extended::work(words[1]))
         }
         _ => 0,
     }

@@ -8,6 +8,7 @@ use crate::raft::log::LogEnd;
 use crate::values::{Values, value_response};
 use kvorum_commands::CommandNumber;
 use kvorum_protocol::peer::{Message, SnapshotChunk};
+use kvorum_protocol::resp::WRONG_TYPE;
 use kvorum_protocol::{
     Batch, Copies, ErrorCode, LogIndex, Lsn, MemberList, NodeId, Response, Term, ValueList,
 };
@@ -232,6 +233,8 @@ pub enum Refusal {
     SequenceTooOld,
     /// The reply of a GET_MANY exceeds the size limit.
     ReplyTooLarge,
+    /// The key of a GET or STRLEN holds a collection.
+    WrongType,
     /// A member may run a release that does not know the command; not applied.
     OldMembers,
     /// One request is larger than any batch may be; not applied.
@@ -249,7 +252,7 @@ impl Refusal {
             Refusal::LeaderChanged => ErrorCode::LeaderChanged,
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
-            Refusal::OldMembers => ErrorCode::BadRequest,
+            Refusal::OldMembers | Refusal::WrongType => ErrorCode::BadRequest,
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
             Refusal::MemoryLimit => ErrorCode::MemoryLimit,
@@ -288,6 +291,7 @@ impl Refusal {
             Refusal::OldMembers => {
                 "not all members are known to run a release that has this command, not applied"
             }
+            Refusal::WrongType => WRONG_TYPE,
             Refusal::ReplyTooLarge => "the values together are too large for one reply",
             Refusal::RequestTooLarge => "the request is too large for one log entry",
             Refusal::SnapshotFailed => {

@@ -3,205 +3,21 @@
 //! The script sees the state with its own writes on top. They are applied when the script has ended
 //! within its limits ([`WriteOverlay::commit`]), and dropped otherwise.
 
-use std::borrow::Cow;
-use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Index, IndexMut};
+mod layer;
 
-use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
-use kvorum_commands::table_work;
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use kvorum_collections::{Collection, CollectionRef, Kind};
+use kvorum_commands::keyspace::{self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
 use super::base::Base;
-use super::scan_index::ScanIndex;
-
-/// The new value of a key; `None` if it was removed.
-type Change = Option<Value>;
-
-struct Value {
-    bytes: Vec<u8>,
-    deadline: Option<LogTimeMs>,
-    created: LogIndex,
-    /// The script removed the key before it wrote this value, so the state's key must go first.
-    is_new: bool,
-}
-
-/// The changes of one database.
-#[derive(Default)]
-struct PendingWrites {
-    /// The script has flushed the database, which hides the state's keys.
-    is_flushed: bool,
-    changes: BTreeMap<Box<[u8]>, Change>,
-    /// The change in the number of keys, relative to the state, or to zero after a flush.
-    keys: isize,
-    with_deadline: isize,
-    /// Built by the first `SCAN` or `RANDOMKEY`, and kept up to date from then on.
-    index: OnceCell<ScanIndex>,
-}
-
-/// The changes of all databases. Most scripts use one, and pay for no other.
-#[derive(Default)]
-struct Changed([OnceCell<Box<PendingWrites>>; DATABASES as usize]);
-
-impl Index<usize> for Changed {
-    type Output = PendingWrites;
-
-    fn index(&self, db_index: usize) -> &PendingWrites {
-        self.0[db_index].get_or_init(Box::default)
-    }
-}
-
-impl IndexMut<usize> for Changed {
-    fn index_mut(&mut self, db_index: usize) -> &mut PendingWrites {
-        self.0[db_index].get_or_init(Box::default);
-        self.0[db_index].get_mut().expect("it was just initialized")
-    }
-}
-
-/// One database, with its changes.
-#[derive(Clone, Copy)]
-struct Layer<'a> {
-    pending: &'a PendingWrites,
-    state: &'a dyn Keyspace,
-    version: LogIndex,
-    effort: &'a Cell<usize>,
-}
-
-fn found(value: &Value, version: LogIndex) -> Found<'_> {
-    let Value { bytes, deadline, created, .. } = value;
-    Found { value: bytes, version, created: *created, deadline: *deadline }
-}
-
-impl<'a> Layer<'a> {
-    fn find(self, key: &[u8]) -> Option<Found<'a>> {
-        match self.pending.changes.get(key) {
-            Some(change) => change.as_ref().map(|value| found(value, self.version)),
-            None if self.pending.is_flushed => None,
-            None => self.state.find(key),
-        }
-    }
-
-    fn count(self, database: u8) -> KeyCount {
-        let before = match self.pending.is_flushed {
-            true => KeyCount::default(),
-            false => self.state.count(database),
-        };
-        let sum = |before: usize, change: isize| {
-            before.checked_add_signed(change).expect("every change was counted")
-        };
-        let keys = sum(before.keys, self.pending.keys);
-        KeyCount { keys, with_deadline: sum(before.with_deadline, self.pending.with_deadline) }
-    }
-
-    /// Visits all keys in byte order.
-    fn each(self, each: &mut dyn FnMut(&[u8])) {
-        let mut changes = self.pending.changes.iter().peekable();
-        let mut count = 0;
-        let mut visit = |key: &[u8]| {
-            count += 1;
-            each(key);
-        };
-        if !self.pending.is_flushed {
-            self.charge_table();
-            self.state.range(b"", None, &mut |key, _| {
-                while let Some((new, change)) = changes.next_if(|(new, _)| &***new < key) {
-                    change.iter().for_each(|_| visit(new));
-                }
-                match changes.next_if(|(new, _)| &***new == key) {
-                    Some((_, None)) => {}
-                    Some((_, Some(_))) | None => visit(key),
-                }
-                ControlFlow::Continue(())
-            });
-        }
-        changes.filter(|(_, change)| change.is_some()).for_each(|(new, _)| visit(new));
-        self.charge_keys(count);
-    }
-
-    fn is_hardened(self) -> bool {
-        self.state.cluster_version() >= HARDENED
-    }
-
-    /// Counts a pass over the state's hash table, which holds the keys of all databases.
-    fn charge_table(self) {
-        if self.is_hardened() {
-            self.effort.update(|effort| effort + table_work(self.state, self.state.database()));
-        }
-    }
-
-    fn index(self) -> &'a ScanIndex {
-        let each_key = |each: &mut dyn FnMut(&[u8])| {
-            let mut add = |key: &[u8]| {
-                self.effort.update(|effort| effort + 2 * KEY_EFFORT + key.len());
-                each(key);
-            };
-            let changes = &self.pending.changes;
-            if !self.pending.is_flushed {
-                self.charge_table();
-                // A read-only view, which does not sort the keys first.
-                let state = self.state.of(self.state.database());
-                state.each(&mut |key| _ = (!changes.contains_key(key)).then(|| add(key)));
-            }
-            changes.iter().filter(|(_, change)| change.is_some()).for_each(|(key, _)| add(key));
-        };
-        self.pending.index.get_or_init(|| ScanIndex::new(each_key))
-    }
-
-    /// Visits one page, and returns the next cursor. Before cluster version 4 the first page holds
-    /// all keys.
-    fn scan(self, cursor: u64, count: usize, each: &mut dyn FnMut(&[u8], &Found<'_>)) -> u64 {
-        let mut visit = |key: &[u8]| each(key, &self.find(key).expect("it was just there"));
-        if !self.is_hardened() {
-            self.each(&mut visit);
-            return 0;
-        }
-        self.index().scan(cursor, count, |key| {
-            self.effort.update(|effort| effort + KEY_EFFORT + key.len());
-            visit(key);
-        })
-    }
-
-    /// Visits a range of keys. It counts all keys even if this node has an ordered index, because
-    /// step counts must be equal on all nodes.
-    fn range(
-        self,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
-    ) {
-        let mut flow = ControlFlow::Continue(());
-        self.each(&mut |key| {
-            let is_asked = key.starts_with(prefix) && after.is_none_or(|after| key > after);
-            if is_asked && flow.is_continue() {
-                flow = each(key, &self.find(key).expect("it was just there"));
-            }
-        });
-    }
-
-    /// Returns the key that `random` selects; before cluster version 4, the first key.
-    fn any(self, random: u64) -> Option<Cow<'a, [u8]>> {
-        if self.is_hardened() {
-            return self.index().pick(random).map(Cow::Borrowed);
-        }
-        let mut first = None;
-        if self.pending.changes.is_empty() && !self.pending.is_flushed {
-            self.charge_keys(self.state.count(self.state.database()).keys);
-            return self.state.any();
-        }
-        self.each(&mut |key| {
-            first.get_or_insert_with(|| key.to_vec());
-        });
-        first.map(Cow::Owned)
-    }
-
-    /// Counts the work of visiting `keys` keys.
-    fn charge_keys(self, keys: usize) {
-        self.effort.set(self.effort.get() + keys * KEY_EFFORT);
-    }
-}
+use layer::{Change, Changed, Layer, PendingWrites, Value};
 
 /// A notification that is sent when the writes are applied.
 enum Notification {
@@ -217,9 +33,6 @@ enum Notification {
         is_sharded: bool,
     },
 }
-
-/// The work of visiting one key, in bytes that could be copied in the same time.
-const KEY_EFFORT: usize = 256;
 
 /// The bookkeeping for one changed key or one message, in bytes.
 const CHANGE_BYTES: usize = 128;
@@ -304,8 +117,15 @@ impl<'a> WriteOverlay<'a> {
                 if !pending.is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
                     state.remove(&key);
                 }
-                if let Some(Value { bytes, deadline, .. }) = change {
-                    state.set(&key, &bytes, deadline);
+                match change {
+                    Some(Value {
+                        value: OwnedValue::Collection(mut new), is_update: true, ..
+                    }) => {
+                        let kind = new.as_ref().kind();
+                        state.update(&key, kind, &mut |old| std::mem::swap(old, &mut new));
+                    }
+                    Some(Value { value, deadline, .. }) => value.store(state, &key, deadline),
+                    None => {}
                 }
             }
         }
@@ -330,8 +150,26 @@ impl<'a> WriteOverlay<'a> {
         Layer { pending: &self.changed[self.db_index()], state: &*self.state, version, effort }
     }
 
-    /// Records the new value of a key, or its removal.
-    fn change(&mut self, key: &[u8], change: Option<(Vec<u8>, Option<LogTimeMs>)>) {
+    /// Records a new value, all of whose bytes the overlay holds.
+    fn store(&mut self, key: &[u8], value: OwnedValue, deadline: Option<LogTimeMs>) {
+        let bytes = value.as_ref().size();
+        self.change(key, Some((value, bytes, deadline)));
+    }
+
+    /// Records the key's current value with a deadline. Returns false if the key does not exist.
+    fn copy(&mut self, key: &[u8], deadline: impl FnOnce(&Found<'_>) -> Option<LogTimeMs>) -> bool {
+        let Some(found) = self.find(key) else { return false };
+        let bytes = match (found.value, self.layer().pending.changes.get(key)) {
+            (_, Some(Some(earlier))) => earlier.bytes,
+            (keyspace::Value::Collection(CollectionRef::Large(_)), _) => 0,
+            (value, _) => value.size(),
+        };
+        self.change(key, Some((found.value.to_owned(), bytes, deadline(&found))));
+        true
+    }
+
+    /// Records the new value of a key with the bytes that it holds, or its removal.
+    fn change(&mut self, key: &[u8], change: Option<(OwnedValue, usize, Option<LogTimeMs>)>) {
         let before = self.layer().find(key);
         let had_deadline = before.is_some_and(|found| found.deadline.is_some());
         let (existed, created) = (before.is_some(), before.map(|found| found.created));
@@ -342,10 +180,12 @@ impl<'a> WriteOverlay<'a> {
             Some(None) => true,
             None => false,
         };
-        let value = change.map(|(bytes, deadline)| {
-            self.effort.set(self.effort.get() + bytes.len());
+        let value = change.map(|(value, bytes, deadline)| {
+            // A large collection is moved or shared, and the command that built it was charged.
+            let is_large = matches!(value, OwnedValue::Collection(Collection::Large(_)));
+            self.effort.set(self.effort.get() + if is_large { 0 } else { bytes });
             let created = created.unwrap_or(self.version);
-            Value { bytes, deadline, created, is_new: was_new }
+            Value { value, bytes, deadline, created, is_new: was_new, is_update: false }
         });
         let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
         pending.keys += isize::from(value.is_some()) - isize::from(existed);
@@ -354,7 +194,7 @@ impl<'a> WriteOverlay<'a> {
             index.update(key, !existed);
         }
         let size = |change: &Change| {
-            CHANGE_BYTES + key.len() + change.as_ref().map_or(0, |value| value.bytes.len())
+            CHANGE_BYTES + key.len() + change.as_ref().map_or(0, |value| value.bytes)
         };
         let bytes = size(&value);
         let replaced = match earlier {
@@ -418,38 +258,69 @@ impl Keyspace for WriteOverlay<'_> {
     }
 
     fn random(&self) -> u64 {
-        self.state.random()
+        self.next_random()
     }
 }
 
 impl KeyspaceMut for WriteOverlay<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        self.change(key, Some((value.to_vec(), deadline)));
+        self.store(key, OwnedValue::String(value.to_vec()), deadline);
+    }
+
+    fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
+        self.store(key, OwnedValue::Collection(collection), deadline);
+    }
+
+    fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
+        let is_pending = matches!(self.layer().pending.changes.get(key), Some(Some(_)));
+        let is_copied = !is_pending && self.copy(key, |found| found.deadline);
+        if !is_pending && !is_copied {
+            self.put(key, Collection::new(kind), None);
+        }
+        let db_index = self.db_index();
+        let Some(Some(Value { value, bytes, is_update, .. })) =
+            self.changed[db_index].changes.get_mut(key)
+        else {
+            unreachable!("the key was just recorded")
+        };
+        *is_update |= is_copied;
+        let (size, held) = (value.as_ref().size(), *bytes);
+        let OwnedValue::Collection(collection) = value else { panic!("a string is no {kind:?}") };
+        change(collection);
+        let is_empty = collection.as_ref().is_empty();
+        *bytes = (held + value.as_ref().size()).saturating_sub(size);
+        let bytes = *bytes;
+        self.hold(bytes, held);
+        if is_empty {
+            self.change(key, None);
+        }
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
         let end = at + bytes.len();
         let db_index = self.db_index();
-        if let Some(Some(value)) = self.changed[db_index].changes.get_mut(key) {
+        if let Some(Some(Value { value: OwnedValue::String(value), bytes: held, .. })) =
+            self.changed[db_index].changes.get_mut(key)
+        {
             // Without a copy: scripts append in loops.
-            let growth = end.saturating_sub(value.bytes.len());
+            let growth = end.saturating_sub(value.len());
             self.effort.set(self.effort.get() + growth);
-            value.bytes.resize(value.bytes.len().max(end), 0);
-            value.bytes[at..end].copy_from_slice(bytes);
+            value.resize(value.len().max(end), 0);
+            value[at..end].copy_from_slice(bytes);
+            *held += growth;
             return self.hold(growth, 0);
         }
         let before = self.find(key);
         let deadline = before.and_then(|found| found.deadline);
-        let mut value = before.map_or_else(Vec::new, |found| found.value.to_vec());
+        let mut value =
+            before.and_then(|found| found.value.as_string()).unwrap_or_default().to_vec();
         value.resize(value.len().max(end), 0);
         value[at..end].copy_from_slice(bytes);
-        self.change(key, Some((value, deadline)));
+        self.store(key, OwnedValue::String(value), deadline);
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
-        let Some(value) = self.find(key).map(|found| found.value.to_vec()) else { return false };
-        self.change(key, Some((value, deadline)));
-        true
+        self.copy(key, |_| deadline)
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {

@@ -232,6 +232,7 @@ impl Reactor {
     fn serve_clients(&mut self, now: &mut Now, halving: Halving) {
         let Reactor { clients, group, admin, is_stopping, .. } = self;
         clients.resume_paused(now, &group.node);
+        clients.serve_blocked(now, &mut group.node);
         if group.isolation.check(now, &group.node) {
             clients.notify_of_isolation(&group.node);
         }
@@ -428,6 +429,7 @@ impl Reactor {
     fn deliver(&mut self, now: &Now) {
         self.group.route_output(now);
         self.clients.notify_before_replies(&mut self.group.node);
+        self.clients.server.waiters.note_applied(&self.group.node);
         self.clients.server.observers.note_applied(&mut self.group.out.timed);
         self.deliver_replies();
     }

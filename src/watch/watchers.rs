@@ -280,7 +280,9 @@ impl Watchers {
                 Notification::Skipped { version, database, key } => {
                     gaps.push((version, database, key))
                 }
-                Notification::Named { .. } | Notification::Published { .. } => {}
+                Notification::Collection(..)
+                | Notification::Named { .. }
+                | Notification::Published { .. } => {}
             });
             for (version, database, key) in gaps.drain(..) {
                 self.skip(version, database, key, &before);
@@ -412,7 +414,9 @@ impl Watchers {
                 Notification::Skipped { database, key, .. } => {
                     has_gap |= target.contains(database, key)
                 }
-                Notification::Named { .. } | Notification::Published { .. } => {}
+                Notification::Collection(..)
+                | Notification::Named { .. }
+                | Notification::Published { .. } => {}
             });
             match step {
                 Step::Lost => return self.cancel(id, live, listeners),

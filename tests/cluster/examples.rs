@@ -46,6 +46,11 @@ fn cron_lock_runs() {
 }
 
 #[test]
+fn job_queue_runs() {
+    run("job_queue");
+}
+
+#[test]
 fn feature_flags_runs() {
     run("feature_flags");
 }

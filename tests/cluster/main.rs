@@ -1,8 +1,10 @@
 //! Multi-node tests: client and operator behaviour, membership and fault tolerance.
 
+mod blocking;
 mod clients;
 mod events;
 mod examples;
+mod job_queues;
 mod kills;
 mod large_values;
 mod libraries;

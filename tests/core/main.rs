@@ -1,6 +1,7 @@
 //! Tests of the deterministic core: scripted, randomized and against another Raft implementation.
 //! Also the linearizability tests.
 
+mod collections;
 mod features;
 mod golden;
 mod leases;

@@ -1,6 +1,7 @@
 //! Tests of the log, snapshots and backups, with and without disk faults.
 
 mod backup;
+mod collections;
 mod compaction;
 mod crash_images;
 mod export;

@@ -1,5 +1,6 @@
 //! Black-box tests of a single server process, including faults and malicious clients.
 
+mod blocking;
 mod cache;
 mod contract_text;
 mod crowds;

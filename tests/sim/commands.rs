@@ -18,6 +18,9 @@ use crate::world::World;
 /// How long keys live: many end while somebody asks for them.
 const LIFETIMES_MS: [u64; 6] = [1, 20, 100, 300, 1000, 5000];
 
+/// The key of a list that clients use as a job queue.
+pub const QUEUE: &str = "queue";
+
 /// What a node says of a write whose reply it does not know any more.
 const GONE: &str = "-REPLYGONE ";
 
@@ -177,18 +180,19 @@ impl World {
         let version = self.clients.versions.get(&key).copied().unwrap_or(0).to_string();
         let value = self.clients.new_value().to_string();
         let (other, other_value) = (self.some_key(), self.clients.new_value().to_string());
-        let words: &[&str] = match self.chance.below(15) {
+        let words: &[&str] = match self.chance.below(17) {
             0 | 1 => &["SET", &value, "PX", &lifetime],
             2 => &["SET", &value, "PX", &lifetime, "NX"],
             3 => &["SET", &value, "XX", "GET", "KEEPTTL"],
             4 => &["SET", &value],
-            5 | 6 => &["INCR"],
+            5 => &["INCR"],
+            6 => return self.some_queue_write(&value),
             7 => &["PERSIST"],
             8 => &["PEXPIRE", &lifetime],
             9 => &["CAS", &version, &value],
             10 => &["GETDEL"],
             // A slice may end between their keys.
-            11 => &["MSET", &value, &other, &other_value],
+            11 | 14 | 15 => &["MSET", &value, &other, &other_value],
             12 => &["MSETNX", &value, &other, &other_value],
             13 => &["DEL", &other],
             _ => &["DEL"],
@@ -196,6 +200,17 @@ impl World {
         let mut words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         words.insert(1, key);
         words
+    }
+
+    /// Pushes to the job queue or pops from it. A long job makes the list a large collection.
+    fn some_queue_write(&mut self, value: &str) -> Vec<String> {
+        let long = format!("{value:0>70}");
+        let words: &[&str] = match self.chance.below(4) {
+            0 => &["RPUSH", QUEUE, value],
+            1 => &["RPUSH", QUEUE, value, &long],
+            _ => &["LPOP", QUEUE],
+        };
+        words.iter().map(|word| (*word).to_owned()).collect()
     }
 
     /// A node answers commands: with what they have done, or what there was to read.

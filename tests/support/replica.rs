@@ -5,9 +5,18 @@ use std::ops::ControlFlow;
 use kvorum_core::SessionBounds;
 use kvorum_core::state::State;
 use kvorum_core::state::apply::{apply, for_each_entry};
+use kvorum_core::state::store::Item;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, Term};
+
+/// Returns the value of an item in a form that can be compared between nodes.
+pub fn contents(item: &Item) -> Vec<u8> {
+    let Some(large) = item.large() else { return item.value().to_vec() };
+    let mut bytes = Vec::new();
+    large.pieces().next(usize::MAX, &mut bytes);
+    bytes
+}
 
 pub struct Replica {
     pub state: State,

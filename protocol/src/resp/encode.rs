@@ -46,6 +46,9 @@ pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
 /// The error of Redis for a command that needs memory while the memory is full.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+/// The error of Redis for a command on a key of another type.
+pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+
 /// The terminator of a bulk string.
 pub const BULK_END: &[u8] = b"\r\n";
 
@@ -58,15 +61,12 @@ pub fn encode(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Resp
         Response::Written { .. } | Response::Ok => reply.simple("OK"),
         Response::NotFound => match shape {
             Shape::Deleted | Shape::Number => reply.unsigned(0),
-            Shape::Type => reply.simple("none"),
             Shape::Value | Shape::Values | Shape::Done | Shape::Wait | Shape::Waitaof => {
                 reply.null();
             }
             Shape::Read | Shape::Written | Shape::Exec | Shape::Watch => reply.null(),
             Shape::Receivers(_) => reply.null(),
         },
-        Response::Number(0) if shape == Shape::Type => reply.simple("none"),
-        Response::Number(_) if shape == Shape::Type => reply.simple("string"),
         Response::Number(number) => reply.unsigned(number),
         Response::Deleted { count, .. } => reply.unsigned(u64::from(count)),
         Response::Values(values) => {
@@ -199,10 +199,17 @@ impl<'o> Reply<'o> {
         }
     }
 
+    /// Returns the number of bytes that may still be appended.
+    #[inline]
+    #[must_use]
+    pub fn capacity_left(&self) -> usize {
+        self.end.saturating_sub(self.out.len())
+    }
+
     /// Returns whether `bytes` more bytes fit. If not, appends an error instead.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
-        let fits = bytes <= self.end.saturating_sub(self.out.len());
+        let fits = bytes <= self.capacity_left();
         if !fits {
             let words = format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");
             self.error(words.as_bytes());
@@ -222,6 +229,21 @@ impl<'o> Reply<'o> {
     /// The head of an array, before its `count` elements.
     pub fn array(&mut self, count: usize) {
         self.head(b'*', count as u64);
+    }
+
+    /// The null of a command that otherwise returns an array. Only for a neutral reply.
+    pub fn null_array(&mut self) {
+        self.out.extend_from_slice(b"*-1\r\n");
+    }
+
+    /// The head of an array of `count` pairs, which RESP2 sends as one flat array. Each pair is an
+    /// [`array`](Reply::array) of two simple values. Only for a neutral reply.
+    pub fn pairs(&mut self, count: usize) {
+        let start = self.out.len();
+        self.array(count);
+        if count > 0 {
+            self.out.insert(start + 1, b'0');
+        }
     }
 
     /// The header of a push message with `count` elements; an array in RESP2.
@@ -265,6 +287,9 @@ impl<'o> Reply<'o> {
     #[cold]
     fn failure(&mut self, shape: Shape, code: ErrorCode, message: &str) {
         let word = match code {
+            ErrorCode::BadRequest if message == WRONG_TYPE => {
+                return self.error(message.as_bytes());
+            }
             ErrorCode::UnknownCommand
             | ErrorCode::BadRequest
             | ErrorCode::TooLarge

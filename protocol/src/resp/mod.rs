@@ -17,6 +17,9 @@ mod slice;
 pub use args::{Args, Arguments};
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};
-pub use encode::{BULK_END, OUT_OF_MEMORY, Reply, Version, encode, encode_bulk, encode_bulk_head};
+pub use encode::{
+    BULK_END, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
+};
+pub use neutral::pair_count;
 pub use shape::Shape;
 pub use slice::Slice;

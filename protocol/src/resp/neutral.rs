@@ -1,4 +1,11 @@
 //! Converts a neutral reply to the connection's RESP version.
+//!
+//! A neutral reply is RESP3 with two additions, for replies whose RESP2 form cannot be derived from
+//! their RESP3 form:
+//!
+//! - `*-1` is a null that RESP2 sends as a null array.
+//! - An array whose length has a leading zero, such as `*03`, holds pairs of simple values. RESP2
+//!   sends it as one flat array. A lenient RESP3 parser reads it as an ordinary array.
 
 use super::decimal::{encode_number, parse_integer};
 use super::encode::{Version, encode_bulk};
@@ -7,15 +14,47 @@ use super::encode::{Version, encode_bulk};
 #[inline]
 pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     match (version, reply) {
-        (Version::Resp2, [b'+' | b'-' | b':' | b'$', ..]) => out.extend_from_slice(reply),
+        (_, [b'+' | b'-' | b':' | b'$', ..]) => out.extend_from_slice(reply),
         (Version::Resp2, _) => print_resp2(out, reply),
-        (Version::Resp3, b"*-1\r\n") => out.extend_from_slice(b"_\r\n"),
-        (Version::Resp3, _) => out.extend_from_slice(reply),
+        (Version::Resp3, _) => print_resp3(out, reply),
     }
+}
+
+/// Returns the number of pairs if `length`, the text after an array's `*`, announces an array of
+/// pairs.
+#[must_use]
+pub fn pair_count(length: &[u8]) -> Option<usize> {
+    parse_integer(length.strip_prefix(b"0")?)?.try_into().ok()
+}
+
+/// Rewrites the two additions, and copies the bytes between them.
+fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
+    // Both additions begin with `*`, so most replies need only their first line parsed.
+    let last = memchr::memrchr(b'*', reply).unwrap_or(0);
+    let (mut copied, mut at) = (0, 0);
+    while at <= last && at < reply.len() {
+        let length = reply[at..].iter().position(|byte| *byte == b'\n');
+        let end = at + length.expect("a reply has whole lines") + 1;
+        let mut replace = |old: usize, new: &[u8]| {
+            out.extend_from_slice(&reply[copied..at]);
+            out.extend_from_slice(new);
+            copied = at + old;
+        };
+        let mut next = end;
+        match &reply[at..end - 2] {
+            [b'$' | b'=', length @ ..] => next += count(length) + 2,
+            b"*-1" => replace(3, b"_"),
+            [b'*', b'0', _, ..] => replace(2, b"*"),
+            _ => {}
+        }
+        at = next;
+    }
+    out.extend_from_slice(&reply[copied..]);
 }
 
 /// Converts each RESP3-only type to the RESP2 type that Redis sends instead.
 fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
+    let mut pairs_left = 0;
     while let Some((&kind, behind)) = reply.split_first() {
         let end =
             behind.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines") + 1;
@@ -34,6 +73,11 @@ fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
             b'#' => out.extend_from_slice(if word == b"t" { b":1\r\n" } else { b":0\r\n" }),
             b'%' => {
                 encode_number(out, b'*', 2 * count(word));
+            }
+            b'*' if pairs_left > 0 => pairs_left -= 1,
+            b'*' if pair_count(word).is_some() => {
+                pairs_left = count(&word[1..]);
+                encode_number(out, b'*', 2 * pairs_left);
             }
             b'~' => {
                 out.push(b'*');
@@ -56,26 +100,43 @@ fn count(word: &[u8]) -> usize {
 mod tests {
     use super::*;
 
+    fn printed(version: Version, reply: &str) -> String {
+        let mut out = Vec::new();
+        print(&mut out, version, reply.as_bytes());
+        String::from_utf8(out).unwrap()
+    }
+
     #[test]
-    fn resp2_gets_what_it_has() {
-        let printed = |version, reply: &[u8]| {
-            let mut out = Vec::new();
-            print(&mut out, version, reply);
-            String::from_utf8(out).unwrap()
-        };
+    fn resp3_types_are_converted_for_resp2() {
         for (neutral, resp2) in [
             (":1\r\n", ":1\r\n"),
             ("_\r\n", "$-1\r\n"),
-            ("*-1\r\n", "*-1\r\n"),
             ("*2\r\n_\r\n$3\r\na\r\n\r\n", "*2\r\n$-1\r\n$3\r\na\r\n\r\n"),
             ("%1\r\n+a\r\n#t\r\n", "*2\r\n+a\r\n:1\r\n"),
             ("~1\r\n,1.5\r\n", "*1\r\n$3\r\n1.5\r\n"),
             ("*1\r\n(12\r\n", "*1\r\n$2\r\n12\r\n"),
             ("=6\r\ntxt:ab\r\n", "$2\r\nab\r\n"),
         ] {
-            assert_eq!(printed(Version::Resp2, neutral.as_bytes()), resp2);
-            let resp3 = if neutral == "*-1\r\n" { "_\r\n" } else { neutral };
-            assert_eq!(printed(Version::Resp3, neutral.as_bytes()), resp3);
+            assert_eq!(printed(Version::Resp2, neutral), resp2);
+            assert_eq!(printed(Version::Resp3, neutral), neutral);
+        }
+    }
+
+    #[test]
+    fn null_arrays_and_pairs_are_converted_at_any_depth() {
+        for texts in [
+            ["*-1 ", "*-1 ", "_ "],
+            ["*3 $3 *-1 *-1 *0 ", "*3 $3 *-1 *-1 *0 ", "*3 $3 *-1 _ *0 "],
+            ["*01 *2 $3 *01 ,1 ", "*2 $3 *01 $1 1 ", "*1 *2 $3 *01 ,1 "],
+            [
+                "*2 *02 *2 :1 :2 *2 :3 :4 *2 :5 *-1 ",
+                "*2 *4 :1 :2 :3 :4 *2 :5 *-1 ",
+                "*2 *2 *2 :1 :2 *2 :3 :4 *2 :5 _ ",
+            ],
+        ] {
+            let [neutral, resp2, resp3] = texts.map(|text| text.replace(' ', "\r\n"));
+            assert_eq!(printed(Version::Resp2, &neutral), resp2);
+            assert_eq!(printed(Version::Resp3, &neutral), resp3);
         }
     }
 }

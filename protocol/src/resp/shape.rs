@@ -28,8 +28,6 @@ pub enum Shape {
     Exec,
     /// `OK`; the connection stores the keys' versions.
     Watch,
-    /// The word `string` or `none`, from a number of existing keys (TYPE).
-    Type,
 }
 
 impl Shape {
@@ -40,7 +38,7 @@ impl Shape {
             Shape::Done | Shape::Deleted | Shape::Written | Shape::Exec => true,
             Shape::Receivers(_) => true,
             Shape::Read | Shape::Watch => false,
-            Shape::Value | Shape::Values | Shape::Number | Shape::Type => false,
+            Shape::Value | Shape::Values | Shape::Number => false,
             Shape::Wait | Shape::Waitaof => false,
         }
     }

@@ -7,6 +7,7 @@ use super::{LineError, StreamError};
 use crate::error::ErrorCode;
 use crate::event::{ChangeKind, KeyChange};
 use crate::request::Request;
+use crate::resp::WRONG_TYPE;
 use crate::response::Response;
 use crate::types::LogIndex;
 
@@ -61,6 +62,7 @@ pub fn encode(out: &mut Vec<u8>, shape: Shape, response: &Response<'_>) {
         Response::Status(pairs) => put(out, &[b"STATUS ", pairs.as_bytes()]),
         Response::Members(pairs) => put(out, &[b"MEMBERS ", pairs.as_bytes()]),
         Response::NotLeader { leader } => put(out, &[b"NOT_LEADER leader=", leader.as_bytes()]),
+        Response::Error { message: WRONG_TYPE, .. } => put_wrong_type(out),
         Response::Error { code, message } => {
             put_error(out, code, format_args!("{}", Escaped(message.as_bytes())));
         }
@@ -120,6 +122,9 @@ fn encode_reply(out: &mut Vec<u8>, shape: Shape, reply: &[u8]) {
     }
     let reply = reply.strip_suffix(b"\r\n").unwrap_or(reply);
     if let Some(words) = reply.strip_prefix(b"-") {
+        if words == WRONG_TYPE.as_bytes() {
+            return put_wrong_type(out);
+        }
         let words = words.strip_prefix(b"ERR ").unwrap_or(words);
         return put_error(out, ErrorCode::BadRequest, format_args!("{}", Escaped(words)));
     }
@@ -217,6 +222,12 @@ fn put(out: &mut Vec<u8>, parts: &[&[u8]]) {
 
 fn put_error(out: &mut Vec<u8>, code: ErrorCode, words: fmt::Arguments<'_>) {
     writeln!(Appender(out), "ERROR {} {words}", code.word()).expect(CANNOT_FAIL);
+}
+
+/// Only this protocol has the code `WRONGTYPE`, with which Redis's message begins.
+#[cold]
+fn put_wrong_type(out: &mut Vec<u8>) {
+    put(out, &[b"ERROR ", WRONG_TYPE.as_bytes()]);
 }
 
 const CANNOT_FAIL: &str = "appending to a vector cannot fail";

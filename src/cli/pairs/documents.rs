@@ -123,13 +123,14 @@ impl<'de, F: FnMut(u64, Pair) -> Result<(), E>, E> Visitor<'de> for &mut Taker<'
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::pair::Content;
 
     /// The keys with their lines, and why it ended.
     fn keys(text: &str) -> (String, Option<String>) {
         let mut keys = String::new();
         let result = read(text.as_bytes(), 1, |line, pair| {
             keys += &format!("{}@{line} ", pair.key.escape_ascii());
-            if pair.value == b"refused" { Err("no") } else { Ok(()) }
+            if pair.value == Content::String(b"refused".into()) { Err("no") } else { Ok(()) }
         });
         let stopped = result.err().map(|stop| match stop {
             Stop::Input(error) => error.to_string(),

@@ -6,13 +6,14 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
+use kvorum_collections::Kind;
 use kvorum_protocol::command::TransactionBuilder;
 
 use super::documents::{self, Stop};
 use super::encoding::utf8;
 use super::{STANDARD, forms};
 use crate::cli::Error;
-use crate::cli::pair::{Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
+use crate::cli::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
 use crate::cli::progress::Progress;
 use crate::cli::servers::{ClientError, ClientFlags};
 use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
@@ -93,6 +94,7 @@ pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
         lines: HashMap::new(),
         batch: Vec::new(),
         batch_bytes: 0,
+        next_part: None,
         stored: 0,
         progress,
     };
@@ -118,19 +120,42 @@ fn skip_space(input: &mut impl BufRead) -> io::Result<(u64, Option<u8>)> {
     }
 }
 
-/// Whether the binary protocol's SET request can store the pair.
-fn is_plain(pair: &Pair) -> bool {
-    pair.database == 0 && pair.expiry.is_none()
+/// Returns the pair's value if the binary protocol's SET request can store it.
+fn plain_value(pair: &Pair) -> Option<&[u8]> {
+    match &pair.value {
+        Content::String(value) if pair.database == 0 && pair.expiry.is_none() => Some(value),
+        _ => None,
+    }
 }
 
-/// Calls `take` with the `SET` command that stores a pair.
-fn with_set_command<T>(pair: &Pair, take: impl FnOnce(&[&[u8]]) -> T) -> T {
-    let (option, ms) = match pair.expiry {
-        None => return take(&[b"SET", &pair.key, &pair.value]),
-        Some(Expiry::After(ms)) => ("PX", ms),
-        Some(Expiry::At(ms)) => ("PXAT", ms),
-    };
-    take(&[b"SET", &pair.key, &pair.value, option.as_bytes(), ms.to_string().as_bytes()])
+/// Whether the pair counts as a key, which only the first part of a collection does.
+fn is_key(pair: &Pair) -> bool {
+    match &pair.value {
+        Content::String(_) => true,
+        Content::Collection(part) => part.is_first(),
+    }
+}
+
+/// Adds the commands that store a pair.
+fn add_commands(pair: &Pair, writes: &mut TransactionBuilder) {
+    let mut add = |words: &[&[u8]]| writes.call(pair.database, words.iter().copied());
+    let expiry = pair.expiry.map(|expiry| match expiry {
+        Expiry::After(ms) => ("PX", "PEXPIRE", ms.to_string()),
+        Expiry::At(ms) => ("PXAT", "PEXPIREAT", ms.to_string()),
+    });
+    match (&pair.value, expiry) {
+        (Content::String(value), None) => add(&[b"SET", &pair.key, value]),
+        (Content::String(value), Some((option, _, ms))) => {
+            add(&[b"SET", &pair.key, value, option.as_bytes(), ms.as_bytes()]);
+        }
+        (Content::Collection(part), expiry) => {
+            part.commands(&pair.key, &mut add);
+            // Every part sets the expiry time, because the key may have expired since the last one.
+            if let Some((_, command, ms)) = expiry {
+                add(&[command.as_bytes(), &pair.key, ms.as_bytes()]);
+            }
+        }
+    }
 }
 
 struct Import<'a> {
@@ -140,9 +165,11 @@ struct Import<'a> {
     /// The line number of each pair in flight.
     lines: HashMap<Ticket, u64>,
     /// Pairs with their lines, to be stored in one transaction after those in the pipeline. The
-    /// pipeline supports neither expiry times nor databases other than 0.
+    /// pipeline supports only strings in database 0 without an expiry time.
     batch: Vec<(u64, Pair)>,
     batch_bytes: usize,
+    /// The database, key, type and offset of a line that continues the last line with an offset.
+    next_part: Option<(u8, Vec<u8>, Kind, u64)>,
     stored: u64,
     progress: Progress,
 }
@@ -197,13 +224,38 @@ impl Import<'_> {
     }
 
     fn store(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
-        if pair.value.len() > PIPELINED_BYTES_MAX {
+        let Pair { database, key, value: Content::Collection(part), expiry } = pair else {
+            return self.send(line, pair);
+        };
+        if let Some(offset) = part.offset {
+            let expected = self.next_part.replace((database, key.clone(), part.kind(), part.end()));
+            if offset > 0 && expected != Some((database, key.clone(), part.kind(), offset)) {
+                let what = format!(
+                    "offset {offset} does not continue the previous line with an offset; keep the \
+                     lines of a collection complete and in order"
+                );
+                return Err(self.stop_at(line, what));
+            }
+        }
+        part.split(&key).into_iter().try_for_each(|part| {
+            let value = Content::Collection(part);
+            self.send(line, Pair { database, key: key.clone(), value, expiry })
+        })
+    }
+
+    /// Stores a string, or a part that fits in a request.
+    fn send(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
+        let bytes = match &pair.value {
+            Content::String(value) => value.len(),
+            Content::Collection(part) => part.bytes(&pair.key),
+        };
+        if bytes > PIPELINED_BYTES_MAX {
             // An earlier line may have the same key.
             self.flush()?;
             return self.store_alone(line, &pair);
         }
-        if is_plain(&pair) && self.batch.is_empty() {
-            return match self.pipeline.set(&pair.key, &pair.value) {
+        if let Some(value) = plain_value(&pair).filter(|_| self.batch.is_empty()) {
+            return match self.pipeline.set(&pair.key, value) {
                 Ok(ticket) => {
                     self.lines.insert(ticket, line);
                     self.take_answers(WRITES_IN_FLIGHT)
@@ -211,7 +263,7 @@ impl Import<'_> {
                 Err(error) => Err(self.stop_at(line, error.to_string())),
             };
         }
-        self.batch_bytes += pair.key.len() + pair.value.len();
+        self.batch_bytes += pair.key.len() + bytes;
         self.batch.push((line, pair));
         let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= WRITES_IN_FLIGHT;
         if is_full { self.flush() } else { Ok(()) }
@@ -223,13 +275,9 @@ impl Import<'_> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let mut writes = TransactionBuilder::default();
-        for (_, pair) in &batch {
-            with_set_command(pair, |words| writes.call(pair.database, words.iter().copied()));
-        }
-        if batch.len() > 1
-            && self.client.with(CallOptions::default()).write_all(&writes).unwrap_or(false)
-        {
-            self.count(batch.len());
+        batch.iter().for_each(|(_, pair)| add_commands(pair, &mut writes));
+        if batch.len() > 1 && self.client.with(CallOptions::default()).write_all(&writes).is_ok() {
+            self.count(batch.iter().filter(|(_, pair)| is_key(pair)).count());
             return Ok(());
         }
         // After a failure this finds the line to report. Storing a pair again is harmless.
@@ -238,12 +286,16 @@ impl Import<'_> {
 
     fn store_alone(&mut self, line: u64, pair: &Pair) -> Result<(), ImportError> {
         let calls = self.client.with(CallOptions::default());
-        let stored = match is_plain(pair) {
-            true => calls.set(&pair.key, &pair.value).map(drop),
-            false => with_set_command(pair, |words| calls.run_in(pair.database, words).map(drop)),
+        let stored = match plain_value(pair) {
+            Some(value) => calls.set(&pair.key, value).map(drop),
+            None => {
+                let mut writes = TransactionBuilder::default();
+                add_commands(pair, &mut writes);
+                calls.write_all(&writes)
+            }
         };
         stored.map_err(|error| self.stop(Some(line), error.to_string()))?;
-        self.count(1);
+        self.count(usize::from(is_key(pair)));
         Ok(())
     }
 

@@ -78,7 +78,8 @@ impl fmt::Display for Element<'_> {
         match self.0 {
             Value::Null => f.write_str("nil"),
             Value::Integer(number) => number.fmt(f),
-            Value::Double(number) => number.fmt(f),
+            // Like Redis, use an exponent only for very large and very small numbers.
+            Value::Double(number) => f.write_str(format!("{number:?}").trim_end_matches(".0")),
             Value::Boolean(flag) => flag.fmt(f),
             Value::Bytes(bytes) => quote(bytes, f),
             Value::Status(word) => quote(word.as_bytes(), f),

@@ -21,7 +21,7 @@ pub(super) fn each_channel<'a, E>(
 
 /// Returns the prefix of the keys that a command reads without naming them.
 pub(super) fn prefix<'a>(row: &CommandSpec, args: Arguments<'a>) -> Option<&'a [u8]> {
-    if row.has(Flag::AllKeys) {
+    if row.has(Flag::AllKeys) || row.about.reads_unnamed_keys.is_some_and(|reads| reads(args)) {
         return Some(b"");
     }
     row.has(Flag::KeyPrefix).then(|| args.from(1).next().unwrap_or_default())

@@ -48,7 +48,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "acl",
     arity: -2,
     run: Handler::Subcommand,
-    summary: "Commands about users and their rights.",
+    summary: "Manages users and their permissions.",
     about: About { categories: &["@slow"], flags: &[], subcommands: ACL, ..ADMIN },
 }];
 
@@ -57,7 +57,7 @@ const ACL: &[CommandSpec] = &[
         name: "acl|setuser",
         arity: -3,
         run: Handler::Alone(set_user),
-        summary: "Creates a user, or changes its passwords and rights.",
+        summary: "Creates a user, or changes its passwords and permissions.",
         about: About {
             targets: Targets::First,
             arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
@@ -93,21 +93,21 @@ const ACL: &[CommandSpec] = &[
         name: "acl|getuser",
         arity: 3,
         run: Handler::Read(get_user),
-        summary: "Returns the rights of a user.",
+        summary: "Returns the permissions of a user.",
         about: About { targets: Targets::First, arguments: &[NAME], ..ADMIN },
     },
     CommandSpec {
         name: "acl|dryrun",
         arity: -4,
         run: Handler::Read(dry_run),
-        summary: "Says whether a user may run a command, without running it.",
+        summary: "Checks whether a user may run a command, without running it.",
         about: About { targets: Targets::First, since: "7.0.0", arguments: CALL, ..ADMIN },
     },
     CommandSpec {
         name: "acl|run",
         arity: -5,
         run: Handler::Write(run_script),
-        summary: "Runs a script with the rights of a user; nodes do so for users with limits.",
+        summary: "Runs a script with a user's permissions. Nodes use it for restricted users.",
         about: About {
             role: Role::RunsAsUser,
             flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
@@ -120,7 +120,7 @@ const ACL: &[CommandSpec] = &[
         name: "acl|run_ro",
         arity: -5,
         run: Handler::Read(run_reading_script),
-        summary: "The same for a script that only reads.",
+        summary: "Runs a read-only script with a user's permissions.",
         about: About {
             flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
             since: "8.4.0",
@@ -153,7 +153,7 @@ const ACL: &[CommandSpec] = &[
         name: "acl|log",
         arity: -2,
         run: Handler::Barrier(log),
-        summary: "Returns what this node has denied lately.",
+        summary: "Returns the requests that this node has recently denied.",
         about: About {
             arguments: &[optional(argument(
                 "operation",
@@ -166,14 +166,14 @@ const ACL: &[CommandSpec] = &[
         name: "acl|load",
         arity: 2,
         run: Handler::Answer(no_file),
-        summary: "Always an error: users are in the state, not in a file.",
+        summary: "Returns an error: users are replicated, and not stored in a file.",
         about: ADMIN,
     },
     CommandSpec {
         name: "acl|save",
         arity: 2,
         run: Handler::Answer(no_file),
-        summary: "Always an error: users are saved as everything is.",
+        summary: "Returns an error: users are saved with the data.",
         about: ADMIN,
     },
     CommandSpec {
@@ -192,7 +192,8 @@ const NO_FILE: CommandError<'static> = CommandError::Words(
 
 /// Returns a stored user, or the implicit `default` user.
 pub(crate) fn user_of(keys: &dyn Keyspace, name: &[u8]) -> Option<User> {
-    let found = keys.of(USERS).find(name).map(|found| User::parse(found.value));
+    let found =
+        keys.of(USERS).find(name).and_then(|found| found.value.as_string()).map(User::parse);
     found.or_else(|| (name == DEFAULT.as_bytes()).then(User::unrestricted))
 }
 

@@ -40,7 +40,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "command",
     arity: -1,
     run: Handler::Answer(all),
-    summary: "Tells about all commands.",
+    summary: "Returns the details of all commands.",
     about: About {
         complexity: "O(N) where N is the number of commands",
         subcommands: SUBCOMMANDS,
@@ -60,14 +60,14 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "command|docs",
         arity: -2,
         run: Handler::Answer(docs),
-        summary: "Returns what a person should know of commands.",
+        summary: "Returns the documentation of commands.",
         about: About { since: "7.0.0", ..ABOUT_NAMED },
     },
     CommandSpec {
         name: "command|info",
         arity: -2,
         run: Handler::Answer(info),
-        summary: "Returns what a client should know of commands.",
+        summary: "Returns the arity, flags and key positions of commands.",
         about: ABOUT_NAMED,
     },
     CommandSpec {
@@ -94,14 +94,14 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "command|getkeys",
         arity: -3,
         run: Handler::Answer(get_keys),
-        summary: "Returns which words of a command are keys.",
+        summary: "Returns the keys among a command's arguments.",
         about: ABOUT_CALL,
     },
     CommandSpec {
         name: "command|getkeysandflags",
         arity: -3,
         run: Handler::Answer(get_keys_and_flags),
-        summary: "The same, and what the command does with them.",
+        summary: "Returns the keys among a command's arguments, with their access flags.",
         about: About { since: "7.0.0", ..ABOUT_CALL },
     },
     CommandSpec {
@@ -284,10 +284,8 @@ fn words(reply: &mut Reply<'_>, words: &[&str]) {
 /// Returns the first key, the last key and the step, which describe the keys to clients that do not
 /// read key specifications. The ranges of one command are adjacent.
 fn key_range(specs: &[KeySpec]) -> [i64; 3] {
-    let ranges = specs.iter().filter_map(|spec| match spec.find {
-        Find::Range { last, step } => Some([spec.first.into(), last.into(), step.into()]),
-        Find::Counted => None,
-    });
+    let ranges = specs.iter().filter_map(KeySpec::fixed_range);
+    let ranges = ranges.map(|keys| [keys.first.into(), keys.last.into(), keys.step.into()]);
     ranges.reduce(|[first, _, step], [_, last, _]| [first, last, step]).unwrap_or_default()
 }
 
@@ -296,6 +294,13 @@ fn key_specification(reply: &mut Reply<'_>, spec: &KeySpec) {
     reply.bulk(b"flags");
     let variable = spec.variable.map(|_| "variable_flags");
     words(reply, &[spec.usage.flags(), variable.as_slice()].concat());
+    if spec.locate.is_some() {
+        for step in ["begin_search", "find_keys"] {
+            reply.bulk(step.as_bytes());
+            search(reply, "unknown", &[]);
+        }
+        return;
+    }
     let first = i64::from(spec.first);
     reply.bulk(b"begin_search");
     search(reply, "index", &[("index", first)]);

@@ -94,7 +94,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "config|resetstat",
         arity: 2,
         run: Handler::Barrier(reset_statistics),
-        summary: "Begins the counters of INFO stats again.",
+        summary: "Resets the counters of INFO stats.",
         about: About { since: "2.0.0", ..ADMIN },
     },
     CommandSpec {

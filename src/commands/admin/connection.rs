@@ -53,7 +53,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "ping",
         arity: -1,
         run: Handler::Session(ping_subscriber, Some(StateHandler::Answer(ping))),
-        summary: "Answers PONG, or the message.",
+        summary: "Returns PONG, or the message.",
         about: About {
             flags: &[Flag::Fast, Flag::ForSubscribers],
             arguments: &[optional(argument("message", Kind::String))],
@@ -86,7 +86,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "hello",
         arity: -1,
         run: Handler::Barrier(hello),
-        summary: "Chooses the protocol version and tells about the server.",
+        summary: "Selects the protocol version and returns information about the server.",
         about: About {
             since: "6.0.0",
             arguments: &[optional(argument(
@@ -112,7 +112,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "auth",
         arity: -2,
         run: Handler::Barrier(auth),
-        summary: "Logs a user in.",
+        summary: "Authenticates the connection.",
         about: About {
             arguments: &[
                 optional(argument("username", Kind::String)),
@@ -133,7 +133,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "reset",
         arity: 1,
         run: Handler::Barrier(reset),
-        summary: "Returns the connection to its first state.",
+        summary: "Resets the connection to its initial state.",
         about: About { role: Role::Reset, since: "6.2.0", ..ALWAYS_ALLOWED },
     },
 ];

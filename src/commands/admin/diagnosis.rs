@@ -30,14 +30,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "slowlog",
         arity: -2,
         run: Handler::Subcommand,
-        summary: "Commands about commands that took the node long.",
+        summary: "Commands about the slow log.",
         about: About { since: "2.2.12", subcommands: SLOWLOG, ..FAMILY },
     },
     CommandSpec {
         name: "latency",
         arity: -2,
         run: Handler::Subcommand,
-        summary: "Commands about what has delayed the node; it keeps nothing of that.",
+        summary: "Commands about latency events, which kvorum does not record.",
         about: About { since: "2.8.13", subcommands: LATENCY, ..FAMILY },
     },
     CommandSpec {
@@ -61,7 +61,7 @@ const SLOWLOG: &[CommandSpec] = &[
         name: "slowlog|get",
         arity: -2,
         run: Handler::Barrier(slowlog_get),
-        summary: "Returns the newest slow commands, 10 unless told otherwise, -1 for all.",
+        summary: "Returns the newest slow log entries: 10 by default, or all for -1.",
         about: About {
             since: "2.2.12",
             arguments: &[optional(argument("count", Kind::Integer))],
@@ -72,14 +72,14 @@ const SLOWLOG: &[CommandSpec] = &[
         name: "slowlog|len",
         arity: 2,
         run: Handler::Barrier(slowlog_len),
-        summary: "Returns how many slow commands are kept.",
+        summary: "Returns the number of slow log entries.",
         about: About { since: "2.2.12", ..ADMIN },
     },
     CommandSpec {
         name: "slowlog|reset",
         arity: 2,
         run: Handler::Barrier(slowlog_reset),
-        summary: "Forgets the slow commands.",
+        summary: "Clears the slow log.",
         about: About { since: "2.2.12", ..ADMIN },
     },
     CommandSpec {
@@ -96,21 +96,21 @@ const LATENCY: &[CommandSpec] = &[
         name: "latency|latest",
         arity: 2,
         run: Handler::Answer(nothing),
-        summary: "Returns the last delay of each kind: none.",
+        summary: "Returns an empty list of latency events.",
         about: About { since: "2.8.13", ..ADMIN },
     },
     CommandSpec {
         name: "latency|history",
         arity: 3,
         run: Handler::Answer(nothing),
-        summary: "Returns the delays of a kind: none.",
+        summary: "Returns an empty history of a latency event.",
         about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
     },
     CommandSpec {
         name: "latency|reset",
         arity: -2,
         run: Handler::Answer(zero),
-        summary: "Forgets delays, and returns of how many kinds: 0.",
+        summary: "Returns 0, because no latency events are recorded.",
         about: About {
             since: "2.8.13",
             arguments: &[optional(many(argument("event", Kind::String)))],
@@ -121,14 +121,14 @@ const LATENCY: &[CommandSpec] = &[
         name: "latency|graph",
         arity: 3,
         run: Handler::Answer(graph),
-        summary: "Always an error: there is nothing to draw.",
+        summary: "Returns an error, because no latency events are recorded.",
         about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
     },
     CommandSpec {
         name: "latency|histogram",
         arity: -2,
         run: Handler::Answer(histogram),
-        summary: "Returns how long commands took: nothing.",
+        summary: "Returns an empty map of latency histograms.",
         about: About {
             since: "7.0.0",
             arguments: &[optional(many(argument("command", Kind::String)))],
@@ -139,7 +139,7 @@ const LATENCY: &[CommandSpec] = &[
         name: "latency|doctor",
         arity: 2,
         run: Handler::Answer(latency_doctor),
-        summary: "Says where to look for delays.",
+        summary: "Returns advice on finding the cause of latency.",
         about: About { since: "2.8.13", ..ADMIN },
     },
     CommandSpec {
@@ -156,7 +156,7 @@ const MEMORY: &[CommandSpec] = &[
         name: "memory|usage",
         arity: -3,
         run: Handler::Read(usage),
-        summary: "Returns how many bytes of memory a key takes, about.",
+        summary: "Returns the approximate memory use of a key, in bytes.",
         about: About {
             flags: &[Flag::ReadOnly],
             categories: &["@read", "@slow"],
@@ -177,14 +177,14 @@ const MEMORY: &[CommandSpec] = &[
         name: "memory|doctor",
         arity: 2,
         run: Handler::Barrier(memory_doctor),
-        summary: "Says whether the node is short of memory.",
+        summary: "Reports whether the node is short of memory.",
         about: About { since: "4.0.0", ..FAMILY },
     },
     CommandSpec {
         name: "memory|purge",
         arity: 2,
         run: Handler::Answer(done),
-        summary: "Does nothing: free memory is given back within 30 seconds.",
+        summary: "Does nothing: free memory is released within 30 seconds.",
         about: About { since: "4.0.0", ..FAMILY },
     },
     CommandSpec {
@@ -294,7 +294,7 @@ fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
         return Ok(());
     };
     let deadline = if found.deadline.is_some() { DEADLINE_BYTES } else { 0 };
-    reply.unsigned((key.len() + found.value.len() + KEY_OVERHEAD_BYTES + deadline) as u64);
+    reply.unsigned((key.len() + found.value.size() + KEY_OVERHEAD_BYTES + deadline) as u64);
     Ok(())
 }
 

@@ -32,7 +32,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "hotkeys",
         arity: -1,
         run: Handler::Barrier(hot_keys),
-        summary: "Returns the keys that clients of this node use most, by samples.",
+        summary: "Returns the most requested keys of this node, found by sampling.",
         about: About { arguments: &[optional(argument("count", Kind::Integer))], ..FAMILY },
     },
 ];

@@ -87,21 +87,21 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "subscribe",
         arity: -2,
         run: Handler::Barrier(|args, context| listen(SubscriptionKind::Channel, args, context)),
-        summary: "Listens to the messages of channels.",
+        summary: "Subscribes to channels.",
         about: SUBSCRIBE,
     },
     CommandSpec {
         name: "unsubscribe",
         arity: -1,
         run: Handler::Barrier(|args, context| stop(SubscriptionKind::Channel, args, context)),
-        summary: "Undoes SUBSCRIBE, for all channels unless some are named.",
+        summary: "Unsubscribes from the given channels, or from all.",
         about: About { arguments: &[optional(many(CHANNEL))], ..STOP },
     },
     CommandSpec {
         name: "psubscribe",
         arity: -2,
         run: Handler::Barrier(|args, context| listen(SubscriptionKind::Pattern, args, context)),
-        summary: "Listens to the messages of all channels whose names match patterns.",
+        summary: "Subscribes to the channels that match patterns.",
         about: About {
             flags: &[
                 Flag::PubSub,
@@ -119,7 +119,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "punsubscribe",
         arity: -1,
         run: Handler::Barrier(|args, context| stop(SubscriptionKind::Pattern, args, context)),
-        summary: "Undoes PSUBSCRIBE, for all patterns unless some are named.",
+        summary: "Unsubscribes from the given patterns, or from all.",
         about: About { arguments: &[optional(many(PATTERN))], ..STOP },
     },
     CommandSpec {
@@ -128,7 +128,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Barrier(|args, context| {
             listen(SubscriptionKind::ShardChannel, args, context)
         }),
-        summary: "Listens to the messages of shard channels.",
+        summary: "Subscribes to shard channels.",
         about: About {
             keys: SHARDED,
             since: "7.0.0",
@@ -140,7 +140,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "sunsubscribe",
         arity: -1,
         run: Handler::Barrier(|args, context| stop(SubscriptionKind::ShardChannel, args, context)),
-        summary: "Undoes SSUBSCRIBE, for all shard channels unless some are named.",
+        summary: "Unsubscribes from the given shard channels, or from all.",
         about: About {
             keys: SHARDED,
             since: "7.0.0",
@@ -152,7 +152,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "pubsub",
         arity: -2,
         run: Handler::Subcommand,
-        summary: "Commands about who listens.",
+        summary: "Commands about subscriptions.",
         about: About {
             flags: &[],
             categories: &["@slow"],
@@ -177,21 +177,21 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "pubsub|channels",
         arity: -2,
         run: Handler::Barrier(|args, context| channels(SubscriptionKind::Channel, args, context)),
-        summary: "Returns the channels to which connections of this node listen.",
+        summary: "Returns the channels that have subscribers on this node.",
         about: About { arguments: &[optional(PATTERN)], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|numsub",
         arity: -2,
         run: Handler::Barrier(|args, context| numsub(SubscriptionKind::Channel, args, context)),
-        summary: "Returns how many connections of this node listen to each channel.",
+        summary: "Returns the number of each channel's subscribers on this node.",
         about: About { arguments: &[optional(many(CHANNEL))], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|numpat",
         arity: 2,
         run: Handler::Barrier(numpat),
-        summary: "Returns how many patterns connections of this node listen to.",
+        summary: "Returns the number of subscribed patterns on this node.",
         about: About { arguments: &[], ..REPORT },
     },
     CommandSpec {
@@ -200,7 +200,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Barrier(|args, context| {
             channels(SubscriptionKind::ShardChannel, args, context)
         }),
-        summary: "The same as PUBSUB CHANNELS for shard channels.",
+        summary: "Returns the shard channels that have subscribers on this node.",
         about: About { since: "7.0.0", arguments: &[optional(PATTERN)], ..REPORT },
     },
     CommandSpec {
@@ -209,7 +209,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Barrier(|args, context| {
             numsub(SubscriptionKind::ShardChannel, args, context)
         }),
-        summary: "The same as PUBSUB NUMSUB for shard channels.",
+        summary: "Returns the number of each shard channel's subscribers on this node.",
         about: About { since: "7.0.0", arguments: &[optional(many(SHARD_CHANNEL))], ..REPORT },
     },
     CommandSpec {

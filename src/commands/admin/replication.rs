@@ -27,7 +27,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "wait",
         arity: 3,
         run: Handler::Request(wait),
-        summary: "Waits until so many other nodes hold the connection's last write durably.",
+        summary: "Waits until enough replicas have stored the connection's last write.",
         about: About {
             since: "3.0.0",
             arguments: &[
@@ -41,7 +41,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "waitaof",
         arity: 4,
         run: Handler::Request(waitaof),
-        summary: "The same, and whether this node holds it durably.",
+        summary: "Like WAIT, and also reports whether this node has stored the write.",
         about: About {
             since: "7.2.0",
             arguments: &[
@@ -56,14 +56,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "readonly",
         arity: 1,
         run: Handler::Barrier(readonly),
-        summary: "This node's own state answers the connection's reads, whatever its age.",
+        summary: "Serves the connection's reads from this node's state, which may be stale.",
         about: CLUSTER,
     },
     CommandSpec {
         name: "readwrite",
         arity: 1,
         run: Handler::Barrier(readwrite),
-        summary: "Undoes READONLY: reads are as the server is configured.",
+        summary: "Restores the server's read quorum for the connection.",
         about: CLUSTER,
     },
     CommandSpec {

@@ -36,7 +36,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "bgsave",
         arity: -1,
         run: Handler::Barrier(bgsave),
-        summary: "Begins a snapshot of the node.",
+        summary: "Starts a snapshot of the node.",
         about: About {
             flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
             categories: &["@admin", "@slow", "@dangerous"],
@@ -55,7 +55,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "time",
         arity: 1,
         run: Handler::Barrier(time),
-        summary: "Returns the server's clock.",
+        summary: "Returns the server's time.",
         about: About { role: Role::ReturnsTime, since: "2.6.0", ..SERVER },
     },
 ];

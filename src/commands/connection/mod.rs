@@ -1,5 +1,6 @@
 //! The per-connection state of RESP.
 
+pub(crate) mod blocking;
 pub(crate) mod push;
 pub(crate) mod queue;
 pub(crate) mod subscriptions;

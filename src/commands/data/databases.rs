@@ -15,7 +15,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
-use crate::table::traits::ScriptWork;
+use crate::table::traits::{Role, ScriptWork};
 use crate::words::{database, integer, is, short_integer};
 
 pub(crate) const READ_SLOW: About = About {
@@ -38,12 +38,17 @@ const FLUSH: About = About {
 
 const PATTERN: Argument = argument("pattern", Kind::Pattern);
 
+pub(super) const CURSOR: Argument = argument("cursor", Kind::Integer);
+pub(super) const MATCH: Argument = optional(token("MATCH", "pattern", Kind::Pattern));
+pub(super) const COUNT: Argument = optional(token("COUNT", "count", Kind::Integer));
+pub(super) const SCAN_COMPLEXITY: &str = "O(1) for every call; O(N) for all of them";
+
 pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "keys",
         arity: 2,
         run: Handler::Read(keys_like),
-        summary: "Returns all keys that match a pattern. SCAN does so in parts.",
+        summary: "Returns all keys that match a pattern.",
         about: About {
             script_work: ScriptWork::AllKeys,
             categories: &["@keyspace", "@read", "@slow", "@dangerous"],
@@ -59,14 +64,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         summary: "Returns some keys and a cursor for the next ones.",
         about: About {
             script_work: ScriptWork::Scan,
+            role: Role::Scans,
             since: "2.8.0",
-            complexity: "O(1) for every call; O(N) for all of them",
-            arguments: &[
-                argument("cursor", Kind::Integer),
-                optional(token("MATCH", "pattern", Kind::Pattern)),
-                optional(token("COUNT", "count", Kind::Integer)),
-                optional(token("TYPE", "type", Kind::String)),
-            ],
+            complexity: SCAN_COMPLEXITY,
+            arguments: &[CURSOR, MATCH, COUNT, optional(token("TYPE", "type", Kind::String))],
             ..READ_SLOW
         },
     },
@@ -74,7 +75,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "randomkey",
         arity: 1,
         run: Handler::Read(randomkey),
-        summary: "Returns any key.",
+        summary: "Returns a random key.",
         about: About { script_work: ScriptWork::RandomKey, ..READ_SLOW },
     },
     CommandSpec {
@@ -165,28 +166,60 @@ impl Found {
 /// The default `COUNT` of SCAN.
 const SCAN_COUNT: usize = 10;
 
-fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let cursor = cursor(args.get(1)).ok_or(CommandError::Words("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut is_string) = (&b"*"[..], SCAN_COUNT, true);
-    let mut words = args.from(2);
-    while let Some(option) = words.next() {
-        let value = words.next().ok_or(CommandError::Syntax)?;
-        if is(option, "COUNT") {
-            count = usize::try_from(integer(value)?).unwrap_or(0);
-            if count == 0 {
+/// What a command of the `SCAN` family iterates over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scanned {
+    Keys,
+    Fields,
+    Members,
+}
+
+/// The options of the `SCAN` family.
+pub(super) struct ScanOptions<'a> {
+    pub(super) pattern: &'a [u8],
+    pub(super) count: usize,
+    /// `TYPE`, which only `SCAN` has.
+    kind: Option<&'a [u8]>,
+    /// `NOVALUES`, which only `HSCAN` has.
+    pub(super) no_values: bool,
+}
+
+impl<'a> ScanOptions<'a> {
+    pub(super) fn parse(
+        mut words: impl Iterator<Item = &'a [u8]>,
+        scanned: Scanned,
+    ) -> Result<ScanOptions<'a>, CommandError<'static>> {
+        let mut options =
+            ScanOptions { pattern: b"*", count: SCAN_COUNT, kind: None, no_values: false };
+        while let Some(option) = words.next() {
+            let mut value = || words.next().ok_or(CommandError::Syntax);
+            if is(option, "COUNT") {
+                let count = usize::try_from(integer(value()?)?).ok();
+                options.count = count.filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
+            } else if is(option, "MATCH") {
+                options.pattern = value()?;
+            } else if is(option, "TYPE") && scanned == Scanned::Keys {
+                options.kind = Some(value()?);
+            } else if is(option, "NOVALUES") && scanned == Scanned::Fields {
+                options.no_values = true;
+            } else if is(option, "NOVALUES") && scanned == Scanned::Members {
+                return Err(CommandError::Words("ERR NOVALUES option can only be used in HSCAN"));
+            } else {
                 return Err(CommandError::Syntax);
             }
-        } else if is(option, "MATCH") {
-            pattern = value;
-        } else if is(option, "TYPE") {
-            is_string = is(value, "string");
-        } else {
-            return Err(CommandError::Syntax);
         }
+        Ok(options)
     }
+}
+
+fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let cursor = cursor(args.get(1))?;
+    let ScanOptions { pattern, count, kind, .. } = ScanOptions::parse(args.from(2), Scanned::Keys)?;
     let mut found = Found::default();
-    let next = keys.scan(cursor, count, &mut |key, _| {
-        if is_string && is_matched(pattern, key, reply) {
+    let next = keys.scan(cursor, count, &mut |key, item| {
+        if kind.is_none_or(|kind| is(kind, item.value.type_name()))
+            && is_matched(pattern, key, reply)
+        {
             found.push(key);
         }
     });
@@ -200,18 +233,20 @@ fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 }
 
 /// Parses a cursor like C's `strtoul`: it may have a sign, and an empty one is 0.
-fn cursor(word: &[u8]) -> Option<u64> {
+pub(super) fn cursor(word: &[u8]) -> Result<u64, CommandError<'static>> {
     let (is_negative, digits) = match word {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
         digits => (false, digits),
     };
     if word.is_empty() {
-        return Some(0);
+        return Ok(0);
     }
     let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    let number = std::str::from_utf8(digits).ok().filter(|_| is_number)?.parse::<u64>().ok()?;
-    Some(if is_negative { number.wrapping_neg() } else { number })
+    let number = std::str::from_utf8(digits).ok().filter(|_| is_number);
+    let number = number.and_then(|number| number.parse::<u64>().ok());
+    let number = number.ok_or(CommandError::Words("ERR invalid cursor"))?;
+    Ok(if is_negative { number.wrapping_neg() } else { number })
 }
 
 fn randomkey<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
@@ -272,7 +307,7 @@ fn move_key<'a>(
     if let Some((value, deadline)) = moved {
         keys.remove(key);
         keys.select(there);
-        keys.set(key, &value, deadline);
+        value.store(keys, key, deadline);
         keys.select(here);
         keys.notify(Class::Generic, "move_from", key);
         keys.select(there);
@@ -306,7 +341,8 @@ fn swapdb<'a>(
     Ok(())
 }
 
-fn is_matched(pattern: &[u8], key: &[u8], reply: &mut Reply<'_>) -> bool {
+/// Matches a key or an element against a pattern, and charges a script for the work.
+pub(super) fn is_matched(pattern: &[u8], key: &[u8], reply: &mut Reply<'_>) -> bool {
     if pattern == b"*" {
         return true;
     }

@@ -74,7 +74,7 @@ const FUNCTION: &[CommandSpec] = &[
         name: "function|load",
         arity: -3,
         run: Handler::Write(load),
-        summary: "Keeps a library of functions, and returns its name.",
+        summary: "Loads a library of functions, and returns its name.",
         about: About {
             arguments: &[
                 optional(word("replace", "REPLACE")),
@@ -107,7 +107,7 @@ const FUNCTION: &[CommandSpec] = &[
         name: "function|list",
         arity: -2,
         run: Handler::Read(list),
-        summary: "Tells about the libraries.",
+        summary: "Lists the libraries and their functions.",
         about: About {
             arguments: &[
                 optional(token("LIBRARYNAME", "library-name-pattern", Kind::String)),
@@ -127,14 +127,14 @@ const FUNCTION: &[CommandSpec] = &[
         name: "function|dump",
         arity: 2,
         run: Handler::Read(dump),
-        summary: "Returns all libraries as FUNCTION RESTORE takes them.",
+        summary: "Serializes all libraries for FUNCTION RESTORE.",
         about: READ,
     },
     CommandSpec {
         name: "function|restore",
         arity: -3,
         run: Handler::Write(restore),
-        summary: "Brings back the libraries of a dump.",
+        summary: "Restores the libraries of a dump.",
         about: About {
             arguments: &[
                 argument("serialized-value", Kind::String),
@@ -171,7 +171,7 @@ fn key(kind: u8, name: &[u8]) -> Vec<u8> {
 }
 
 fn kept(keys: &dyn Keyspace, key: &[u8]) -> Option<Vec<u8>> {
-    keys.of(FUNCTIONS).find(key).map(|found| found.value.to_vec())
+    keys.of(FUNCTIONS).find(key)?.value.as_string().map(<[u8]>::to_vec)
 }
 
 /// Returns the names in a stored list, where each is preceded by a newline.

@@ -10,7 +10,7 @@ use kvorum_protocol::types::LogTimeMs;
 use super::requests::{key, keys, logged_keys, read, write};
 use crate::command_error::CommandError;
 use crate::dispatch::Action;
-use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
@@ -41,14 +41,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "del",
         arity: -2,
         run: Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)),
-        summary: "Removes keys, all at one point of the log.",
+        summary: "Deletes keys atomically.",
         about: DELETE,
     },
     CommandSpec {
         name: "unlink",
         arity: -2,
         run: Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)),
-        summary: "The same as DEL.",
+        summary: "Deletes keys atomically, like DEL.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast"],
@@ -74,11 +74,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "type",
         arity: 2,
-        run: Handler::FastPath(
-            FastPath { fits: is_read, request: kind_request },
-            StateHandler::Read(kind),
-        ),
-        summary: "Returns 'string', or 'none' for an absent key.",
+        run: Handler::Read(kind),
+        summary: "Returns the type of a key's value, or 'none' for an absent key.",
         about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], arguments: &[KEY], ..READ },
     },
     CommandSpec {
@@ -98,7 +95,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "copy",
         arity: -3,
         run: Handler::Write(copy),
-        summary: "Copies a value and its deadline to another key.",
+        summary: "Copies a value and its TTL to another key.",
         about: About {
             flags: &[Flag::Write, Flag::DenyOom],
             keys: &[KeySpec::one(1, KeyUse::Read), KeySpec::one(2, KeyUse::Overwrite)],
@@ -117,14 +114,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "rename",
         arity: 3,
         run: Handler::Write(rename),
-        summary: "Gives a key another name; what had that name goes.",
+        summary: "Renames a key, and overwrites the destination.",
         about: RENAME,
     },
     CommandSpec {
         name: "renamenx",
         arity: 3,
         run: Handler::Write(renamenx),
-        summary: "Gives a key another name that no key has.",
+        summary: "Renames a key if the destination does not exist.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast"],
@@ -174,15 +171,14 @@ fn exists<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// There are only strings.
 fn kind<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.simple(if keys.find(args.get(1)).is_some() { "string" } else { "none" });
+    reply.simple(keys.find(args.get(1)).map_or("none", |found| found.value.type_name()));
     Ok(())
 }
 
 /// Returns a copy of a key's value, and its expiry time.
-pub(crate) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(Vec<u8>, Option<LogTimeMs>)> {
-    keys.find(key).map(|found| (found.value.to_vec(), found.deadline))
+pub(crate) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(OwnedValue, Option<LogTimeMs>)> {
+    keys.find(key).map(|found| (found.value.to_owned(), found.deadline))
 }
 
 /// `COPY source destination [DB database] [REPLACE]`.
@@ -211,7 +207,7 @@ fn copy<'a>(
     let is_copied = copied.is_some();
     if let Some((value, deadline)) = copied {
         keys.select(there);
-        keys.set(destination, &value, deadline);
+        value.store(keys, destination, deadline);
         notify_overwrite(keys, is_free, destination);
         keys.notify(Class::Generic, "copy_to", destination);
         keys.select(here);
@@ -256,7 +252,7 @@ fn rename_key<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut) -> Answered<'
     if key != name {
         let is_free = keys.find(name).is_none();
         keys.remove(key);
-        keys.set(name, &value, deadline);
+        value.store(keys, name, deadline);
         notify_overwrite(keys, is_free, name);
         keys.notify(Class::Generic, "rename_from", key);
         keys.notify(Class::Generic, "rename_to", name);
@@ -282,12 +278,4 @@ fn exists_request<'a>(
     scratch: &'a mut Vec<u8>,
 ) -> Result<Action<'a>, CommandError<'a>> {
     read(Read::Exists(keys(args, limits, scratch)?), Shape::Number)
-}
-
-fn kind_request<'a>(
-    args: Arguments<'a>,
-    limits: &Limits,
-    scratch: &'a mut Vec<u8>,
-) -> Result<Action<'a>, CommandError<'a>> {
-    read(Read::Exists(keys(args, limits, scratch)?), Shape::Type)
 }

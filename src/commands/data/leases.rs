@@ -43,14 +43,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "lease",
         arity: -2,
         run: Handler::Subcommand,
-        summary: "Commands about leases, with which keys end together.",
+        summary: "Commands about leases, whose keys expire together.",
         about: About { categories: &["@slow"], subcommands: LEASE, ..FAMILY },
     },
     CommandSpec {
         name: "lock",
         arity: 4,
         run: Handler::Write(lock),
-        summary: "Takes a lock, or waits for its turn. Returns a lease and a token; 0: it waits.",
+        summary: "Acquires a lock or queues for it. Returns a lease and a token, 0 while queued.",
         about: About {
             role: Role::GrantsLease,
             keys: &[KeySpec::one(1, KeyUse::Insert)],
@@ -65,14 +65,14 @@ const LEASE: &[CommandSpec] = &[
         name: "lease|grant",
         arity: 3,
         run: Handler::Write(grant),
-        summary: "Grants a lease, which ends when it is not renewed in time, and returns its id.",
+        summary: "Grants a lease, which expires unless it is renewed, and returns its id.",
         about: About { role: Role::GrantsLease, arguments: &[TTL], ..GROW },
     },
     CommandSpec {
         name: "lease|keepalive",
         arity: -3,
         run: Handler::Write(keepalive),
-        summary: "Renews leases, and returns the time to live of each: 0 when it has ended.",
+        summary: "Renews leases, and returns the TTL of each, or 0 if it has expired.",
         about: About {
             role: Role::UsesLeases(LEASES_PER_RENEWAL_MAX),
             complexity: "O(N) where N is the number of leases",
@@ -84,7 +84,7 @@ const LEASE: &[CommandSpec] = &[
         name: "lease|revoke",
         arity: 3,
         run: Handler::Write(revoke),
-        summary: "Ends a lease: removes its keys, releases its lock, or stops waiting for one.",
+        summary: "Revokes a lease: deletes its keys, releases its lock, or leaves the queue.",
         about: About {
             role: Role::UsesLeases(1),
             complexity: "O(N) where N is the number of its keys",
@@ -96,7 +96,7 @@ const LEASE: &[CommandSpec] = &[
         name: "lease|set",
         arity: -5,
         run: Handler::Write(set),
-        summary: "Stores values that end with a lease; none if it has ended.",
+        summary: "Stores values that expire with a lease, unless it has expired.",
         about: About {
             role: Role::UsesLeases(1),
             keys: &[KeySpec::range(3, -1, 2, KeyUse::Overwrite)],
@@ -109,7 +109,7 @@ const LEASE: &[CommandSpec] = &[
         name: "lease|attach",
         arity: -4,
         run: Handler::Write(attach),
-        summary: "Lets keys end with a lease, until they are changed. Returns how many exist.",
+        summary: "Attaches keys to a lease, and returns how many of them exist.",
         about: About {
             role: Role::UsesLeases(1),
             keys: &[KeySpec::range(3, -1, 1, KeyUse::Update)],
@@ -122,7 +122,7 @@ const LEASE: &[CommandSpec] = &[
         name: "lease|info",
         arity: 3,
         run: Handler::Read(info),
-        summary: "Returns what is known of a lease; null when it has ended.",
+        summary: "Returns the state of a lease, or null if it has expired.",
         about: About { role: Role::UsesLeases(1), arguments: &[ID], ..FAMILY },
     },
     CommandSpec {

@@ -1,15 +1,24 @@
 //! The commands that read or write the keyspace, with one module per Redis command group.
 //! `requests` builds the dedicated requests of their fast paths.
 
+mod budget;
+pub(crate) mod collection;
 pub(crate) mod databases;
 pub(crate) mod expiry;
 pub(crate) mod export;
 pub(crate) mod functions;
+pub(crate) mod hash;
 pub(crate) mod keys;
 pub(crate) mod leases;
+pub(crate) mod list;
 pub(crate) mod object;
+pub(crate) mod pop;
 pub(crate) mod range;
 pub(crate) mod requests;
+pub(crate) mod sample;
 pub(crate) mod scripts;
+pub(crate) mod set;
+pub(crate) mod sort;
+pub(crate) mod sorted_set;
 pub(crate) mod string;
 pub(crate) mod transactions;

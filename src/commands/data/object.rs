@@ -5,7 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::keys::READ;
 use crate::admin::command::help;
 use crate::command_error::CommandError;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Value};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY};
@@ -15,7 +15,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     name: "object",
     arity: -2,
     run: Handler::Subcommand,
-    summary: "Commands about how values are kept.",
+    summary: "Commands about the representation of values.",
     about: About {
         flags: &[],
         categories: &["@slow"],
@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "object|idletime",
         arity: 3,
         run: Handler::Read(idletime),
-        summary: "Always an error for a key that exists: times of use are not kept.",
+        summary: "Returns an error for a key that exists: access times are not reported.",
         about: ABOUT_KEY,
     },
     CommandSpec {
@@ -89,7 +89,7 @@ fn about<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-    report: impl FnOnce(&[u8], &mut Reply<'_>) -> Answered<'a>,
+    report: impl FnOnce(Value<'_>, &mut Reply<'_>) -> Answered<'a>,
 ) -> Answered<'a> {
     match keys.find(args.get(2)) {
         Some(found) => report(found.value, reply),
@@ -102,10 +102,11 @@ fn about<'a>(
 
 fn encoding<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     about(args, keys, reply, |value, reply| {
-        reply.bulk(match value.len() {
-            _ if integer(value).is_ok() => b"int",
-            0..=EMBEDDED_BYTES_MAX => b"embstr",
-            _ => b"raw",
+        reply.bulk(match value {
+            Value::Collection(collection) => collection.encoding().as_bytes(),
+            Value::String(value) if integer(value).is_ok() => b"int",
+            Value::String(value) if value.len() <= EMBEDDED_BYTES_MAX => b"embstr",
+            Value::String(_) => b"raw",
         });
         Ok(())
     })

@@ -60,7 +60,13 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     }
     let (mut page, mut count, mut has_more) = (Vec::new(), 0, false);
     keys.range(args.get(1), after, &mut |key, found| {
-        let bytes = key.len() + if has_values { found.value.len() } else { 0 };
+        let value = match found.value.as_string() {
+            _ if !has_values => &[][..],
+            Some(value) => value,
+            // A listing with values is the initial state of a watch, which reports only strings.
+            None => return ControlFlow::Continue(()),
+        };
+        let bytes = key.len() + value.len();
         has_more = count == limit || count > 0 && page.len() + bytes > PAGE_BYTES_MAX;
         if has_more {
             return ControlFlow::Break(());
@@ -70,7 +76,7 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
         page.bulk(key);
         if has_values {
             page.unsigned(found.version.0);
-            page.bulk(found.value);
+            page.bulk(value);
         }
         ControlFlow::Continue(())
     });

@@ -82,7 +82,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "eval",
         arity: -3,
         run: Handler::Write(eval),
-        summary: "Runs a script in Lua.",
+        summary: "Runs a Lua script.",
         about: About { role: Role::WritingScript, ..EVAL },
     },
     CommandSpec {
@@ -110,7 +110,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "script",
         arity: -2,
         run: Handler::Subcommand,
-        summary: "Commands about the scripts that are kept.",
+        summary: "Commands about the script cache.",
         about: About { categories: &["@slow"], subcommands: SCRIPT, ..FAMILY },
     },
 ];
@@ -122,7 +122,7 @@ const SCRIPT: &[CommandSpec] = &[
         name: "script|load",
         arity: 3,
         run: Handler::Write(load),
-        summary: "Keeps a script, and returns the SHA-1 by which EVALSHA calls it.",
+        summary: "Caches a script, and returns the SHA-1 by which EVALSHA calls it.",
         about: About {
             role: Role::WritingScript,
             flags: &[Flag::DenyOom, Flag::NoScript, Flag::Stale],
@@ -135,7 +135,7 @@ const SCRIPT: &[CommandSpec] = &[
         name: "script|exists",
         arity: -3,
         run: Handler::Read(exist),
-        summary: "Returns for each name whether there is such a script.",
+        summary: "Returns whether each script is in the cache.",
         about: About {
             complexity: "O(N) where N is the number of names",
             arguments: &[many(argument("sha1", Kind::String))],
@@ -146,7 +146,7 @@ const SCRIPT: &[CommandSpec] = &[
         name: "script|flush",
         arity: -2,
         run: Handler::Write(flush),
-        summary: "Forgets all scripts.",
+        summary: "Clears the script cache.",
         about: About {
             arguments: &[optional(argument(
                 "flush-type",
@@ -229,7 +229,7 @@ fn with_source<R>(
         key[0] = *kind;
         library.find(&key)
     });
-    found.map(|found| inspect(found.value))
+    found?.value.as_string().map(inspect)
 }
 
 fn is_kept(keys: &dyn Keyspace, name: &str) -> bool {
@@ -295,10 +295,14 @@ fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
 /// Adds a script to the `EVAL` cache, and evicts the oldest one if the cache is full.
 fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
     let before = library.find(b"n").map_or(0, |found| {
-        u64::from_le_bytes(found.value.try_into().expect("it is only written here"))
+        let bytes = found.value.as_string().and_then(|bytes| bytes.try_into().ok());
+        u64::from_le_bytes(bytes.expect("it is only written here"))
     });
     let place = key(b'r', &(before % EVALUATED_SCRIPTS_MAX).to_string());
-    let oldest = library.find(&place).map(|found| [b"e", found.value].concat());
+    let oldest = library
+        .find(&place)
+        .and_then(|found| found.value.as_string())
+        .map(|name| [b"e", name].concat());
     if let Some(oldest) = oldest {
         library.remove(&oldest);
     }

@@ -35,14 +35,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "multi",
         arity: 1,
         run: Handler::Session(multi, None),
-        summary: "Queues the commands behind it until EXEC.",
+        summary: "Starts a transaction, whose commands are queued until EXEC.",
         about: About { since: "1.2.0", ..TRANSACTION },
     },
     CommandSpec {
         name: "exec",
         arity: 1,
         run: Handler::SessionRequest(exec, None),
-        summary: "Carries out the queued commands, all at one point of the log.",
+        summary: "Executes the queued commands atomically.",
         about: About {
             flags: &[
                 Flag::NoScript,
@@ -61,7 +61,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "discard",
         arity: 1,
         run: Handler::Session(discard, None),
-        summary: "Forgets the queued commands.",
+        summary: "Discards the queued commands.",
         about: About {
             since: "2.0.0",
             complexity: "O(N), when N is the number of queued commands",
@@ -72,7 +72,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "watch",
         arity: -2,
         run: Handler::SessionRequest(watch, Some(StateHandler::Read(versions))),
-        summary: "Lets EXEC do nothing if one of the keys has changed by then.",
+        summary: "Makes EXEC fail if one of the keys changes before it.",
         about: About {
             keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
             since: "2.2.0",
@@ -85,7 +85,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "unwatch",
         arity: 1,
         run: Handler::Session(unwatch, Some(StateHandler::Answer(done))),
-        summary: "Forgets the watched keys.",
+        summary: "Stops watching all keys.",
         about: About {
             flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
             since: "2.2.0",

@@ -94,4 +94,6 @@ pub struct ClientFacts<'a> {
     pub age_s: u64,
     /// Seconds since it last sent something.
     pub idle_s: u64,
+    /// Whether it waits in a blocking command.
+    pub is_blocked: bool,
 }

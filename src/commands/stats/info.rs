@@ -84,7 +84,7 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
 fn clients(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "connected_clients:{}\r\n", facts.stats.connected_clients)?;
     write!(text, "maxclients:{}\r\n", facts.server.connections_max)?;
-    write!(text, "blocked_clients:0\r\n")?;
+    write!(text, "blocked_clients:{}\r\n", facts.stats.blocked_clients)?;
     write!(text, "tracking_clients:{}\r\n", facts.stats.tracking_clients)
 }
 

@@ -16,6 +16,8 @@ pub(crate) enum Flag {
     PubSub,
     /// Is not allowed in scripts.
     NoScript,
+    /// May wait for another client's write.
+    Blocking,
     /// Is allowed while Redis loads its data.
     Loading,
     /// Is allowed on a stale Redis replica.
@@ -68,6 +70,7 @@ impl Flag {
             Flag::Admin => "admin",
             Flag::PubSub => "pubsub",
             Flag::NoScript => "noscript",
+            Flag::Blocking => "blocking",
             Flag::Loading => "loading",
             Flag::Stale => "stale",
             Flag::Fast => "fast",

@@ -20,6 +20,8 @@ pub(crate) enum KeyUse {
     Insert,
     /// Changes the value or the TTL.
     Update,
+    /// Removes a part of the value.
+    Delete,
     /// Changes the key and returns something of its value.
     ReadUpdate,
     /// Removes the key and returns or moves its value.
@@ -42,6 +44,7 @@ impl KeyUse {
             KeyUse::Read => &["RO", "access"],
             KeyUse::Insert => &["RW", "insert"],
             KeyUse::Update => &["RW", "update"],
+            KeyUse::Delete => &["RW", "delete"],
             KeyUse::ReadUpdate => &["RW", "access", "update"],
             KeyUse::ReadDelete => &["RW", "access", "delete"],
             KeyUse::Create => &["OW", "insert"],
@@ -72,6 +75,9 @@ pub(crate) struct KeySpec {
     pub(crate) usage: KeyUse,
     /// Returns the use for given arguments, if it depends on them (Redis's `variable_flags`).
     pub(crate) variable: Option<fn(Arguments<'_>) -> KeyUse>,
+    /// Finds a key that only the command's options reveal, in place of `first` and `find`. Redis
+    /// calls such a specification `unknown`.
+    pub(crate) locate: Option<fn(Arguments<'_>) -> Option<usize>>,
 }
 
 /// How the keys are found, from the first position on.
@@ -91,12 +97,20 @@ impl KeySpec {
 
     /// Every `step`th argument from `first` to `last`; -1 is the last argument.
     pub(crate) const fn range(first: u8, last: i8, step: u8, usage: KeyUse) -> KeySpec {
-        KeySpec { first, find: Find::Range { last, step }, usage, variable: None }
+        KeySpec { first, find: Find::Range { last, step }, usage, variable: None, locate: None }
     }
 
     /// A number of keys at one position, followed by the keys.
     pub(crate) const fn counted(at: u8, usage: KeyUse) -> KeySpec {
-        KeySpec { first: at, find: Find::Counted, usage, variable: None }
+        KeySpec { first: at, find: Find::Counted, usage, variable: None, locate: None }
+    }
+
+    /// The key, if any, whose position `locate` finds among the options.
+    pub(crate) const fn located(
+        locate: fn(Arguments<'_>) -> Option<usize>,
+        usage: KeyUse,
+    ) -> KeySpec {
+        KeySpec { locate: Some(locate), ..KeySpec::one(1, usage) }
     }
 
     /// Makes the use of the keys depend on the arguments.
@@ -106,6 +120,9 @@ impl KeySpec {
 
     /// Returns the positions of the keys, or `None` if the number of keys is invalid.
     pub(crate) fn positions(&self, args: Arguments<'_>) -> Option<StepBy<Range<usize>>> {
+        if let Some(locate) = self.locate {
+            return Some(locate(args).map_or(0..0, |at| at..at + 1).step_by(1));
+        }
         let first = usize::from(self.first);
         match self.find {
             Find::Range { last, step } => {
@@ -127,7 +144,7 @@ impl KeySpec {
 
     /// Returns the positions of the keys, unless the arguments determine them.
     pub(crate) fn fixed_range(&self) -> Option<KeyRange> {
-        let Find::Range { last, step } = self.find else { return None };
+        let (Find::Range { last, step }, None) = (self.find, self.locate) else { return None };
         Some(KeyRange { first: self.first, last, step })
     }
 }

@@ -9,10 +9,10 @@
 
 pub(crate) mod absent;
 pub(crate) mod flag;
+pub(crate) mod former;
 pub(crate) mod key_spec;
 pub(crate) mod spec;
 pub(crate) mod traits;
-pub(crate) mod version_3;
 
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Op};
@@ -23,7 +23,7 @@ use crate::stats::observed::CommandNumber;
 use crate::table::spec::{CommandSpec, Handler};
 use crate::{acl, admin, data};
 
-const FAMILIES: [&[CommandSpec]; 26] = [
+const FAMILIES: &[&[CommandSpec]] = &[
     data::string::ROWS,
     data::string::numbers::ROWS,
     data::string::conditions::ROWS,
@@ -50,6 +50,16 @@ const FAMILIES: [&[CommandSpec]; 26] = [
     admin::observation::ROWS,
     admin::command::ROWS,
     data::export::ROWS,
+    data::hash::ROWS,
+    data::hash::expiry::ROWS,
+    data::set::ROWS,
+    data::sorted_set::ROWS,
+    data::sorted_set::range::ROWS,
+    data::sorted_set::algebra::ROWS,
+    data::list::ROWS,
+    data::pop::ROWS,
+    data::sample::ROWS,
+    data::sort::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.
@@ -64,6 +74,18 @@ pub(crate) const NUMBERS: usize = {
         family += 1;
     }
     count
+};
+
+/// Whether the command with each number can wait for an element. No subcommand can.
+pub(crate) static BLOCKS: [bool; NUMBERS] = {
+    let (mut blocks, mut slot) = ([false; NUMBERS], 0);
+    while slot < SLOTS {
+        if let Some((_, number, row)) = INDEX_VALUE[slot] {
+            blocks[number as usize] = row.about.blocking.is_some();
+        }
+        slot += 1;
+    }
+    blocks
 };
 
 /// The number of commands, without subcommands.
@@ -127,7 +149,7 @@ const fn slot(head: u64) -> usize {
 
 /// All commands, without their subcommands.
 pub(crate) fn rows() -> impl Iterator<Item = &'static CommandSpec> {
-    FAMILIES.into_iter().flatten()
+    FAMILIES.iter().copied().flatten()
 }
 
 /// Returns the commands and subcommands that exist under a cluster version.

@@ -10,6 +10,8 @@ use super::key_spec::{KeySpec, KeyUse};
 use super::traits::{Role, ScriptWork, Targets};
 use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
+use crate::data::collection::Checked;
+use crate::data::pop::Blocking;
 use crate::dispatch::{Action, After};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::stats::facts::Facts;
@@ -149,6 +151,10 @@ pub(crate) struct About {
     pub(crate) role: Role,
     pub(crate) script_work: ScriptWork,
     pub(crate) targets: Targets,
+    /// Validates the arguments of a blocking command, and returns what it waits for.
+    pub(crate) blocking: Option<fn(Arguments<'_>) -> Checked<Blocking<'_>>>,
+    /// Returns whether the options can read any key, and so need read permission for all keys.
+    pub(crate) reads_unnamed_keys: Option<fn(Arguments<'_>) -> bool>,
     /// The arguments to redact as passwords.
     pub(crate) secrets: Option<Secrets>,
     /// The cluster version that adds the command. The leader admits it only from this version on,
@@ -294,6 +300,8 @@ pub(crate) const ABOUT: About = About {
     role: Role::Plain,
     script_work: ScriptWork::None,
     targets: Targets::Keys,
+    blocking: None,
+    reads_unnamed_keys: None,
     secrets: None,
     cluster_version: COMMANDS,
     options_version: None,

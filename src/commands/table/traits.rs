@@ -23,6 +23,8 @@ pub enum Role {
     Client,
     /// Returns the connection to its initial state and user.
     Reset,
+    /// Returns a page of the hash table, which differs between nodes.
+    Scans,
     /// Publishes to a shard channel.
     PublishesToShard,
     /// Grants a lease to the calling user.

@@ -219,7 +219,6 @@ fn responses_are_printed_as_the_vectors_say() {
             Shape::Value,
             Shape::Values,
             Shape::Number,
-            Shape::Type,
             Shape::Wait,
             Shape::Waitaof,
         ];

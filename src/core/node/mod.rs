@@ -49,7 +49,7 @@ pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
 /// from a seed. There are four kinds of methods:
 ///
 /// - **requests**: [`write`](Node::write) and [`read`](Node::read) admit or answer a request;
-/// - **events**: [`durable`](Node::durable), [`set_log_capacity`](Node::set_log_room),
+/// - **events**: [`durable`](Node::durable), [`set_log_capacity`](Node::set_log_capacity),
 ///   [`receive`](Node::receive), [`tick`](Node::tick) and similar methods only change state;
 /// - **output**: [`poll`](Node::poll) commits, applies, replies and sends, and [`seal`](Node::seal)
 ///   batches the writes of the turn;

@@ -114,7 +114,8 @@ impl Node {
         });
         // Keys of a flushed database are reclaimed without an entry.
         let mut removed = removed.peekable();
-        if removed.peek().is_none() {
+        // Any entry removes the expired hash fields, even one without keys.
+        if removed.peek().is_none() && !self.state.store.has_expired_fields(time) {
             return;
         }
         let mut list = Vec::new();
@@ -144,6 +145,7 @@ impl Node {
         let (store, time) = (&self.state.store, self.state.read_time);
         let sees_expired = match read {
             _ if !store.has_deadlines() => false,
+            _ if store.has_expired_fields(time) => true,
             Read::Get(key) | Read::Length(key) => {
                 let hash = hash.unwrap_or_else(|| store.hash(key));
                 let deadline = self.state.item_hashed(hash, key).and_then(Item::deadline);

@@ -8,10 +8,10 @@ use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBui
 
 use crate::output::{Answer, Refusal};
 use crate::state::State;
-use crate::state::store::KeyHash;
+use crate::state::store::{Item, KeyHash};
 use crate::values::Values;
 
-/// Looks up each key as a GET would.
+/// Looks up each key as MGET does: a collection counts as absent.
 fn get_each<'a>(
     state: &'a State,
     keys: &KeyList<'_>,
@@ -32,11 +32,19 @@ fn get_many(state: &State, keys: &KeyList<'_>, out: &mut Vec<u8>) -> Result<(), 
 }
 
 fn count_existing(state: &State, keys: &KeyList<'_>) -> u64 {
-    get_each(state, keys).flatten().count() as u64
+    let hashed = keys.iter().map(|key| (key, state.store.hash(key)));
+    state.store.prefetched(hashed).filter_map(|(key, hash)| state.found(hash, key)).count() as u64
 }
 
-fn length(state: &State, key: &[u8]) -> u64 {
-    state.get(key).map_or(0, |(_, value)| value.len() as u64)
+/// Rejects the item of a collection.
+#[inline]
+pub fn as_string(found: Option<&Item>) -> Result<Option<&Item>, Refusal> {
+    if found.is_none_or(Item::is_string) { Ok(found) } else { Err(Refusal::WrongType) }
+}
+
+fn length(state: &State, key: &[u8]) -> Result<u64, Refusal> {
+    let found = as_string(state.found(state.store.hash(key), key))?;
+    Ok(found.map_or(0, |item| item.value().len() as u64))
 }
 
 /// Returns the size of the values that a read would return.
@@ -49,7 +57,7 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
         Read::Call(call) => {
             let keys = state.view(call.database());
             let found = call.iter().skip(1).filter_map(|key| keys.find(key));
-            found.map(|found| found.value.len()).sum()
+            found.filter_map(|found| found.value.as_string()).map(<[u8]>::len).sum()
         }
         Read::Transaction(transaction) => {
             transaction.calls(true).map(|call| value_bytes(state, &Read::Call(call))).sum()
@@ -71,7 +79,7 @@ pub fn look_up<'a>(
             Ok(Response::Values(ValueList::decode(scratch).expect("just written")))
         }
         Read::Exists(keys) => Ok(Response::Number(count_existing(state, keys))),
-        Read::Length(key) => Ok(Response::Number(length(state, key))),
+        Read::Length(key) => length(state, key).map(Response::Number),
         Read::Call(_) | Read::Transaction(_) => {
             let start = scratch.len();
             run_into(state, read, scratch)?;
@@ -113,12 +121,12 @@ pub fn look_up_into(
     let answer = match read {
         Read::Get(key) => {
             let found = state.found(hash.unwrap_or_else(|| state.store.hash(key)), key);
-            Ok(found.map_or(Answer::NotFound, |item| values.keep(item)))
+            as_string(found).map(|found| found.map_or(Answer::NotFound, |item| values.keep(item)))
         }
         Read::GetMany(keys) => get_many(state, keys, &mut values.bytes)
             .map(|()| Answer::Values { start, end: values.bytes.len() }),
         Read::Exists(keys) => Ok(Answer::Number(count_existing(state, keys))),
-        Read::Length(key) => Ok(Answer::Number(length(state, key))),
+        Read::Length(key) => length(state, key).map(Answer::Number),
         Read::Call(_) | Read::Transaction(_) => {
             let version = state.store.applied();
             run_into(state, read, &mut values.bytes).map(|()| Answer::Reply {

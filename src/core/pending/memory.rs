@@ -10,7 +10,7 @@
 use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 
 use crate::node::{Node, WriteOutcome};
 use crate::output::{Refusal, ReplyTo};
@@ -47,7 +47,7 @@ impl Node {
         if fits {
             return None;
         }
-        match MemoryNeed::of(&command.op) {
+        match MemoryNeed::of(&command.op, NEWEST) {
             MemoryNeed::None => None,
             _ if can_evict => Some(WriteOutcome::Later),
             MemoryNeed::Script if self.records_memory_limit() => None,

@@ -10,7 +10,7 @@ use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
 use crate::injected_bugs::inject_bug;
 use crate::node::{Node, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, Refusal, Reply};
-use crate::pending::lookup::{look_up, look_up_into, value_bytes};
+use crate::pending::lookup::{as_string, look_up, look_up_into, value_bytes};
 use crate::pending::read_index::Kind;
 use crate::pending::read_queue::{OwnedRead, PendingRead};
 use crate::pending::read_rounds::{Condition, FollowerQuery, Needed};
@@ -52,6 +52,7 @@ impl Node {
             let hash = asker.hash.unwrap_or_else(|| self.state.store.hash(key));
             let found = self.state.found(hash, key);
             self.read_counts.count(found.is_some());
+            let found = as_string(found)?;
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();

@@ -32,8 +32,25 @@ use ahead::{LOOKAHEAD, Prefetcher};
 /// outcome is meaningless while [`State::slice`] is midway.
 #[inline]
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
+    state.store.advance(entry.index, time);
+    if state.store.has_expired_fields(state.store.time()) && !state.slice.is_midway() {
+        return execute_after_field_expiry(state, time, entry);
+    }
+    execute(state, time, entry)
+}
+
+#[cold]
+fn execute_after_field_expiry(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
+    Parts::of(state).1.writer(entry.index).expire_fields();
+    let outcome = execute(state, time, entry);
+    // A hash that has lost its last field frees its name as a lock, even if the entry is a retry.
+    Parts::of(state).1.hand_over_locks(entry.index);
+    outcome
+}
+
+#[inline(always)]
+fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     let version = entry.index;
-    state.store.advance(version, time);
     inject_bug!(return seeded::apply(state, time, entry));
     if let Some(name) = entry.command.session {
         return apply_once(state, time, entry, name);
@@ -141,6 +158,14 @@ impl<'a> Parts<'a> {
         entry.command.session.map_or(Applied::Replied, |_| Replies::outcome(self.reply))
     }
 
+    /// Passes the locks that the entry has freed to their waiters, once the entry is complete.
+    #[inline]
+    fn hand_over_locks(&mut self, index: LogIndex) {
+        if self.store.has_vacated() && !self.slice.is_midway() {
+            self.writer(index).hand_over();
+        }
+    }
+
     /// Returns a writer for database 0, for operations that are not in the command table.
     #[inline]
     fn writer(&mut self, index: LogIndex) -> KeyspaceWriter<'_> {
@@ -152,9 +177,7 @@ impl<'a> Parts<'a> {
 #[inline]
 fn change(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
     let applied = change_without_handoff(parts, entry);
-    if parts.store.has_vacated() && !parts.slice.is_midway() {
-        parts.writer(entry.index).hand_over();
-    }
+    parts.hand_over_locks(entry.index);
     applied
 }
 

@@ -1,7 +1,5 @@
 //! The state hash: a 64-bit digest that is equal on all nodes with the same applied index. Nodes
-//! compare it ([`hash_check`]), and snapshots store it.
-//!
-//! [`hash_check`]: crate::raft::hash_check
+//! compare it (`raft/hash_check.rs`), and snapshots store it.
 //!
 //! It is a multiset hash: the sum of one term per element of the state. A change subtracts the old
 //! term and adds the new one. Updates therefore take constant time, order does not matter, and the
@@ -12,7 +10,8 @@
 //! | element | inputs of its term |
 //! |---|---|
 //! | item | version; of the key: length, first and last 8 bytes; of the value: length, first 16 |
-//! | its other fields | deadline, creation, lease, database; only where it has any |
+//! | its other fields | deadline, creation, lease, database, type; only where it has any |
+//! | elements of a large collection | all their bytes, but not the order of a list |
 //! | session | ID, window, last use, the first sequence number that is not too old |
 //! | outcome in a session | session ID, sequence number, the entry that took effect, its result |
 //!
@@ -118,9 +117,17 @@ pub fn fields(key: KeyPrint, version: LogIndex, fields: &Fields) -> u64 {
         return 0;
     }
     let deadline = fields.deadline.map_or(0, |deadline| deadline.0 ^ PI[0]);
-    let place = fields.created.0 << 8 | u64::from(fields.database);
+    let form = u64::from(fields.form.code());
+    let db_index = form << 56 | fields.created.0 << 8 | u64::from(fields.database);
     let lease = fields.lease.map_or(0, |lease| mix(key.0 ^ lease.0, PI[1]));
-    mix(key.0 ^ deadline, place ^ PI[3]).wrapping_add(lease)
+    mix(key.0 ^ deadline, db_index ^ PI[3]).wrapping_add(lease)
+}
+
+/// Returns the term of a large collection's elements, from the sum of their hashes. It is linear in
+/// that sum, so that a snapshot can be verified piece by piece.
+#[inline]
+pub fn elements(key: KeyPrint, sum: u64) -> u64 {
+    sum.wrapping_mul(key.0 << 1 | 1)
 }
 
 /// Hashes the first 8 bytes, the last 8 bytes and the length.

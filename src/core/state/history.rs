@@ -106,6 +106,8 @@ impl Position {
 pub enum Notification<'a> {
     /// A change to keys.
     Event(Event<'a>),
+    /// A change of a collection of this type. A `What::Set` has an empty value.
+    Collection(Event<'a>, kvorum_collections::Kind),
     /// A key got a value that is no longer known, because it was changed again since. A watch of
     /// the key has a gap here.
     Skipped {
@@ -244,19 +246,25 @@ impl History {
         }
     }
 
-    /// Records an event that is not evident from its entry.
-    pub fn note(&mut self, event: &Event<'_>) {
+    /// Records an event that is not evident from its entry. `collection` is the type of its key,
+    /// unless that is a string.
+    pub fn note(&mut self, event: &Event<'_>, collection: Option<kvorum_collections::Kind>) {
         let &Event { version, database, what } = event;
         let (kind, key): (_, &[u8]) = match what {
-            What::Set { key, value } => {
+            What::Set { key, value } if collection.is_none() => {
                 return self.note_set(version, database, key, value, || None);
             }
+            What::Set { key, .. } => (Kind::Set, key),
             What::Deleted(key) => (Kind::Deleted, key),
             What::Expired(key) => (Kind::Expired, key),
             What::Evicted(key) => (Kind::Evicted, key),
             What::Replaced => (Kind::Replaced, &[]),
         };
-        self.write(&Note { version, kind, database, key, value: Stored::Absent });
+        let Some(collection) = collection else {
+            return self.write(&Note { version, kind, database, key, value: Stored::Absent });
+        };
+        let value = Stored::Inline(&[collection as u8, kind as u8]);
+        self.write(&Note { version, kind: Kind::Collection, database, key, value });
     }
 
     /// Records that a key has `value` now. If that is long, the history shares the item that `item`
@@ -443,6 +451,13 @@ impl History {
             Stored::Queued(number) => self.messages.get(number).map(|message| &**message),
             Stored::Absent => None,
         };
+        let (kind, collection, value) = match (kind, value) {
+            (Kind::Collection, Some(&[collection, kind])) => {
+                let collection = kvorum_collections::Kind::from_code(collection);
+                (notes::KINDS[usize::from(kind)], collection, Some(&[][..]))
+            }
+            _ => (kind, None, value),
+        };
         let what = match kind {
             Kind::Set => {
                 let current = || find(database, key).filter(|found| found.0 == version);
@@ -460,9 +475,13 @@ impl History {
                 let is_sharded = kind == Kind::PublishedSharded;
                 return Some(Notification::Published { channel: key, message: value?, is_sharded });
             }
-            Kind::Nothing => return None,
+            Kind::Collection | Kind::Nothing => return None,
         };
-        Some(Notification::Event(Event { version, database, what }))
+        let event = Event { version, database, what };
+        Some(
+            collection
+                .map_or(Notification::Event(event), |kind| Notification::Collection(event, kind)),
+        )
     }
 }
 

@@ -2,11 +2,15 @@
 //! changes.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::ops::ControlFlow;
 
+use kvorum_collections::{Collection, Kind};
 use kvorum_commands::keyspace::{
-    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
+    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, Value,
 };
+use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 use kvorum_scripting::Scripts;
@@ -25,18 +29,19 @@ pub struct KeyspaceReader<'a> {
     /// The client-visible database number.
     database: u8,
     time: LogTimeMs,
-    random: u64,
+    /// The state of the random number generator. Without one, every random number is 0.
+    random: Option<&'a Cell<u64>>,
 }
 
 impl<'a> KeyspaceReader<'a> {
-    /// Creates a view. [`Keyspace::time`] and [`Keyspace::random`] return `time` and `random`.
+    /// Creates a view. [`Keyspace::time`] returns `time`.
     pub fn new(
         store: &'a Store,
         metadata: &'a StateMetadata,
         scripts: &'a Scripts,
         database: u8,
         time: LogTimeMs,
-        random: u64,
+        random: Option<&'a Cell<u64>>,
     ) -> KeyspaceReader<'a> {
         KeyspaceReader { store, metadata, scripts, database, time, random }
     }
@@ -48,7 +53,14 @@ impl<'a> KeyspaceReader<'a> {
 
 fn found(item: &Item) -> Found<'_> {
     let (version, created, deadline) = (item.version(), item.created(), item.deadline());
-    Found { value: item.value(), version, created, deadline }
+    let value = item.collection().map_or(Value::String(item.value()), Value::Collection);
+    Found { value, version, created, deadline }
+}
+
+/// Advances a golden-ratio sequence, and returns its mixed value.
+fn next_random(state: &Cell<u64>) -> u64 {
+    state.update(|state| state.wrapping_add(0x9e37_79b9_7f4a_7c15));
+    mix(state.get(), state.get().rotate_left(32) | 1)
 }
 
 impl Keyspace for KeyspaceReader<'_> {
@@ -104,11 +116,11 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.store.any(self.db_index(), self.random).map(|item| item.key().into())
+        self.store.any(self.db_index(), self.random()).map(|item| item.key().into())
     }
 
     fn random(&self) -> u64 {
-        self.random
+        self.random.map_or(0, next_random)
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
@@ -144,6 +156,8 @@ pub struct KeyspaceWriter<'a> {
     pub(super) version: LogIndex,
     /// Whether the entry has changed a key.
     pub(super) has_written: bool,
+    /// The number of random numbers that the entry has drawn.
+    drawn: Cell<u64>,
     /// A key whose hash, for store index 0, was computed during the prefetch.
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
 }
@@ -166,14 +180,45 @@ impl<'a> KeyspaceWriter<'a> {
             database: 0,
             version,
             has_written,
+            drawn: Cell::new(0),
             announced,
         }
     }
 
-    /// Records an event for watchers. Internal databases cannot be watched.
+    /// Records an event for watchers: a new string, or the removal that the store has just made.
     fn note(&mut self, database: u8, what: What<'_>) {
+        let is_removal = matches!(what, What::Deleted(_) | What::Expired(_) | What::Evicted(_));
+        self.note_typed(database, what, self.store.removed_kind().filter(|_| is_removal));
+    }
+
+    /// Records an event about a string or a collection. Internal databases cannot be watched.
+    fn note_typed(&mut self, database: u8, what: What<'_>, collection: Option<Kind>) {
         if database < DATABASES {
-            self.history.note(&Event { version: self.version, database, what });
+            self.history.note(&Event { version: self.version, database, what }, collection);
+        }
+    }
+
+    /// Records that the collection at `key` has changed, or has lost its last element.
+    fn note_collection(&mut self, key: &[u8], kind: Kind, exists: bool) {
+        let what = if exists { What::Set { key, value: &[] } } else { What::Deleted(key) };
+        self.note_typed(self.database, what, Some(kind));
+    }
+
+    /// Removes the hash fields that have expired at the entry's log time.
+    pub(super) fn expire_fields(&mut self) {
+        let time = self.store.time();
+        while let Some((db_index, key)) = self.store.take_hash_with_expired_fields() {
+            let (hash, name) = (self.store.hash_in(db_index, &key), (db_index, &*key));
+            let expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
+            let exists = self.store.update_collection(hash, self.version, name, Kind::Hash, expire);
+            self.select(
+                self.metadata.database_at(db_index).expect("collections are clients' keys"),
+            );
+            self.note_collection(&key, Kind::Hash, exists);
+            self.notify(Class::Hash, "hexpired", &key);
+            if !exists {
+                self.notify(Class::Generic, "del", &key);
+            }
         }
     }
 
@@ -183,6 +228,9 @@ impl<'a> KeyspaceWriter<'a> {
     pub(super) fn note_item(&mut self, key: &[u8], may_share: bool) {
         // A TTL in the past has already hidden the key; its expiry is recorded later.
         if let Some(item) = self.store.item(self.db_index(), key) {
+            if let Some(kind) = item.form().kind() {
+                return self.note_collection(key, kind, true);
+            }
             let shared = || may_share.then_some(item);
             self.history.note_set(self.version, self.database, key, item.value(), shared);
         }
@@ -255,10 +303,10 @@ impl<'a> KeyspaceWriter<'a> {
         }
     }
 
-    /// Returns a read-only view. Writes must be deterministic, so its random value is fixed at 0.
+    /// Returns a read-only view. It has no random number generator.
     fn view(&self) -> KeyspaceReader<'_> {
         let time = self.store.time();
-        KeyspaceReader::new(self.store, self.metadata, self.scripts, self.database, time, 0)
+        KeyspaceReader::new(self.store, self.metadata, self.scripts, self.database, time, None)
     }
 }
 
@@ -334,7 +382,12 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn random(&self) -> u64 {
-        0
+        if self.metadata.version < COLLECTIONS {
+            return 0;
+        }
+        self.drawn.update(|drawn| drawn + 1);
+        let seed = mix(self.version.0 ^ 0x243f_6a88_85a3_08d3, self.store.time().0 << 1 | 1);
+        next_random(&Cell::new(seed.wrapping_add(self.drawn.get())))
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
@@ -379,6 +432,27 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
             let item = || self.store.item_hashed(hash, db_index, key);
             self.history.note_set(self.version, self.database, key, value, item);
         }
+    }
+
+    fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
+        let (hash, mut exists) = (self.hash(key), false);
+        self.store.note_use(hash);
+        self.write(key, |store, version, db_index| {
+            exists = store.update_collection(hash, version, (db_index, key), kind, change);
+        });
+        self.note_collection(key, kind, exists);
+    }
+
+    fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
+        let (hash, collection, mut was_string) = (self.hash(key), collection.as_ref(), false);
+        self.write(key, |store, version, db_index| {
+            was_string = store.put_collection(hash, version, (db_index, key), deadline, collection);
+        });
+        if was_string {
+            // The string is gone for watchers that see no collections.
+            self.note(self.database, What::Deleted(key));
+        }
+        self.note_collection(key, collection.kind(), true);
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {

@@ -1,8 +1,8 @@
 //! The replicated state machine. It is identical on all nodes with the same applied index.
 //!
 //! [`apply`] executes log entries on the key [`store`] and the client [`sessions`], and returns an
-//! [`outcome`] for each. Commands access the state only through [`keyspace`], which also runs
-//! [`scripts`] and manages [`leases`]. [`metadata`] holds the state's metadata, [`digest`] hashes
+//! [`outcome`] for each. Commands access the state only through `keyspace`, which also runs
+//! scripts and manages [`leases`]. [`metadata`] holds the state's metadata, [`digest`] hashes
 //! the state, [`snapshot`] describes it at one index, and [`history`] records recent changes.
 
 pub mod apply;
@@ -20,7 +20,6 @@ pub mod store;
 
 use std::cell::Cell;
 
-use kvorum_protocol::hash::mix;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, cluster_version};
 use kvorum_scripting::Scripts;
@@ -137,7 +136,7 @@ impl State {
         self.scripts.steps_total()
     }
 
-    /// The value of a key of database 0, with its version.
+    /// The string at a key of database 0, with its version.
     #[inline]
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<(LogIndex, &[u8])> {
@@ -148,7 +147,9 @@ impl State {
     #[inline]
     #[must_use]
     pub fn get_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<(LogIndex, &[u8])> {
-        self.found(hash, key).map(|item| (item.version(), item.value()))
+        self.found(hash, key)
+            .filter(|item| item.is_string())
+            .map(|item| (item.version(), item.value()))
     }
 
     /// The item that a GET finds.
@@ -197,7 +198,7 @@ impl State {
     ) -> Step {
         let find = |database, key: &[u8]| {
             let item = self.store.item(self.metadata.db_index(database), key)?;
-            Some((item.version(), item.value()))
+            item.is_string().then(|| (item.version(), item.value()))
         };
         self.history.read(position, applied, find, each)
     }
@@ -205,13 +206,10 @@ impl State {
     /// Returns a read-only view of a database.
     #[must_use]
     pub fn view(&self, database: u8) -> KeyspaceReader<'_> {
-        // A golden-ratio sequence, mixed, so that consecutive reads get different values.
-        let random = self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-        self.random.set(random);
-        let random = mix(random, random.rotate_left(32) | 1);
         let time = self.store.time().max(self.read_time);
         // No other member repeats a read, so its scripts need not wait for the cluster version.
         self.scripts.begin(cluster_version::NEWEST);
+        let random = Some(&self.random);
         KeyspaceReader::new(&self.store, &self.metadata, &self.scripts, database, time, random)
     }
 }

@@ -2,15 +2,20 @@
 
 use std::collections::VecDeque;
 
+use kvorum_collections::ELEMENT_BYTES_MAX;
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::resp::parse_integer;
 
 use crate::state::outcome::Applied;
 
-/// A longer reply is not kept.
-const REPLY_BYTES_MAX: usize = 4096;
+/// The longest reply that counts as short.
+const SHORT_BYTES_MAX: usize = 4096;
 
-/// Size limit of the cache. The oldest replies are dropped first.
+/// A longer reply is not kept. The reply of a pop fits: an element, its key and a score.
+const REPLY_BYTES_MAX: usize = ELEMENT_BYTES_MAX + KEY_BYTES_MAX + 1024;
+
+/// Size limit of the cache.
 const ALL_BYTES_MAX: usize = 64 << 20;
 
 /// Memory overhead per reply.
@@ -20,13 +25,40 @@ const OVERHEAD_BYTES: usize = size_of::<(LogIndex, Box<[u8]>)>();
 const GONE: &[u8] = b"-REPLYGONE the write was applied before, and its reply is not kept; \
     read what it has changed\r\n";
 
-/// The replies of recent commands, in index order. They are deterministic, but not part of the
-/// state hash or of snapshots. A node started from a snapshot answers retries of older writes with
-/// `REPLYGONE`, and does not apply them again.
+/// The replies of recent commands. They are deterministic, but not part of the state hash or of
+/// snapshots. A node started from a snapshot answers retries of older writes with `REPLYGONE`, and
+/// does not apply them again.
+///
+/// Short and long replies have a queue each. A full cache drops the oldest reply of the larger
+/// queue, so a few long replies cannot displace all short ones, and each kind can count on half.
 #[derive(Default)]
 pub struct Replies {
+    short: Queue,
+    long: Queue,
+}
+
+/// Replies in index order.
+#[derive(Default)]
+struct Queue {
     kept: VecDeque<(LogIndex, Box<[u8]>)>,
     bytes: usize,
+}
+
+impl Queue {
+    fn push(&mut self, index: LogIndex, reply: &[u8]) {
+        self.bytes += reply.len() + OVERHEAD_BYTES;
+        self.kept.push_back((index, reply.into()));
+    }
+
+    fn drop_oldest(&mut self) {
+        let (_, oldest) = self.kept.pop_front().expect("a queue with bytes has replies");
+        self.bytes -= oldest.len() + OVERHEAD_BYTES;
+    }
+
+    fn get(&self, index: LogIndex) -> Option<&[u8]> {
+        let at = self.kept.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        Some(&self.kept[at].1)
+    }
 }
 
 impl Replies {
@@ -49,11 +81,12 @@ impl Replies {
         if reply.len() > REPLY_BYTES_MAX {
             return;
         }
-        self.bytes += reply.len() + OVERHEAD_BYTES;
-        self.kept.push_back((index, reply.into()));
-        while self.bytes > ALL_BYTES_MAX {
-            let (_, oldest) = self.kept.pop_front().expect("the bytes are of some");
-            self.bytes -= oldest.len() + OVERHEAD_BYTES;
+        let queue = if reply.len() > SHORT_BYTES_MAX { &mut self.long } else { &mut self.short };
+        queue.push(index, reply);
+        while self.bytes() > ALL_BYTES_MAX {
+            let Replies { short, long } = self;
+            let larger = if long.bytes > short.bytes { long } else { short };
+            larger.drop_oldest();
         }
     }
 
@@ -67,8 +100,8 @@ impl Replies {
                 out.extend_from_slice(format!(":{number}\r\n").as_bytes());
             }
             Applied::Replied => {
-                let found = self.kept.binary_search_by_key(&index, |(index, _)| *index);
-                out.extend_from_slice(found.map_or(GONE, |at| &self.kept[at].1));
+                let found = self.short.get(index).or_else(|| self.long.get(index));
+                out.extend_from_slice(found.unwrap_or(GONE));
             }
             Applied::Nothing | Applied::Written | Applied::Deleted(_) => {}
             Applied::SessionExpired | Applied::SequenceTooOld | Applied::MemoryFull => {}
@@ -78,7 +111,7 @@ impl Replies {
     /// Returns the approximate allocated bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.short.bytes + self.long.bytes
     }
 }
 
@@ -107,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_goes_first_and_a_long_one_is_never_kept() {
+    fn the_oldest_goes_first_and_one_over_the_limit_is_never_kept() {
         let mut replies = Replies::default();
-        let reply = vec![b'a'; REPLY_BYTES_MAX];
-        let fit = ALL_BYTES_MAX / (REPLY_BYTES_MAX + OVERHEAD_BYTES);
+        let reply = vec![b'a'; SHORT_BYTES_MAX];
+        let fit = ALL_BYTES_MAX / (SHORT_BYTES_MAX + OVERHEAD_BYTES);
         (1..=fit as u64 + 1).for_each(|index| replies.keep(LogIndex(index), &reply));
         let recalled = |index| {
             let mut out = Vec::new();
@@ -121,7 +154,21 @@ mod tests {
         assert_eq!(recalled(2), reply);
         assert!(replies.bytes() <= ALL_BYTES_MAX);
         let mut replies = Replies::default();
-        replies.keep(LogIndex(1), &[b'a'; REPLY_BYTES_MAX + 1]);
+        replies.keep(LogIndex(1), &vec![b'a'; REPLY_BYTES_MAX + 1]);
         assert_eq!(replies.bytes(), 0);
+    }
+
+    #[test]
+    fn long_replies_do_not_displace_short_ones() {
+        let (mut replies, long) = (Replies::default(), vec![b'a'; REPLY_BYTES_MAX]);
+        replies.keep(LogIndex(1), b"$1\r\na\r\n");
+        (2..=6).for_each(|index| replies.keep(LogIndex(index), &long));
+        let lengths = [1, 3, 4, 6].map(|index| {
+            let mut out = Vec::new();
+            replies.recall(LogIndex(index), Applied::Replied, &mut out);
+            out.len()
+        });
+        assert_eq!(lengths, [7, GONE.len(), long.len(), long.len()]);
+        assert!(replies.bytes() <= ALL_BYTES_MAX);
     }
 }

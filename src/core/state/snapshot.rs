@@ -31,7 +31,7 @@ pub struct SnapshotHead {
     pub members: MemberList,
     /// The index of the member list's entry; 0 if it has none, as after a restore.
     pub members_index: LogIndex,
-    /// The first entry of each term up to the snapshot index, as [`Terms`] holds them.
+    /// The first entry of each term up to the snapshot index, as `Terms` holds them.
     pub terms: Vec<(LogIndex, Term)>,
     /// The seed that ordered the keys in files of older releases. Now always 0.
     pub hash_seed: u64,

@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{encode_bulk, encode_number, parse_integer};
+use kvorum_protocol::resp::{encode_bulk, encode_number, pair_count, parse_integer};
 
 use super::api::{Kind, Lua};
 use crate::numbers::{digits_17, to_integer};
@@ -226,7 +226,12 @@ pub fn push(lua: Lua, reply: &[u8], is_resp3: bool) -> &[u8] {
         }
         b'_' => push_null(lua, is_resp3),
         b'*' if word == b"-1" => push_null(lua, is_resp3),
-        b'*' => return push_list(lua, rest, count(word), is_resp3),
+        b'*' => {
+            return match pair_count(word) {
+                Some(pairs) if !is_resp3 => push_flattened(lua, rest, pairs),
+                pairs => push_list(lua, rest, pairs.unwrap_or_else(|| count(word)), is_resp3),
+            };
+        }
         b'~' if !is_resp3 => return push_list(lua, rest, count(word), is_resp3),
         b'%' if !is_resp3 => return push_list(lua, rest, 2 * count(word), is_resp3),
         b'%' | b'~' => return push_members(lua, rest, count(word), reply[0] == b'%'),
@@ -266,6 +271,17 @@ fn push_named(lua: Lua, name: &[u8], word: &[u8]) {
     lua.push_table(0, 2);
     lua.push_text(word);
     lua.set_name(-2, name);
+}
+
+/// Pushes an array of pairs as one flat list, as RESP2 has it.
+fn push_flattened(lua: Lua, mut rest: &[u8], pairs: usize) -> &[u8] {
+    lua.push_table(2 * pairs, 0);
+    for (number, at) in (1..).zip(0..2 * pairs) {
+        let header = if at % 2 == 0 { b"*2\r\n".len() } else { 0 };
+        rest = push(lua, &rest[header..], false);
+        lua.set_at(-2, number);
+    }
+    rest
 }
 
 fn push_list(lua: Lua, mut rest: &[u8], count: usize, is_resp3: bool) -> &[u8] {

@@ -11,9 +11,9 @@ use std::fmt;
 use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use kvorum_commands::acl::{DEFAULT, Denials, User};
-use kvorum_protocol::LogIndex;
+use kvorum_commands::acl::{DEFAULT, Denial, Denials, User};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
+use kvorum_protocol::{LogIndex, Request};
 use sha2::Sha256;
 
 use crate::core::Node;
@@ -52,6 +52,11 @@ impl Access {
     /// Returns the name of its user; `default` before authentication.
     pub fn user(&self) -> &str {
         self.account.as_ref().map_or(DEFAULT, |account| &account.name)
+    }
+
+    /// Returns the reason why its user may not make a request, if any.
+    pub fn denial_of(&self, request: &Request<'_>) -> Option<Denial> {
+        self.account.as_ref()?.user.permits_request(request).err()
     }
 
     /// Whether the client must authenticate first.

@@ -413,6 +413,11 @@ impl Connection {
         }
     }
 
+    /// Records a write that was submitted for the client while it was blocked.
+    pub fn note_write(&mut self, index: LogIndex) {
+        self.client.last_write = self.client.last_write.max(index);
+    }
+
     /// Allows a backlogged request to be retried.
     pub fn end_backlog(&mut self) {
         self.awaits_backlog = false;

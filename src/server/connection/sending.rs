@@ -90,6 +90,11 @@ impl Connection {
         self.close_state == CloseState::Open
     }
 
+    /// Whether either side has begun to close it, even if some input is still unread.
+    pub fn is_closing(&self) -> bool {
+        !self.is_open() || self.end_announced || self.input_ended
+    }
+
     /// Whether output may still be pending.
     pub fn has_pending_output(&self) -> bool {
         self.close_state != CloseState::Lingering

@@ -150,6 +150,7 @@ impl BinaryFrontend {
             hash: next.hash,
             is_authorized: false,
             is_node_command: ABOUT_NODE.contains(&command),
+            command,
         };
         let applied = turn.node.applied();
         let emit = |response: &Response<'_>, item: Option<&_>| {

@@ -2,6 +2,7 @@
 //! ones.
 
 mod barrier;
+mod blocking;
 mod lookahead;
 
 use std::net::SocketAddr;
@@ -51,6 +52,8 @@ pub struct RespFrontend {
     /// outbox.
     queued_bytes: usize,
     catch_up: CatchUp,
+    /// Whether the only pending reply, if there is one, is that of a blocking command.
+    is_blocked: bool,
 }
 
 impl Protocol for RespFrontend {
@@ -67,6 +70,7 @@ impl Protocol for RespFrontend {
     ) -> Served {
         let mut consumed = 0;
         self.queued_bytes = 0;
+        self.is_blocked &= !self.replies.is_empty();
         let mut args = std::mem::take(&mut turn.server.scratch.args);
         let mut ahead = std::mem::take(&mut turn.server.scratch.lookahead);
         let pause = loop {
@@ -124,10 +128,10 @@ impl Protocol for RespFrontend {
     }
 
     fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
-        let RespFrontend { replies, state, .. } = self;
+        let RespFrontend { replies, state, is_blocked, .. } = self;
         match push {
             // Order it after the replies to reads that preceded the change.
-            Push::Invalid { .. } => replies.reply(out, |out| state.push(push, out)),
+            Push::Invalid { .. } if !*is_blocked => replies.reply(out, |out| state.push(push, out)),
             _ => state.push(push, out),
         }
     }
@@ -211,6 +215,7 @@ impl RespFrontend {
             addresses: [peer.to_string(), local],
             queued_bytes: 0,
             catch_up: CatchUp::Idle,
+            is_blocked: false,
         }
     }
 
@@ -288,6 +293,9 @@ impl RespFrontend {
                 let is_sharded = role_of(args.get(0)) == Role::PublishesToShard;
                 let count = turn.pubsub.subscribers.receivers(args.get(1), is_sharded);
                 self.request(client, turn, &request, None, Shape::Receivers(count), out)
+            }
+            Action::Request { request, shape: Shape::Written } if self.state.command().blocks() => {
+                self.block(client, turn, &request, out)
             }
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, hash, shape, out)

@@ -63,7 +63,7 @@ impl PubSub {
         loop {
             let step = node.read_whole_history(&mut position, |item| {
                 subscribers.on_event(item, notices, sender);
-                if let Notification::Event(event) = item {
+                if let Notification::Event(event) | Notification::Collection(event, _) = item {
                     trackers.on_event(event, node, sender);
                 }
             });

@@ -151,7 +151,8 @@ impl Subscribers {
             Notification::Named { database, key, name } => {
                 self.notify(database, key, name, notices, sender)
             }
-            Notification::Event(Event { database, what, .. }) => match what {
+            Notification::Event(Event { database, what, .. })
+            | Notification::Collection(Event { database, what, .. }, _) => match what {
                 What::Expired(key) if notices.have(Class::Expired) => {
                     self.notify(database, key, b"expired", notices, sender);
                 }

@@ -1,6 +1,7 @@
 //! The client side of the reactor: accepts, serves, flushes and closes connections.
 
 mod acceptor;
+mod blocked;
 mod read_ahead;
 mod retry_queue;
 
@@ -22,6 +23,7 @@ use crate::server::connection::{Connection, Connections, Next, OutboxPool};
 use crate::server::frontends::Port;
 use crate::server::listener::Listener;
 use crate::server::pubsub::{PubSub, PushSender};
+use crate::server::request::blocking::{End, WAITERS};
 use crate::server::request::{ClientState, ServerContext, Turn};
 use crate::server::stats::latencies::reason_of;
 
@@ -142,6 +144,7 @@ impl Clients {
             .min(self.acceptor.deadline())
             .min(self.pubsub.deadline())
             .min(self.server.users.logins.deadline())
+            .min(self.server.waiters.deadline())
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())
     }
@@ -205,6 +208,9 @@ impl Clients {
         // Treat a broken connection as writable: the write then returns the error.
         let is_writable = event.is_writable() || event.is_error();
         connection.on_event(event.is_readable(), has_ended, is_writable);
+        if has_ended {
+            self.unblock_if_closing(id);
+        }
     }
 
     /// Queues the connections whose pause is over, and reloads the users if they have changed. Runs
@@ -315,6 +321,7 @@ impl Clients {
             self.pubsub.remove(id);
         }
         self.connections.put_back(connection);
+        self.unblock_if_closing(id);
         self.schedule(id, next);
         for killed in std::mem::take(&mut self.server.control.killed) {
             // Flush earlier replies first.
@@ -347,6 +354,9 @@ impl Clients {
                 let peer = connection.client().peer;
                 log::info!("{peer}: closed: its user was changed, disabled or deleted");
                 connection.close();
+                self.server.waiters.end(connection.id(), &End::Closed);
+            } else {
+                self.server.waiters.authorize(connection.id(), &connection.client().access);
             }
             must_close
         });
@@ -375,6 +385,11 @@ impl Clients {
         let applied = node.applied();
         for reply in &out.replies {
             let Some(connection) = self.connections.mark_dirty(reply.to.connection) else {
+                if reply.to.connection == WAITERS {
+                    let response = out.response(&reply.answer, node.members());
+                    self.on_waiter_response(reply.to, &response, node);
+                    continue;
+                }
                 if reply.to == LOGINS {
                     self.server.users.logins.end_catch_up();
                 }
@@ -478,6 +493,7 @@ impl Clients {
         connection.remove_from_totals(&mut self.server);
         self.pubsub.remove(id);
         self.server.observers.remove_monitor(id);
+        self.unblock_if_closing(id);
     }
 
     fn sweep_within(&mut self, now: Instant, interval: Duration) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_protocol::peer::Reason;
-use kvorum_protocol::{LogIndex, Quorum, Read};
+use kvorum_protocol::{LogIndex, Quorum};
 
 use super::clients::Clients;
 use super::poller::Poller;
@@ -26,7 +26,7 @@ use crate::server::clock;
 use crate::server::connection::Connections;
 use crate::server::peer::{Peers, PeersConfig};
 use crate::server::pubsub::PubSub;
-use crate::server::request::{GroupContext, ServerContext, Turn};
+use crate::server::request::{GroupContext, ServerContext, Turn, barrier_read};
 use crate::server::workers::wal::{Fetched, LogReader, LogThread};
 use crate::server::workers::watchdog::{Activity, Watchdog};
 use crate::storage::{LogTail, SnapshotCounts, SnapshotsConfig};
@@ -285,7 +285,7 @@ impl RaftGroup {
         }
     }
 
-    /// Starts a linearizable read of a key that does not exist. When it succeeds, this node has
+    /// Starts a linearizable read whose result is unused. When it succeeds, this node has
     /// applied all earlier writes. Returns `None` if the result comes later, as a reply to `to`.
     #[cold]
     pub fn read_barrier(
@@ -296,7 +296,7 @@ impl RaftGroup {
     ) -> Option<Result<(), Refusal>> {
         let options = Options { quorum: Some(Quorum::Majority), timeout };
         let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
-        match self.node.read(now, &asker, &Read::Length(b""), &mut self.scratch) {
+        match self.node.read(now, &asker, &barrier_read(), &mut self.scratch) {
             Ok(ReadOutcome::Ready(..)) => Some(Ok(())),
             Ok(ReadOutcome::Waiting { .. }) => None,
             Ok(ReadOutcome::Later) => Some(Err(Refusal::Busy)),

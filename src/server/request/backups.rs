@@ -1,48 +1,62 @@
 //! Passes requests for snapshots and exports on to the reactor, which replies later.
 
 use kvorum_commands::ExportCommand;
+use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use kvorum_protocol::{ErrorCode, Response, SnapshotRead};
+use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
 
 use super::execute::ClientState;
 use super::turn::Turn;
 use crate::server::stats::latencies::Group;
 use crate::server::workers::snapshots::{Format, SnapshotRequest};
-use crate::snapshot::Downgrade;
 
-/// The command line of the release with cluster version 3 sends no version of its own. But before
-/// a backup or export, and only then, it reads the length of this key from a majority.
-pub const OLD_BACKUP_KEY: &[u8] = b"kvorum";
+/// Returns the cluster version of the released command line that sends this read to a majority.
+/// These releases send no version, but each begins a backup or export with a read of its own.
+#[inline]
+pub(super) fn version_of_old_client(read: &Read<'_>, min_version: LogIndex) -> Option<u16> {
+    match read {
+        Read::Length(b"kvorum") => Some(COUNTED_LOOPS),
+        Read::Transaction(transaction) if min_version == LogIndex(0) => {
+            let is_empty = transaction.checks().count() + transaction.calls(true).len() == 0;
+            is_empty.then_some(HARDENED)
+        }
+        _ => None,
+    }
+}
 
 /// The form in which a connection receives snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotForm {
     /// The file as it is on disk.
     Stored,
-    /// The client is an older release: it has read [`OLD_BACKUP_KEY`]. It gets the stored file
-    /// only if it can parse it.
-    Old,
-    /// A [`Downgrade`] of the file.
-    Downgraded,
+    /// The same, unless its cluster version is above this one, the newest that the client reads.
+    Old(u16),
+    /// A [`Downgrade`](crate::snapshot::Downgrade) of the file.
+    Downgraded(u16),
 }
 
 impl ClientState {
     /// Starts `SNAPSHOT` and `BACKUP`.
     pub(super) fn take_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32) {
         let to = self.reply_to(turn, tag, Group::Other);
-        if self.snapshot_form == SnapshotForm::Stored
-            || turn.node.state().metadata.version <= Downgrade::CLUSTER_VERSION
-        {
-            return turn.group.request_snapshot(SnapshotRequest::Take(to));
+        let version = match self.snapshot_form {
+            SnapshotForm::Old(version) | SnapshotForm::Downgraded(version)
+                if version < turn.node.state().metadata.version =>
+            {
+                version
+            }
+            _ => return turn.group.request_snapshot(SnapshotRequest::Take(to)),
+        };
+        if version < HARDENED {
+            log::warn!(
+                "{}: this backup or export is made by an older kvorum release, so it omits leases, \
+                 leased keys and replicated settings; upgrade the client",
+                self.peer
+            );
         }
-        log::warn!(
-            "{}: this backup or export is made by an older kvorum release, so it omits leases, \
-             leased keys and replicated settings; upgrade the client",
-            self.peer
-        );
-        self.snapshot_form = SnapshotForm::Downgraded;
-        turn.group.request_snapshot(SnapshotRequest::BeginStream(to, Format::Downgrade));
+        self.snapshot_form = SnapshotForm::Downgraded(version);
+        turn.group.request_snapshot(SnapshotRequest::BeginStream(to, Format::Downgrade(version)));
     }
 
     /// Starts `SNAPSHOT_READ`.
@@ -51,8 +65,8 @@ impl ClientState {
         self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
         let to = self.reply_to(turn, tag, Group::Other);
         turn.group.request_snapshot(match self.snapshot_form {
-            SnapshotForm::Downgraded => SnapshotRequest::ReadStream(to, Some(read)),
-            SnapshotForm::Stored | SnapshotForm::Old => SnapshotRequest::Read(to, read),
+            SnapshotForm::Downgraded(_) => SnapshotRequest::ReadStream(to, Some(read)),
+            SnapshotForm::Stored | SnapshotForm::Old(_) => SnapshotRequest::Read(to, read),
         });
     }
 

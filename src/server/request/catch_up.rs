@@ -4,7 +4,7 @@
 //! lags, or replays its log after a restart, would deliver messages that were acknowledged earlier.
 //! So `SUBSCRIBE` first makes a linearizable read, whose reply the client does not see.
 
-use kvorum_protocol::{Quorum, Read, Request, Response};
+use kvorum_protocol::{KeyList, Quorum, Read, Request, Response};
 
 use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
@@ -61,7 +61,7 @@ impl CatchUp {
             is_authorized: true,
             ..RequestOptions::default()
         };
-        let read = Request::Read(Read::Length(b""));
+        let read = Request::Read(barrier_read());
         let mut has_succeeded = false;
         let on_response = |response: &Response<'_>, _: Option<&_>| {
             has_succeeded = is_success(response);
@@ -86,6 +86,11 @@ impl CatchUp {
             *self = if is_success(response) { CatchUp::Done } else { CatchUp::Refused(deadline) };
         }
     }
+}
+
+/// Returns a read that serves only to wait for a read quorum. It succeeds whatever the keys hold.
+pub fn barrier_read() -> Read<'static> {
+    Read::Exists(KeyList::decode(&[1, 0, 0, 0, 0, 0]).expect("a list of one empty key"))
 }
 
 fn is_success(response: &Response<'_>) -> bool {

@@ -7,6 +7,7 @@ use kvorum_commands::CommandNumber;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
 
+use super::blocking::Waiters;
 use super::control::Control;
 use crate::config::Config;
 use crate::core::Instant;
@@ -45,6 +46,8 @@ pub struct ServerContext {
     pub users: Users,
     /// State that clients control at runtime.
     pub control: Control,
+    /// Blocked commands.
+    pub waiters: Waiters,
     /// Counts of connections, requests and bytes.
     pub counters: Counters,
     /// Request and turn latencies.
@@ -76,6 +79,7 @@ impl ServerContext {
             buffers: BufferTotals::new(&config),
             users,
             control: Control::default(),
+            waiters: Waiters::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
             observers: Observers::new(audit),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_commands::{LogLevel, ServerEffect, Setting, SlowLog};
 use log::LevelFilter;
 
+use super::blocking::End;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
 use crate::core::Instant;
@@ -69,6 +70,12 @@ pub fn apply_effect(
             turn.server.control.killed.extend(killed.map(|other| other.id()));
             if numbers.contains(&client.number) {
                 return Err(Pause::Close);
+            }
+        }
+        ServerEffect::Unblock { id, with_error } => {
+            if let Some(other) = turn.clients.iter().find(|other| other.client().number == id) {
+                let end = if with_error { End::Unblocked } else { End::Timeout };
+                turn.server.waiters.end(other.id(), &end);
             }
         }
         ServerEffect::Pause { for_ms, writes_only } => {

@@ -5,19 +5,20 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kvorum_commands::ExportCommand;
 use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
+use kvorum_commands::{CommandNumber, ExportCommand};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::{
-    Change, Command, ErrorCode, LogIndex, NodeId, Op, Quorum, Read, Request, Response, Watch,
+    Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response, Watch,
 };
 
-use super::backups::{OLD_BACKUP_KEY, SnapshotForm};
+use super::backups::{SnapshotForm, version_of_old_client};
+use super::blocking::follow_pushes;
+use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use crate::core::state::store::{Item, KeyHash};
 use crate::core::{
-    ChangeRefusal, Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, TransferError,
-    Wait, WriteOutcome,
+    Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
 use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refusal_response};
 use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
@@ -56,6 +57,8 @@ pub struct RequestOptions {
     pub is_authorized: bool,
     /// The command concerns the node itself, and bypasses the core.
     pub is_node_command: bool,
+    /// The command of a call. It is needed only for a command that may block.
+    pub command: CommandNumber,
 }
 
 /// Per-connection client state, shared by all protocols.
@@ -80,7 +83,7 @@ pub struct ClientState {
     /// Error code of the last rejected request, read by the request observers.
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
-    admission_deadline: Option<Instant>,
+    pub(super) admission_deadline: Option<Instant>,
     /// The write quorum (W), if the client has set one.
     pub write_quorum: Option<Quorum>,
     /// The read quorum (R), if the client has set one.
@@ -236,10 +239,14 @@ impl ClientState {
                 Err(refusal) => refusal.response(turn.node.members()),
             },
             Request::Write(command) => {
-                let outcome = if ClientState::may_have_passwords(command) {
-                    self.change_users(turn, tag, command, options)
-                } else {
-                    self.write(turn, tag, command, options)
+                let outcome = match command.op {
+                    Op::Call(call) if options.command.blocks() => {
+                        self.block(turn, tag, (command, call), options)
+                    }
+                    _ if ClientState::may_have_passwords(command) => {
+                        self.change_users(turn, tag, command, options)
+                    }
+                    _ => self.write(turn, tag, command, options),
                 };
                 match outcome {
                     Ok(outcome) => return outcome,
@@ -365,15 +372,14 @@ impl ClientState {
     /// # Errors
     /// The response to a refused write, which is not applied.
     #[inline]
-    fn write<'t>(
+    pub(super) fn write<'t>(
         &mut self,
         turn: &'t mut Turn<'_>,
         tag: u32,
         command: &Command<'_>,
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
-        let options =
-            Options { quorum: options.level.or(self.write_quorum), timeout: options.timeout };
+        let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
         let refusal = match turn.node.write(turn.now, to, command, &options) {
             WriteOutcome::Waiting(index) => {
@@ -381,6 +387,9 @@ impl ClientState {
                 self.last_write = index;
                 self.unapplied_value_bytes =
                     self.unapplied_value_bytes.max(command.op.value_bytes());
+                if !turn.server.waiters.is_empty() {
+                    follow_pushes(turn, command);
+                }
                 return Ok(waits(turn));
             }
             WriteOutcome::Forwarded => return Ok(waits(turn)),
@@ -404,11 +413,17 @@ impl ClientState {
         })
     }
 
+    /// Returns the quorum and the timeout of a write.
+    #[inline]
+    pub(super) fn write_options(&self, options: &RequestOptions) -> Options {
+        Options { quorum: options.level.or(self.write_quorum), timeout: options.timeout }
+    }
+
     /// Lets a request that the core cannot admit yet wait, at most for the quorum timeout.
     ///
     /// # Errors
     /// [`Refusal::Busy`] after the timeout.
-    fn await_admission(
+    pub(super) fn await_admission(
         &mut self,
         turn: &Turn<'_>,
         timeout: Option<Duration>,
@@ -426,7 +441,7 @@ impl ClientState {
     ///
     /// # Errors
     /// [`Refusal::Busy`] after the timeout.
-    fn await_own_writes(
+    pub(super) fn await_own_writes(
         &mut self,
         turn: &Turn<'_>,
         timeout: Option<Duration>,
@@ -450,8 +465,10 @@ impl ClientState {
         read: &Read<'_>,
         options: &RequestOptions,
     ) -> Result<ReadOutcome<'t>, Refusal> {
-        if matches!(read, Read::Length(OLD_BACKUP_KEY)) && options.level == Some(Quorum::Majority) {
-            self.snapshot_form = SnapshotForm::Old;
+        if options.level == Some(Quorum::Majority)
+            && let Some(version) = version_of_old_client(read, options.min_version)
+        {
+            self.snapshot_form = SnapshotForm::Old(version);
         }
         let asker = ReadContext {
             to: self.reply_to(turn, tag, Group::of_read(read)),
@@ -475,25 +492,6 @@ impl ClientState {
             self.waiting_bytes += value_bytes + values * self.unapplied_value_bytes;
         }
         Ok(outcome)
-    }
-
-    /// Begins a membership change, whose reply comes under `tag`.
-    ///
-    /// # Errors
-    /// The change is refused, and has no effect.
-    fn change_members(
-        &mut self,
-        turn: &mut Turn<'_>,
-        tag: u32,
-        change: &Change,
-        base: Option<LogIndex>,
-        timeout: Option<Duration>,
-    ) -> Result<(), ChangeRefusal> {
-        let to = self.reply_to(turn, tag, Group::Other);
-        let index = turn.node.change_members(turn.now, to, change, base, timeout)?;
-        log::info!("proposed a membership change at index {index}: {change}");
-        self.last_write = index;
-        Ok(())
     }
 
     /// Begins a watch, whose events come under `tag`.
@@ -528,6 +526,11 @@ impl ClientState {
         self.waiting_bytes > OUTBOX_BYTES_SOFT
     }
 
+    /// Delays the next request until all earlier ones are answered.
+    pub fn pause_until_answered(&mut self) {
+        self.waiting_bytes = OUTBOX_BYTES_SOFT + 1;
+    }
+
     /// Sets W and R of this connection.
     fn set_quorum<'t>(
         &mut self,
@@ -546,52 +549,7 @@ impl ClientState {
 
 /// Counts a request whose reply comes later.
 #[inline]
-fn waits(turn: &mut Turn<'_>) -> Outcome {
+pub(super) fn waits(turn: &mut Turn<'_>) -> Outcome {
     turn.server.latencies.wait();
     Outcome::Waiting
-}
-
-/// Transfers leadership.
-fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
-    let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
-    // The same request may succeed soon.
-    let busy = |message| Response::Error { code: ErrorCode::Busy, message };
-    match turn.node.transfer(turn.now, to) {
-        Ok(()) => Response::Ok,
-        Err(TransferError::NotLeader(leader)) => {
-            let refusal = leader.map_or(Refusal::NoLeader, |leader| Refusal::NotLeader { leader });
-            refusal.response(turn.node.members())
-        }
-        Err(TransferError::Alone) => refuse("there is no other voter"),
-        Err(TransferError::NotVoter(_)) => refuse("the target node is not a voter; choose a voter"),
-        Err(TransferError::Silent(_)) => busy("the target voter is unreachable; try again later"),
-        Err(TransferError::AllSilent) => busy("no other voter is reachable; try again later"),
-    }
-}
-
-/// Returns the error for a command that needs a newer cluster version, naming the members that lack
-/// it.
-#[cold]
-fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
-    let old = turn.node.oldest_members(version).map(|(id, known)| match known {
-        Some(_) => format!("node {id} runs an older release"),
-        None => format!("node {id} has not reported its release"),
-    });
-    let message = format!(
-        "not applied: this command needs a newer release on all members: {}; upgrade them, or \
-         remove members that no longer exist",
-        old.collect::<Vec<_>>().join(", ")
-    );
-    Response::Error { code: ErrorCode::BadRequest, message: status::in_scratch(turn, &message) }
-}
-
-/// Returns the response to a refused membership change, built in the turn's scratch buffer.
-fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
-    match refusal {
-        ChangeRefusal::Refused(refusal) => refusal.response(turn.node.members()),
-        other => {
-            let (code, message) = (other.code(), other.to_string());
-            Response::Error { code, message: status::in_scratch(turn, &message) }
-        }
-    }
 }

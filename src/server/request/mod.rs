@@ -4,13 +4,15 @@
 //! waits under its tag, or must be retried. It reaches the node and the server through a [`Turn`].
 
 mod backups;
+pub mod blocking;
 mod catch_up;
+mod cluster;
 pub mod context;
 mod control;
 mod execute;
 mod turn;
 
-pub use catch_up::{CatchUp, Step};
+pub use catch_up::{CatchUp, Step, barrier_read};
 pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect};
 pub use execute::{ClientState, Outcome, RequestOptions};

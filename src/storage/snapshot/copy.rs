@@ -36,12 +36,14 @@ pub fn copy(
         match chunk {
             Chunk::Sessions { body, .. } => {
                 let skip_element =
-                    |body| Session::decode(body).expect("the sessions were checked").2;
+                    |body| (1, Session::decode(body).expect("the sessions were checked").2);
                 portions(body, skip_element, |count, bytes| to.sessions(count, bytes))?;
             }
             Chunk::Items { body, .. } => {
-                let skip_element =
-                    |body| EncodedItem::decode(body).expect("the items were checked").1;
+                let skip_element = |body| {
+                    let (item, rest) = EncodedItem::decode(body).expect("the items were checked");
+                    (item.is_key().into(), rest)
+                };
                 portions(body, skip_element, |count, bytes| to.items(count, bytes))?;
             }
         }
@@ -50,16 +52,18 @@ pub fn copy(
     to.finish()
 }
 
-/// Splits a body at element boundaries. `skip_element` returns the bytes after the first element.
+/// Splits a body at element boundaries. `skip_element` returns what the first element counts,
+/// and the bytes after it.
 fn portions<'a>(
     body: &'a [u8],
-    skip_element: impl Fn(&'a [u8]) -> &'a [u8],
+    skip_element: impl Fn(&'a [u8]) -> (u32, &'a [u8]),
     mut write: impl FnMut(u32, &'a [u8]) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let (mut start, mut rest, mut count) = (body, body, 0);
     while !rest.is_empty() {
-        rest = skip_element(rest);
-        count += 1;
+        let counted;
+        (counted, rest) = skip_element(rest);
+        count += counted;
         let bytes = &start[..start.len() - rest.len()];
         if bytes.len() >= PORTION_BYTES || rest.is_empty() {
             write(count, bytes)?;

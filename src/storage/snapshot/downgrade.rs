@@ -1,12 +1,12 @@
-//! Converts a snapshot to cluster version 3, for the command line of the release that supports no
-//! later version. Its `export` and `backup` parse the snapshot that they download.
+//! Converts a snapshot to cluster version 3 or 4, for the command line of a release that supports
+//! no later version. Its `export` and `backup` parse the snapshot that they download.
 //!
-//! The result holds keys, scripts, functions and users. Sessions, leases and leased keys are left
-//! out, as if they had expired, and so is the data that version 3 does not have.
+//! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
+//! as if they had expired. A snapshot that holds a collection cannot be converted.
 
 use kvorum_core::state::digest::{self, Sum};
-use kvorum_core::state::store::EncodedItem;
-use kvorum_protocol::cluster_version::COUNTED_LOOPS;
+use kvorum_core::state::store::{EncodedItem, Form};
+use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LIBRARY, USERS};
 
 use super::export::items;
@@ -18,6 +18,8 @@ use crate::disk::Disk;
 /// A conversion in progress. It holds one chunk of the snapshot in memory and writes no file.
 pub struct Downgrade<'a> {
     reader: Reader<'a>,
+    /// The cluster version of the result.
+    version: u16,
     /// The body of the first chunk, until it is appended.
     head: Option<Vec<u8>>,
     totals: Totals,
@@ -26,14 +28,16 @@ pub struct Downgrade<'a> {
 }
 
 impl<'a> Downgrade<'a> {
-    /// The cluster version of the result.
-    pub const CLUSTER_VERSION: u16 = COUNTED_LOOPS;
-
     /// Opens a snapshot and reads it once, because the first chunk holds the hash of the others.
+    /// Returns `None` if the snapshot holds a collection.
     ///
     /// # Errors
     /// The file cannot be read or is damaged.
-    pub fn open(disk: &'a dyn Disk, name: &'a str) -> Result<Downgrade<'a>, SnapshotError> {
+    pub fn open(
+        disk: &'a dyn Disk,
+        name: &'a str,
+        version: u16,
+    ) -> Result<Option<Downgrade<'a>>, SnapshotError> {
         let reader = Reader::open(disk, name, None)?;
         let mut first_pass = Reader::open(disk, name, None)?;
         let (mut totals, mut sum, mut body) = (Totals::default(), Sum::default(), Vec::new());
@@ -43,20 +47,23 @@ impl<'a> Downgrade<'a> {
             totals.bytes += padded_bytes(body_bytes) as u64;
         };
         while let Some(chunk) = first_pass.next_chunk()? {
-            kept_items(&chunk).for_each(|item| sum.add(item.term()));
-            let keys = encode_kept_items(&chunk, &mut body);
+            if items(&chunk).any(|item| item.fields.form != Form::String) {
+                return Ok(None);
+            }
+            kept_items(&chunk, version).for_each(|item| sum.add(item.term()));
+            let keys = encode_kept_items(&chunk, version, &mut body);
             count_chunk(body.len(), keys);
         }
         count_chunk(size_of::<Totals>(), 0);
         let mut head = reader.head().clone();
-        head.metadata.version = head.metadata.version.min(Downgrade::CLUSTER_VERSION);
+        head.metadata.version = head.metadata.version.min(version);
         head.keys = totals.keys;
         head.state_hash = head.metadata.hash(digest::state(sum, Sum::default()));
         body.clear();
         HeadBody::encode(reader.cluster(), &head, &mut body);
         totals.chunks += 1;
         totals.bytes += padded_bytes(body.len()) as u64;
-        Ok(Downgrade { reader, head: Some(body), totals, prev: Some(0) })
+        Ok(Some(Downgrade { reader, version, head: Some(body), totals, prev: Some(0) }))
     }
 
     /// Returns the length of the result.
@@ -76,7 +83,7 @@ impl<'a> Downgrade<'a> {
             body = head;
             (Kind::Head, 0)
         } else if let Some(chunk) = self.reader.next_chunk()? {
-            (Kind::Strays, encode_kept_items(&chunk, &mut body))
+            (Kind::Strays, encode_kept_items(&chunk, self.version, &mut body))
         } else {
             body.extend(self.totals.encode());
             (Kind::End, 0)
@@ -87,17 +94,21 @@ impl<'a> Downgrade<'a> {
     }
 }
 
-fn kept_items<'a>(chunk: &Chunk<'a>) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
-    items(chunk).filter(|item| {
-        matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
-            && item.fields.lease.is_none()
+fn kept_items<'a>(
+    chunk: &Chunk<'a>,
+    version: u16,
+) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
+    items(chunk).filter(move |item| {
+        version >= HARDENED
+            || matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
+                && item.fields.lease.is_none()
     })
 }
 
 /// Replaces `body` with the kept items of a chunk, and returns their number.
-fn encode_kept_items(chunk: &Chunk<'_>, body: &mut Vec<u8>) -> u32 {
+fn encode_kept_items(chunk: &Chunk<'_>, version: u16, body: &mut Vec<u8>) -> u32 {
     body.clear();
-    kept_items(chunk).fold(0, |count, item| {
+    kept_items(chunk, version).fold(0, |count, item| {
         item.encode(body);
         count + 1
     })

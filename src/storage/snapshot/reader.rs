@@ -40,9 +40,9 @@ pub enum Chunk<'a> {
         /// As [`Session::encode`](kvorum_core::state::sessions::Session::encode) appends them.
         body: &'a [u8],
     },
-    /// Items, in any order.
+    /// Items. Only the pieces of a large collection have an order.
     Items {
-        /// How many.
+        /// The number of keys.
         count: u32,
         /// As [`EncodedItem::encode`](kvorum_core::state::store::EncodedItem::encode) appends them.
         body: &'a [u8],
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
             Kind::Items | Kind::Strays => {
                 let (keys, sum) = (&mut self.keys, &mut self.sums.0);
                 let checked = location.items(body, cut, |item| {
-                    *keys += u64::from(item.fields.database < DATABASES);
+                    *keys += u64::from(item.is_key() && item.fields.database < DATABASES);
                     sum.add(item.term());
                     Ok(())
                 });

@@ -53,15 +53,17 @@ impl ChunkLocation {
         cut: LogIndex,
         mut each: impl FnMut(EncodedItem<'a>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        for _ in 0..self.header.items {
+        let mut keys = 0;
+        while !body.is_empty() {
             let (item, rest) = EncodedItem::decode(body).map_err(Fault::Body)?;
+            keys += u32::from(item.is_key());
             if item.version > cut {
                 return Err(Fault::TooNew);
             }
             each(item)?;
             body = rest;
         }
-        if body.is_empty() { Ok(()) } else { Err(Fault::Count("keys")) }
+        if keys == self.header.items { Ok(()) } else { Err(Fault::Count("keys")) }
     }
 
     /// Calls `each` for every session in the body.

@@ -80,7 +80,7 @@ impl SnapshotWriter {
         self.put(|writer| &mut writer.sessions, count, body)
     }
 
-    /// Adds `count` items in any order, encoded by `Store::walk` or `Store::take_strays`.
+    /// Adds the items of `count` keys, encoded by `Store::walk` or `Store::take_strays`.
     ///
     /// # Errors
     /// An I/O operation failed.
@@ -89,11 +89,9 @@ impl SnapshotWriter {
             return self.put(Self::items_mut, count, body);
         }
         let mut rest = body;
-        for _ in 0..count {
-            let (_, after) =
-                EncodedItem::decode(rest).expect("the count matches the items in the body");
-            let item = &rest[..rest.len() - after.len()];
-            self.put(Self::items_mut, 1, item)?;
+        while !rest.is_empty() {
+            let (item, after) = EncodedItem::decode(rest).expect("the store encodes items");
+            self.put(Self::items_mut, item.is_key().into(), &rest[..rest.len() - after.len()])?;
             rest = after;
         }
         Ok(())
@@ -143,7 +141,7 @@ impl SnapshotWriter {
         chunk_of: impl Fn(&mut SnapshotWriter) -> &mut Chunk,
     ) -> Result<(), SnapshotError> {
         let chunk = chunk_of(self);
-        if chunk.items == 0 {
+        if chunk.body_bytes() == 0 {
             return Ok(());
         }
         let mut full = std::mem::replace(chunk, Chunk::new(chunk.kind));

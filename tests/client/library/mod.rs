@@ -5,6 +5,7 @@
 //! for ten minutes.
 
 mod calls;
+mod collections;
 mod commands;
 mod counters;
 mod errors;

@@ -128,5 +128,5 @@ fn a_member_that_says_what_no_node_says_loses_its_connection() {
     let exit = cluster.terminate(1);
     assert_said_once(&exit, "member 3: invalid peer protocol data: the checksum does not match");
     assert_said_once(&exit, "member 3: invalid peer protocol data: frame is over the limit");
-    assert_said_once(&exit, "member 3: protocol violation: its term is far beyond");
+    assert_said_once(&exit, "member 3: protocol violation: its term is implausibly high");
 }

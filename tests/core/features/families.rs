@@ -1,17 +1,18 @@
 //! The commands that the test draws, each with its effect on the model.
 //!
-//! In a template, `K` stands for a key, `V` for a value, `T` for a TTL in milliseconds, `D` for a
-//! database and `L` for a lease. A new data type adds its rows to [`FAMILIES`]; the test then runs
-//! them alone, in transactions and in scripts, as every user.
+//! In a template, `K` stands for a key, `V` for a value, `E` for an element, `T` for a TTL in
+//! milliseconds, `D` for a database and `L` for a lease. A new data type adds its rows to
+//! [`FAMILIES`]; the test then runs them alone, in transactions and in scripts, as every user.
 
+use super::collections::COLLECTIONS;
 use super::model::{Key, Lease, Model, Name, Reply, Value};
 
 /// A template, and a function that gets the words of the command.
 pub type Row = (&'static str, fn(&mut Model, &[&str]) -> Reply);
 
 /// Each family with its share of the draws.
-pub const FAMILIES: [(u32, &[Row]); 5] =
-    [(6, STRINGS), (6, KEYS), (1, DATABASES), (1, SWAPS), (7, LEASES)];
+pub const FAMILIES: [(u32, &[Row]); 6] =
+    [(9, COLLECTIONS), (5, STRINGS), (6, KEYS), (1, DATABASES), (1, SWAPS), (7, LEASES)];
 
 const STRINGS: &[Row] = &[
     ("SET K V", |model, words| set(model, words[1], words[2], None)),
@@ -24,12 +25,12 @@ const STRINGS: &[Row] = &[
     ("APPEND K V", |model, words| {
         let before = model.get(words[1]);
         let expires_at = before.as_ref().and_then(|key| key.expires_at);
-        let value = before.map(string).unwrap_or_default() + words[2];
+        let value = before.map(string).transpose()?.unwrap_or_default() + words[2];
         set(model, words[1], &value, expires_at).and(integer(value.len()))
     }),
     ("GET K", |model, words| {
-        let value = model.get(words[1]).map(string);
-        Ok(value.map_or("_".to_owned(), |value| format!("${} {value}", value.len())))
+        let value = model.get(words[1]).map(string).transpose()?;
+        bulk(value)
     }),
 ];
 
@@ -121,12 +122,12 @@ const LEASES: &[Row] = &[
     ("LEASE ATTACH L K", |model, words| attach(model, accepting(model, words)?, words[3])),
 ];
 
-fn number<N: std::str::FromStr>(word: &str) -> N {
+pub fn number<N: std::str::FromStr>(word: &str) -> N {
     word.parse().ok().expect("a number")
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "rows return it")]
-fn integer(number: impl std::fmt::Display) -> Reply {
+pub fn integer(number: impl std::fmt::Display) -> Reply {
     Ok(format!(":{number}"))
 }
 
@@ -135,13 +136,17 @@ fn ok() -> Reply {
     Ok("+OK".to_owned())
 }
 
-fn flag(is_set: bool) -> Reply {
+pub fn flag(is_set: bool) -> Reply {
     integer(u8::from(is_set))
 }
 
-fn string(key: Key) -> String {
-    let Value::String(value) = key.value;
-    value
+#[expect(clippy::unnecessary_wraps, reason = "rows return it")]
+pub fn bulk(value: Option<String>) -> Reply {
+    Ok(value.map_or("_".to_owned(), |value| format!("${} {value}", value.len())))
+}
+
+fn string(key: Key) -> Result<String, ()> {
+    if let Value::String(value) = key.value { Ok(value) } else { Err(()) }
 }
 
 fn set(model: &mut Model, key: &str, value: &str, expires_at: Option<u64>) -> Reply {

@@ -8,6 +8,7 @@ use kvorum::core::state::store::Item;
 use kvorum::core::state::store::leases::id_of;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export};
+use kvorum_collections::CollectionRef;
 use kvorum_commands::ExportOptions;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
@@ -20,9 +21,24 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("the test writes text")
 }
 
+#[expect(clippy::cast_possible_truncation, reason = "the test's scores are small integers")]
+fn value_of(collection: CollectionRef<'_>) -> Value {
+    if let Some(hash) = collection.hash() {
+        Value::Hash(hash.iter().map(|it| (text(it.name), (text(it.value), it.deadline))).collect())
+    } else if let Some(set) = collection.set() {
+        Value::Set(set.iter().map(text).collect())
+    } else if let Some(set) = collection.sorted_set() {
+        let members = set.range(0..set.len());
+        Value::SortedSet(members.map(|(member, score)| (text(member), score as u64)).collect())
+    } else {
+        let list = collection.list().expect("there are four types");
+        Value::List(list.range(0..list.len()).map(text).collect())
+    }
+}
+
 fn key_of(item: &Item) -> Key {
     Key {
-        value: Value::String(text(item.value())),
+        value: item.collection().map_or_else(|| Value::String(text(item.value())), value_of),
         version: item.version().0,
         created: item.created().0,
         expires_at: item.deadline().map(|deadline| deadline.0),
@@ -93,15 +109,18 @@ pub fn the_export_is_the_state(state: &mut State, model: &Model) -> State {
     while export.append_next(&mut lines).unwrap() {}
     let exported: BTreeMap<_, _> = text(&lines).lines().map(parse_line).collect();
     let unleased = model.keys.iter().filter(|(_, key)| key.lease.is_none());
-    let expected = unleased.map(|(name, key)| (name.clone(), (key.value.clone(), key.expires_at)));
+    let string = |value: &Value| Some(value.clone()).filter(|it| matches!(it, Value::String(_)));
+    let expected = unleased.map(|(name, key)| (name.clone(), (string(&key.value), key.expires_at)));
     assert_eq!(exported, expected.collect());
     let (secret, bounds) = (state.store.secret(), SessionBounds::default());
     snapshot::load(&*disk, &info, Some(cluster), 1, secret, bounds).unwrap().1
 }
 
-fn parse_line(line: &str) -> (Name, (Value, Option<u64>)) {
+/// Returns the key, its value if that is a string, and its expiry time.
+fn parse_line(line: &str) -> (Name, (Option<Value>, Option<u64>)) {
     let line: serde_json::Value = serde_json::from_str(line).unwrap();
     let string = |field: &str| line[field].as_str().unwrap().to_owned();
     let database = line["database"].as_u64().unwrap_or(0).try_into().unwrap();
-    ((database, string("key")), (Value::String(string("value")), line["expires_at_ms"].as_u64()))
+    let value = line["value"].as_str().map(|value| Value::String(value.to_owned()));
+    ((database, string("key")), (value, line["expires_at_ms"].as_u64()))
 }

@@ -5,6 +5,7 @@
 //! snapshot. Each reply is compared with the [`model`], and the [`invariants`] are checked after
 //! each step. `KVORUM_FEATURES_SEEDS=100` searches longer.
 
+mod collections;
 mod families;
 mod invariants;
 mod model;
@@ -137,6 +138,8 @@ impl World {
         let word = |kind: &str| match kind {
             "K" => self.name().1,
             "V" => format!("v{}", self.rng.random_range(0..1000)),
+            // A long element makes its collection large.
+            "E" => "e".repeat(*[1, 2, 3, 70].choose(&mut self.rng).unwrap()),
             "T" => self.rng.random_range(1..1500).to_string(),
             "D" => self.rng.random_range(0..DATABASES).to_string(),
             "L" => self.model.leases.keys().choose(&mut self.rng).unwrap_or(&1).to_string(),
@@ -293,6 +296,7 @@ impl World {
         self.mirror.read(state, state.store.applied());
         self.mirror.check(state, seed);
         let loaded = invariants::the_export_is_the_state(state, model);
+        invariants::keys_are_those_of_the_model(&loaded, model);
         invariants::memory_and_hash_are_counted_right(state, &loaded);
         if self.rng.random_bool(0.02) {
             self.story.push("restart from a snapshot".to_owned());

@@ -1,6 +1,6 @@
 //! The reference model: plain maps, and the few rules that all commands share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A database number and a key.
 pub type Name = (u8, String);
@@ -8,10 +8,26 @@ pub type Name = (u8, String);
 /// A reply with spaces for line ends, or an error, whose text is not compared.
 pub type Reply = Result<String, ()>;
 
-/// A later data type adds a variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     String(String),
+    /// Each field with its value and its expiry time.
+    Hash(BTreeMap<String, (String, Option<u64>)>),
+    Set(BTreeSet<String>),
+    SortedSet(BTreeMap<String, u64>),
+    List(Vec<String>),
+}
+
+impl Value {
+    pub fn is_empty_collection(&self) -> bool {
+        match self {
+            Value::String(_) => false,
+            Value::Hash(fields) => fields.is_empty(),
+            Value::Set(members) => members.is_empty(),
+            Value::SortedSet(members) => members.is_empty(),
+            Value::List(elements) => elements.is_empty(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +79,17 @@ impl Model {
         let created = self.keys.get(&name).map_or(self.index, |key| key.created);
         let lease = self.attached_holder(&name);
         self.keys.insert(name, Key { value, version: self.index, created, expires_at, lease });
+    }
+
+    /// Stores a changed collection. Its key keeps its TTL and its lease, or goes if it is empty.
+    pub fn update(&mut self, name: Name, value: Value) {
+        if value.is_empty_collection() {
+            self.keys.remove(&name);
+        } else if let Some(key) = self.keys.get_mut(&name) {
+            (key.value, key.version) = (value, self.index);
+        } else {
+            self.put(name, value, None);
+        }
     }
 
     /// Returns the leases that hold or wait for a lock, in the order of their requests.
@@ -118,6 +145,14 @@ impl Model {
         self.time += ms;
         let time = self.time;
         self.keys.retain(|_, key| key.expires_at.is_none_or(|at| at > time));
+        for (name, key) in self.keys.clone() {
+            let Value::Hash(mut fields) = key.value else { continue };
+            let len = fields.len();
+            fields.retain(|_, (_, expires_at)| expires_at.is_none_or(|at| at > time));
+            if fields.len() < len {
+                self.update(name, Value::Hash(fields));
+            }
+        }
         let expired = self.leases.iter().filter(|(_, lease)| lease.expires_at <= time);
         for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.end_lease(id);

@@ -17,7 +17,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::{BATCHES, BOUNDS, Seen, execute};
 
-/// K stands for a key, V for a value, N for a number, D for a database, L for a lease.
+/// K stands for a key, V for a value, M for many values, N for a number, D for a database and L
+/// for a lease.
 const COMMANDS: &[&str] = &[
     "SET K V",
     "SET K V PX N",
@@ -72,6 +73,31 @@ const COMMANDS: &[&str] = &[
     "LEASE INFO L",
     "LOCK K 1000 V",
     "LOCK K 2000 V",
+    "HSET K V V",
+    "HSET K V M",
+    "HSETEX K PX N FIELDS 2 V V V V",
+    "HPEXPIRE K N FIELDS 2 same V",
+    "HINCRBYFLOAT K V 0.1",
+    "HRANDFIELD K -3 WITHVALUES",
+    "HGETALL K",
+    "HSCAN K 0 COUNT 3",
+    "SADD K V V",
+    "SADD K M",
+    "SPOP K 3",
+    "SMOVE K K V",
+    "SUNIONSTORE K K K",
+    "SMEMBERS K",
+    "ZADD K N V N V",
+    "ZUNIONSTORE K 2 K K WEIGHTS 0.1 N",
+    "ZPOPMIN K 2",
+    "ZRANGESTORE K K - + BYLEX",
+    "ZRANDMEMBER K 2",
+    "RPUSH K M",
+    "LPUSH K V",
+    "LMOVE K K LEFT RIGHT",
+    "LTRIM K 1 -3",
+    "BLPOP K K 0",
+    "SORT K ALPHA STORE K",
     "ACL SETUSER K on nopass ~* +@all -del",
     "ACL SETUSER K off ~key1* +eval -@write V",
     "ACL DELUSER K K",
@@ -105,6 +131,10 @@ const SCRIPTS: &[&str] = &[
     "redis.call('SET', KEYS[1], 'new') redis.call('DEL', KEYS[2])
      return redis.call('LIST', 'key1', 'WITHVALUES')",
     "return redis.call('MOVE', KEYS[1], 2) + redis.call('COPY', KEYS[2], KEYS[3], 'REPLACE')",
+    "redis.call('DEL', KEYS[1]) for i = 1, 200 do redis.call('SADD', KEYS[1], 'm' .. i) end
+     redis.call('COPY', KEYS[1], KEYS[2], 'REPLACE') return redis.call('SPOP', KEYS[2], 5)",
+    "redis.pcall('RPUSH', KEYS[1], string.rep('e', 70)) redis.pcall('SPOP', KEYS[2])
+     redis.pcall('HSETEX', KEYS[3], 'PX', 200, 'FIELDS', 1, 'f', ARGV[1]) redis.call('FLUSHDB')",
     "this is no Lua",
 ];
 
@@ -129,7 +159,7 @@ impl Draw {
 
     fn value(&mut self) -> Vec<u8> {
         match self.rng.random_range(0..4) {
-            0 => vec![b'v'; self.rng.random_range(0..60)],
+            0 => vec![b'v'; self.rng.random_range(0..70)],
             1 => b"same".to_vec(),
             _ => self.rng.random_range(-5..300).to_string().into_bytes(),
         }
@@ -151,6 +181,10 @@ impl Draw {
         }
         let is_large = self.rng.random_bool(0.06);
         let words = if is_large { LARGE } else { COMMANDS }.choose(&mut self.rng).expect("some");
+        // The values of one `M` make a collection large.
+        let words = words
+            .strip_suffix(" M")
+            .map_or(words.to_string(), |it| it.to_owned() + &" V".repeat(149));
         let word = |word| match word {
             "K" => self.key(),
             "V" => self.value(),
@@ -182,7 +216,9 @@ impl Draw {
             let expected = match self.rng.random_range(0..4) {
                 0 => Expected::Version(found.map_or(LogIndex(0), |item| item.version())),
                 1 => Expected::CreatedBy(found.map_or(LogIndex(0), |item| item.created())),
-                2 => Expected::Value(found.map_or(&value, |item| item.value())),
+                2 => Expected::Value(
+                    found.filter(|it| it.is_string()).map_or(&value, |it| it.value()),
+                ),
                 _ => Expected::Exists(self.rng.random()),
             };
             builder.check(&Check { database, key: &key, expected });

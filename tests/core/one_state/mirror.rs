@@ -23,11 +23,13 @@ pub struct Mirror {
     position: Position,
 }
 
-/// Those that exist.
+/// Returns the strings of a database. Its history for watchers has no collections.
 fn keys_of(state: &State, database: u8) -> Keys {
     let mut keys = Keys::new();
     state.store.each(state.metadata.db_index(database), |item| {
-        keys.insert(item.key().to_vec(), (item.version(), item.value().to_vec()));
+        if item.is_string() {
+            keys.insert(item.key().to_vec(), (item.version(), item.value().to_vec()));
+        }
     });
     keys
 }

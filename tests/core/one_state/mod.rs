@@ -25,6 +25,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::memory_disk::MemoryDisk;
+use crate::support::replica::contents;
 
 /// How many logs there are.
 const SEEDS: u64 = 8;
@@ -55,7 +56,7 @@ fn keys_of(state: &State) -> Vec<Key> {
     let mut keys = Vec::new();
     for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
         state.store.each(place, |item| {
-            let (key, value) = (item.key().to_vec(), item.value().to_vec());
+            let (key, value) = (item.key().to_vec(), contents(item));
             keys.push((place, key, item.version(), item.fields(), value));
         });
     }
@@ -149,7 +150,7 @@ impl Walk {
             self.writer.sessions(slice.sessions, &body).unwrap();
             return false;
         }
-        let slice = state.store.walk(places, usize::MAX, &mut body);
+        let slice = state.store.walk(places, rng.random_range(100..2000), &mut body);
         self.writer.items(slice.items, &body).unwrap();
         while let Some((items, strays)) = state.store.take_strays() {
             self.writer.items(items, &strays).unwrap();

@@ -179,8 +179,8 @@ fuzz_target!(|input: &[u8]| {
                 assert_eq!(summary.sessions, state.sessions.len() as u64);
                 check_again(head, state);
             }
-            // Only who keeps all keys knows.
-            (Err(SnapshotError::Corrupt { fault: Fault::Twice, .. }), _) => {}
+            // Only the loader, which keeps all keys, can detect a duplicate.
+            (Err(SnapshotError::Corrupt { fault: Fault::Duplicate, .. }), _) => {}
             (Err(loaded), Err(verified)) => {
                 assert!(!loaded.to_string().contains('\n') && !verified.to_string().contains('\n'));
             }

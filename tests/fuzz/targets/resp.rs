@@ -195,6 +195,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
         local_address: "127.0.0.1:6379",
         age_s: 1,
         idle_s: 0,
+        is_blocked: false,
     };
     let nobody = |_: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {};
     tell(&Facts {

@@ -58,7 +58,10 @@ fn no_command_ends_the_server_in_any_state_of_a_connection() {
                 client.send_if_possible(lines.map(command).collect::<String>().as_bytes());
                 client.finish();
                 let replies = client.rest();
-                let is_over = name == "quit" || state == ["QUIT"];
+                // The end of the input ends the wait of a blocking command, and its connection.
+                let was_blocked = name.starts_with('b')
+                    && replies.ends_with(b"-UNBLOCKED the connection is closing\r\n");
+                let is_over = name == "quit" || state == ["QUIT"] || was_blocked;
                 let is_answered = replies.ends_with(b"\r\n$7\r\nthe-end\r\n");
                 let replies = replies.escape_ascii();
                 assert!(is_answered != is_over, "{line} behind {state:?}: {replies}");

@@ -179,5 +179,5 @@ fn a_server_does_not_start_without_its_audit_log() {
     let Err(exit) = Server::try_start(&data, &arguments) else { panic!("it has started") };
     assert!(exit.code == Some(1) && exit.last_words().contains("missing/audit.log"), "{exit:?}");
     let Err(exit) = Server::try_start(&data, &["--audit-reads"]) else { panic!("it has started") };
-    assert!(exit.code == Some(2) && exit.last_words().contains("audit_log_file"), "{exit:?}");
+    assert!(exit.code == Some(2) && exit.last_words().contains("set --audit-log-file"), "{exit:?}");
 }

@@ -52,7 +52,7 @@ fn what_is_logged_can_be_changed_while_the_node_runs() {
     let exit = server.terminate();
     let told: Vec<&str> = exit.stderr.lines().collect();
     assert!(
-        matches!(told[..], [line] if line.contains("CONFIG SET loglevel notice: in force")),
+        matches!(told[..], [line] if line.contains("CONFIG SET loglevel notice: in effect")),
         "{told:?}"
     );
 }

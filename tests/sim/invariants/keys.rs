@@ -4,13 +4,13 @@
 //! index that was the latest committed one between its call and its return. Together these give
 //! linearizability, with the log as the order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use kvorum::core::state::store::{Item as Stored, Store};
 use kvorum::watch::Target;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::commands::{Check, Commands};
+use crate::commands::{Check, Commands, QUEUE};
 use crate::told::Told;
 
 /// A key that exists until its deadline.
@@ -57,6 +57,8 @@ type From = (LogIndex, LogTimeMs);
 pub struct Keys {
     /// What each entry has made of a key, by key.
     changes: BTreeMap<String, Vec<(LogIndex, Option<Item>)>>,
+    /// The list at [`QUEUE`] after the last entry. No read or watch reports it.
+    queue: VecDeque<String>,
     /// The last index and the log time of each batch.
     times: Vec<(LogIndex, LogTimeMs)>,
 }
@@ -100,6 +102,11 @@ impl Keys {
                 self.set(index, other, other_value);
                 (if name == "MSET" { "+OK\r\n" } else { ":1\r\n" }).to_owned()
             }
+            ["RPUSH", QUEUE, ref jobs @ ..] => {
+                self.queue.extend(jobs.iter().map(|job| (*job).to_owned()));
+                format!(":{}\r\n", self.queue.len())
+            }
+            ["LPOP", QUEUE] => self.queue.pop_front().map_or("_\r\n".to_owned(), |job| bulk(&job)),
             ["DEL", key, other] => {
                 let deleted = [key, other].into_iter().filter(|key| self.delete(index, key));
                 format!(":{}\r\n", deleted.count())
@@ -220,7 +227,12 @@ impl Keys {
     /// The first difference between the last state and what a node holds.
     pub fn differ_from(&self, store: &Store) -> Option<String> {
         let (index, time) = self.times.last().copied().unwrap_or_default();
-        let mut keys = 0;
+        let queue = store.item(0, QUEUE.as_bytes()).and_then(|item| item.collection()?.list());
+        let queue = queue.unwrap_or_default();
+        if !queue.range(0..queue.len()).eq(self.queue.iter().map(String::as_bytes)) {
+            return Some(format!("the queue of {} jobs is not {:?}", queue.len(), self.queue));
+        }
+        let mut keys = usize::from(!queue.is_empty());
         for key in self.changes.keys() {
             let known = self.find(key, index, time);
             let stored = store.item(0, key.as_bytes());

@@ -1,5 +1,6 @@
-//! `CLIENT` subcommands that kill or pause connections, or control replies.
+//! `CLIENT` subcommands that kill, unblock or pause connections, or control replies.
 
+use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{CLIENT, TYPES};
@@ -54,11 +55,31 @@ pub(crate) const KILL: CommandSpec = CommandSpec {
     },
 };
 
+pub(crate) const UNBLOCK: CommandSpec = CommandSpec {
+    name: "client|unblock",
+    arity: -3,
+    run: Handler::Barrier(unblock),
+    summary: "Ends the wait of a connection that is in a blocking command.",
+    about: About {
+        since: "5.0.0",
+        complexity: "O(N) where N is the number of connections",
+        arguments: &[
+            argument("client-id", Kind::Integer),
+            optional(argument(
+                "unblock-type",
+                Kind::OneOf(&[word("timeout", "TIMEOUT"), word("error", "ERROR")]),
+            )),
+        ],
+        cluster_version: COLLECTIONS,
+        ..ADMIN
+    },
+};
+
 pub(crate) const PAUSE: CommandSpec = CommandSpec {
     name: "client|pause",
     arity: -3,
     run: Handler::Barrier(pause),
-    summary: "Lets the commands of RESP connections wait, all or those that write.",
+    summary: "Suspends all commands, or the writes, of RESP connections.",
     about: About {
         since: "3.0.0",
         arguments: &[
@@ -73,7 +94,7 @@ pub(crate) const UNPAUSE: CommandSpec = CommandSpec {
     name: "client|unpause",
     arity: 2,
     run: Handler::Barrier(unpause),
-    summary: "Undoes CLIENT PAUSE.",
+    summary: "Resumes the connections that CLIENT PAUSE suspended.",
     about: About { since: "6.2.0", ..ADMIN },
 };
 
@@ -81,7 +102,7 @@ pub(crate) const NO_EVICT: CommandSpec = CommandSpec {
     name: "client|no-evict",
     arity: 3,
     run: Handler::Answer(switch),
-    summary: "Does nothing: only a client that does not read is closed for want of memory.",
+    summary: "Does nothing: only clients that do not read their replies are evicted.",
     about: About { since: "7.0.0", arguments: SWITCH, ..ADMIN },
 };
 
@@ -203,6 +224,31 @@ fn kill<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
         _ => context.reply.unsigned(ids.len() as u64),
     }
     context.after = After::Effect(ServerEffect::Kill(ids));
+    Ok(())
+}
+
+/// `CLIENT UNBLOCK id [TIMEOUT|ERROR]`.
+fn unblock<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let with_error = match args.len() {
+        3 => false,
+        4 if is(args.get(3), "TIMEOUT") => false,
+        4 if is(args.get(3), "ERROR") => true,
+        4 => {
+            let error = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
+            return Err(CommandError::Words(error));
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    // No connection has the id 0.
+    let id = u64::try_from(integer(args.get(2))?).unwrap_or(0);
+    let mut is_blocked = false;
+    (context.facts.other_clients)(&mut |client: ClientFacts<'_>, _: &ConnectionState| {
+        is_blocked |= client.id == id && client.is_blocked;
+    });
+    context.reply.unsigned(is_blocked.into());
+    if is_blocked {
+        context.after = After::Effect(ServerEffect::Unblock { id, with_error });
+    }
     Ok(())
 }
 

@@ -7,7 +7,9 @@ use std::fmt::Write;
 
 use kvorum_protocol::resp::Arguments;
 
-use super::client::control::{KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNPAUSE, is_of_other_nodes};
+use super::client::control::{
+    KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNBLOCK, UNPAUSE, is_of_other_nodes,
+};
 use super::client::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
 use super::command::help;
 use super::connection::{CONNECTION, connection_name};
@@ -86,21 +88,21 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "client|id",
         arity: 2,
         run: Handler::Barrier(id),
-        summary: "Returns the connection's number.",
+        summary: "Returns the connection's id.",
         about: About { since: "5.0.0", ..CLIENT },
     },
     CommandSpec {
         name: "client|info",
         arity: 2,
         run: Handler::Barrier(info),
-        summary: "Tells about this connection.",
+        summary: "Returns information about this connection.",
         about: About { since: "6.2.0", ..CLIENT },
     },
     CommandSpec {
         name: "client|list",
         arity: -2,
         run: Handler::Barrier(list),
-        summary: "Tells about the RESP connections of the node, one a line.",
+        summary: "Lists the node's RESP connections, one per line.",
         about: About {
             flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
             categories: &["@admin", "@slow", "@dangerous", "@connection"],
@@ -127,6 +129,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     CACHING,
     GETREDIR,
     TRACKINGINFO,
+    UNBLOCK,
     CommandSpec {
         name: "client|help",
         arity: 2,
@@ -253,12 +256,13 @@ impl Filter {
 
 /// One line of `name=value` pairs. Only names that Redis has: some clients refuse others.
 fn push_line(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
-    let ClientFacts { id, user, address, local_address, age_s, idle_s } = client;
+    let ClientFacts { id, user, address, local_address, age_s, idle_s, is_blocked } = client;
     let mode = session.tracking().map(|tracking| tracking.mode);
     let flags = [
         ('O', session.is_monitor()),
         ('P', session.is_subscribed()),
         ('x', session.is_in_transaction()),
+        ('b', *is_blocked),
         ('t', mode.is_some()),
         ('B', mode == Some(TrackingMode::Broadcast)),
         ('r', session.is_read_only()),

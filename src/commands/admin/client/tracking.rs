@@ -22,7 +22,7 @@ pub(crate) const TRACKING: CommandSpec = CommandSpec {
     name: "client|tracking",
     arity: -3,
     run: Handler::Barrier(tracking),
-    summary: "Tells the connection, or another one, when keys change whose values it has read.",
+    summary: "Enables or disables invalidation messages for client-side caching.",
     about: About {
         since: "6.0.0",
         complexity: "O(1). Some options may introduce additional complexity.",
@@ -43,7 +43,7 @@ pub(crate) const CACHING: CommandSpec = CommandSpec {
     name: "client|caching",
     arity: 3,
     run: Handler::Barrier(caching),
-    summary: "Says whether the keys of the next command are tracked, with OPTIN or OPTOUT.",
+    summary: "Sets whether the next command's keys are tracked, with OPTIN or OPTOUT.",
     about: About {
         since: "6.0.0",
         arguments: &[argument("mode", Kind::OneOf(&[word("yes", "YES"), word("no", "NO")]))],
@@ -55,7 +55,7 @@ pub(crate) const GETREDIR: CommandSpec = CommandSpec {
     name: "client|getredir",
     arity: 2,
     run: Handler::Barrier(getredir),
-    summary: "Returns the connection that is told of keys instead: 0: none, -1: no tracking.",
+    summary: "Returns the id that invalidations go to: 0 for none, -1 without tracking.",
     about: About { since: "6.0.0", ..CLIENT },
 };
 
@@ -63,7 +63,7 @@ pub(crate) const TRACKINGINFO: CommandSpec = CommandSpec {
     name: "client|trackinginfo",
     arity: 2,
     run: Handler::Barrier(trackinginfo),
-    summary: "Returns what CLIENT TRACKING and CLIENT CACHING have said.",
+    summary: "Returns the connection's client-side caching settings.",
     about: About { since: "6.2.0", ..CLIENT },
 };
 

@@ -7,6 +7,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::bits::{offset, offset_of_field};
 use super::options::word;
+use super::value;
 use super::{READ, WRITE};
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -25,7 +26,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "bitfield",
         arity: -2,
         run: Handler::Write(bitfield),
-        summary: "Reads, sets and counts up numbers of any width within a value.",
+        summary: "Reads, sets and increments integers of any width within a string.",
         about: About {
             categories: &["@write", "@bitmap", "@slow"],
             keys: &[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use)],
@@ -220,10 +221,6 @@ fn operations(args: Arguments<'_>) -> Result<Vec<Operation>, CommandError<'_>> {
     Ok(operations)
 }
 
-fn value<'k>(key: &[u8], keys: &'k dyn Keyspace) -> &'k [u8] {
-    keys.find(key).map_or(&[], |found| found.value)
-}
-
 fn bitfield_ro<'a>(
     args: Arguments<'a>,
     keys: &dyn Keyspace,
@@ -233,7 +230,7 @@ fn bitfield_ro<'a>(
     if operations.iter().any(|operation| !matches!(operation.action, Action::Get)) {
         return Err(CommandError::Words("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    let value = value(args.get(1), keys);
+    let value = value(args.get(1), keys)?;
     reply.array(operations.len());
     operations.iter().for_each(|operation| reply.signed(operation.field.get(value)));
     Ok(())
@@ -245,6 +242,7 @@ fn bitfield<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let (key, operations) = (args.get(1), operations(args)?);
+    let length = value(key, keys)?.len();
     let mut has_grown = false;
     let writes = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));
     if let Some(last) = writes.map(|operation| operation.field.last_byte()).max() {
@@ -252,7 +250,7 @@ fn bitfield<'a>(
             return Err(CommandError::Words("ERR bit offset is not an integer or out of range"));
         }
         // Grow the value to fit every write, even one that then fails on overflow.
-        if last >= value(key, keys).len() {
+        if last >= length {
             keys.patch(key, last, &[0]);
             has_grown = true;
         }
@@ -260,7 +258,7 @@ fn bitfield<'a>(
     reply.array(operations.len());
     let mut has_changed = false;
     for Operation { field, action, overflow } in operations {
-        let value = value(key, keys);
+        let value = value(key, keys)?;
         let before = field.get(value);
         let (after, answers_before) = match action {
             Action::Get => {

@@ -4,11 +4,11 @@ use kvorum_protocol::limits::{COMBINED_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::options::word;
 use super::{READ, WRITE, store};
+use super::{options::word, value};
 use crate::command_error::CommandError;
 use crate::data::keys::delete_one;
-use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
@@ -47,7 +47,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "setbit",
         arity: 4,
         run: Handler::Write(setbit),
-        summary: "Sets a bit of a value and returns the one before.",
+        summary: "Sets a bit of a string and returns its former value.",
         about: About { arguments: &[KEY, OFFSET, argument("value", Kind::Integer)], ..WRITE_BITS },
     },
     CommandSpec {
@@ -94,7 +94,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "bitop",
         arity: -4,
         run: Handler::Write(bitop),
-        summary: "Stores what AND, OR, XOR or NOT make of values.",
+        summary: "Stores the bitwise AND, OR, XOR or NOT of strings.",
         about: About {
             script_work: ScriptWork::Values,
             keys: &[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)],
@@ -134,10 +134,6 @@ pub(crate) fn offset_of_field(word: &[u8], bits: usize) -> Result<usize, Command
     offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or(NO_OFFSET)
 }
 
-fn value<'k>(key: &[u8], keys: &'k dyn Keyspace) -> &'k [u8] {
-    keys.find(key).map_or(&[], |found| found.value)
-}
-
 /// Bits past the end are 0.
 fn bit(value: &[u8], offset: usize) -> bool {
     value.get(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
@@ -158,7 +154,7 @@ fn setbit<'a>(
         Ok(1) => true,
         _ => return Err(CommandError::Words("ERR bit is not an integer or out of range")),
     };
-    let value = value(key, keys);
+    let value = value(key, keys)?;
     let was_set = bit(value, offset);
     let byte = value.get(offset / 8).copied().unwrap_or(0);
     let changed = if is_set { byte | mask(offset) } else { byte & !mask(offset) };
@@ -172,7 +168,7 @@ fn setbit<'a>(
 
 fn getbit<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let offset = offset(args.get(2))?;
-    reply.unsigned(u64::from(bit(value(args.get(1), keys), offset)));
+    reply.unsigned(u64::from(bit(value(args.get(1), keys)?, offset)));
     Ok(())
 }
 
@@ -240,14 +236,14 @@ impl<'v> Bits<'v> {
 }
 
 fn bitcount<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let Some(found) = keys.find(args.get(1)) else {
+    let Some(value) = find_string(keys, args.get(1))? else {
         reply.unsigned(0);
         return Ok(());
     };
     if !matches!(args.len(), 2 | 4 | 5) {
         return Err(CommandError::Syntax);
     }
-    let bits = Bits::read(found.value, args, 2)?;
+    let bits = Bits::read(value, args, 2)?;
     // As in GETRANGE, and unlike BITPOS, negative bounds are compared before they are clamped.
     let is_backwards = args.len() > 2 && {
         let (start, end) = (integer(args.get(2))?, integer(args.get(3))?);
@@ -264,20 +260,20 @@ fn bitpos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
         1 => true,
         _ => return Err(CommandError::Words("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(found) = keys.find(args.get(1)) else {
+    let Some(value) = find_string(keys, args.get(1))? else {
         reply.signed(if wanted { -1 } else { 0 });
         return Ok(());
     };
     if args.len() > 6 {
         return Err(CommandError::Syntax);
     }
-    let bits = Bits::read(found.value, args, 3)?;
+    let bits = Bits::read(value, args, 3)?;
     let position = bits.and_then(|bits| bits.position(wanted));
     // Without an explicit end, the value counts as padded with zeros.
     let goes_on = !wanted && args.len() < 5 && bits.is_some();
     match position {
         Some(at) => reply.unsigned(at as u64),
-        None if goes_on => reply.unsigned(8 * found.value.len() as u64),
+        None if goes_on => reply.unsigned(8 * value.len() as u64),
         None => reply.signed(-1),
     }
     Ok(())
@@ -299,20 +295,22 @@ fn bitop<'a>(
         }
         _ => return Err(CommandError::Syntax),
     };
-    let lengths = args.from(3).map(|key| value(key, keys).len());
-    let (length, all) =
-        lengths.fold((0, 0), |(most, all), length| (length.max(most), all + length));
+    let (mut length, mut all) = (0, 0);
+    for key in args.from(3) {
+        let bytes = value(key, keys)?.len();
+        (length, all) = (length.max(bytes), all + bytes);
+    }
     if all > COMBINED_BYTES_MAX {
         return Err(CommandError::Words("ERR the values are over the limit of 1 GiB for BITOP"));
     }
     // Shorter values are padded with zeros.
-    let mut result = value(args.get(3), keys).to_vec();
+    let mut result = value(args.get(3), keys)?.to_vec();
     result.resize(length, 0);
     if args.len() == 4 && is(args.get(1), "NOT") {
         result.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
     }
     for key in args.from(4) {
-        let other = value(key, keys);
+        let other = value(key, keys)?;
         if is(args.get(1), "AND") {
             result.truncate(other.len());
         }

@@ -101,7 +101,7 @@ fn digest_command<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     match keys.find(args.get(1)) {
-        Some(found) => reply.bulk(format!("{:016x}", digest(found.value)).as_bytes()),
+        Some(found) => reply.bulk(format!("{:016x}", digest(found.string()?)).as_bytes()),
         None => reply.null(),
     }
     Ok(())
@@ -137,7 +137,7 @@ fn delete_if<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let holds = condition.holds(keys.find(args.get(1)).as_ref());
+    let holds = condition.holds(keys.find(args.get(1)).as_ref())?;
     reply.unsigned(u64::from(holds && delete_one(keys, args.get(1))));
     Ok(())
 }

@@ -24,15 +24,15 @@ impl Extended {
     /// Parses the whole word like C's `strtold`. Returns `None` for invalid input, overflow, or
     /// underflow to zero.
     pub(crate) fn read(word: &[u8]) -> Option<Extended> {
+        if word.len() > WORD_BYTES_MAX {
+            return None;
+        }
         let word = std::str::from_utf8(word).ok()?;
         let (is_negative, digits) = match word.as_bytes().first()? {
             b'-' => (true, &word[1..]),
             b'+' => (false, &word[1..]),
             _ => (false, word),
         };
-        if word.len() > WORD_BYTES_MAX {
-            return None;
-        }
         let number =
             if digits.eq_ignore_ascii_case("inf") || digits.eq_ignore_ascii_case("infinity") {
                 X87DoubleExtended::INFINITY
@@ -40,6 +40,17 @@ impl Extended {
                 finite(digits)?
             };
         Some(Extended(if is_negative { -number } else { number }))
+    }
+
+    /// Returns the work that a script is charged for arithmetic on a word. The cost of software
+    /// floating point grows with the exponent.
+    pub(crate) fn work(word: &[u8]) -> usize {
+        let is_long = word.len() > 40 || word.iter().any(u8::is_ascii_alphabetic);
+        if is_long { 1 << 20 } else { 6 << 10 }
+    }
+
+    pub(crate) fn is_finite(self) -> bool {
+        self.0.is_finite()
     }
 
     /// Returns the sum, if it is finite.

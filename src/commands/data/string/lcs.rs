@@ -6,7 +6,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::READ;
 use super::options::word;
 use crate::command_error::CommandError;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, find_string};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
@@ -80,8 +80,11 @@ impl Options {
 }
 
 fn lcs<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let value = |at| keys.find(args.get(at)).map_or(&[][..], |found| found.value);
-    let (one, other) = (value(1), value(2));
+    let value = |at| {
+        let found = find_string(keys, args.get(at));
+        found.map_err(|_| CommandError::Words("ERR The specified keys must contain string values"))
+    };
+    let (one, other) = (value(1)?.unwrap_or_default(), value(2)?.unwrap_or_default());
     let options = Options::read(args)?;
     let table = Table::of(one, other).ok_or(CommandError::Words(
         "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",

@@ -22,7 +22,7 @@ use super::string::options::{
 };
 use crate::command_error::CommandError;
 use crate::dispatch::Action;
-use crate::keyspace::{Found, Keyspace, KeyspaceMut};
+use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
@@ -108,7 +108,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "setex",
         arity: 4,
         run: Handler::Write(setex),
-        summary: "Stores a value that ends after some seconds.",
+        summary: "Stores a value with a TTL in seconds.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Overwrite)],
             since: "2.0.0",
@@ -120,7 +120,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "psetex",
         arity: 4,
         run: Handler::Write(psetex),
-        summary: "Stores a value that ends after some milliseconds.",
+        summary: "Stores a value with a TTL in milliseconds.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Overwrite)],
             since: "2.6.0",
@@ -132,7 +132,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "getset",
         arity: 3,
         run: Handler::Write(getset),
-        summary: "Stores a value and returns the one before.",
+        summary: "Stores a value and returns the former one.",
         about: About { arguments: &[KEY, VALUE], ..COUNTER },
     },
     CommandSpec {
@@ -151,7 +151,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "getex",
         arity: -2,
         run: Handler::Write(getex),
-        summary: "Returns a value and gives its key another deadline.",
+        summary: "Returns a value and changes its key's TTL.",
         about: About {
             flags: &[Flag::Write, Flag::Fast],
             since: "6.2.0",
@@ -166,7 +166,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             FastPath { fits: |count| count <= KEYS_PER_READ_MAX, request: mget_request },
             StateHandler::Read(mget),
         ),
-        summary: "Returns the values of several keys at one point of the log.",
+        summary: "Returns the values of several keys atomically.",
         about: About {
             keys: &[KeySpec::range(1, -1, 1, KeyUse::Read)],
             complexity: "O(N) where N is the number of keys",
@@ -205,7 +205,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "append",
         arity: 3,
         run: Handler::Write(append),
-        summary: "Lengthens a value, or makes it.",
+        summary: "Appends to a string, and creates it if the key is absent.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Insert)],
             since: "2.0.0",
@@ -224,14 +224,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "substr",
         arity: 4,
         run: Handler::Read(getrange),
-        summary: "The same as GETRANGE.",
+        summary: "Returns a part of a value, like GETRANGE.",
         about: About { since: "1.0.0", ..PART },
     },
     CommandSpec {
         name: "setrange",
         arity: 4,
         run: Handler::Write(setrange),
-        summary: "Replaces a part of a value; it grows as far as it must.",
+        summary: "Overwrites a part of a string, and extends it if necessary.",
         about: About {
             keys: &[KeySpec::one(1, KeyUse::Update)],
             since: "2.2.0",
@@ -273,15 +273,15 @@ fn get_request<'a>(
 }
 
 /// Appends the value of a key, or null.
-fn put_value(found: Option<Found<'_>>, reply: &mut Reply<'_>) {
-    match found {
-        Some(found) => reply.bulk(found.value),
+fn put_value(value: Option<&[u8]>, reply: &mut Reply<'_>) {
+    match value {
+        Some(value) => reply.bulk(value),
         None => reply.null(),
     }
 }
 
 fn get<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    put_value(keys.find(args.get(1)), reply);
+    put_value(find_string(keys, args.get(1))?, reply);
     Ok(())
 }
 
@@ -313,9 +313,9 @@ fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
     let found = if args.len() > 3 { keys.find(key) } else { None };
     let before = found.and_then(|found| found.deadline);
     let deadline = options.lifetime.deadline("set", keys.time(), before)?;
-    let holds = options.condition.holds(found.as_ref());
+    let holds = options.condition.holds(found.as_ref())?;
     if options.gets {
-        put_value(found, reply);
+        put_value(found.map(|found| found.string()).transpose()?, reply);
     } else if holds {
         reply.simple("OK");
     } else {
@@ -378,7 +378,7 @@ fn getset<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    put_value(keys.find(args.get(1)), reply);
+    put_value(find_string(keys, args.get(1))?, reply);
     store(keys, args.get(1), args.get(2), None);
     Ok(())
 }
@@ -388,7 +388,7 @@ fn getdel<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    put_value(keys.find(args.get(1)), reply);
+    put_value(find_string(keys, args.get(1))?, reply);
     delete_one(keys, args.get(1));
     Ok(())
 }
@@ -403,9 +403,10 @@ fn getex<'a>(
         reply.null();
         return Ok(());
     };
+    let value = found.string()?;
     let deadline = lifetime.deadline("getex", keys.time(), None)?;
     let had_deadline = found.deadline.is_some();
-    reply.bulk(found.value);
+    reply.bulk(value);
     match deadline {
         // The expiry time has passed, so delete the key now.
         Some(deadline) if deadline <= keys.time() => {
@@ -434,7 +435,7 @@ fn mget_request<'a>(
 
 fn mget<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     reply.array(args.len() - 1);
-    args.from(1).for_each(|key| put_value(keys.find(key), reply));
+    args.from(1).for_each(|key| put_value(find_string(keys, key).unwrap_or(None), reply));
     Ok(())
 }
 
@@ -495,12 +496,13 @@ fn strlen_request<'a>(
 }
 
 fn strlen<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.unsigned(length(keys, args.get(1)) as u64);
+    reply.unsigned(value(args.get(1), keys)?.len() as u64);
     Ok(())
 }
 
-fn length(keys: &dyn Keyspace, key: &[u8]) -> usize {
-    keys.find(key).map_or(0, |found| found.value.len())
+/// Returns the string at `key`. An absent key counts as empty.
+fn value<'k>(key: &[u8], keys: &'k dyn Keyspace) -> Result<&'k [u8], CommandError<'static>> {
+    find_string(keys, key).map(Option::unwrap_or_default)
 }
 
 /// Rejects a length over the maximum value size.
@@ -516,7 +518,7 @@ fn append<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let (key, more) = (args.get(1), args.get(2));
-    let before = length(keys, key);
+    let before = value(key, keys)?.len();
     let after = check_length(before.checked_add(more.len()))?;
     keys.patch(key, before, more);
     keys.notify(Class::String, "append", key);
@@ -526,8 +528,7 @@ fn append<'a>(
 
 fn getrange<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let (start, end) = (integer(args.get(2))?, integer(args.get(3))?);
-    let value = keys.find(args.get(1)).map_or(&[][..], |found| found.value);
-    reply.bulk(part(value, start, end));
+    reply.bulk(part(value(args.get(1), keys)?, start, end));
     Ok(())
 }
 
@@ -553,7 +554,7 @@ fn setrange<'a>(
     let (key, bytes) = (args.get(1), args.get(3));
     let at = usize::try_from(integer(args.get(2))?)
         .map_err(|_| CommandError::Words("ERR offset is out of range"))?;
-    let before = length(keys, key);
+    let before = value(key, keys)?.len();
     if bytes.is_empty() {
         reply.unsigned(before as u64);
         return Ok(());

@@ -16,14 +16,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "incr",
         arity: 2,
         run: Handler::Write(incr),
-        summary: "Adds one to a number; an absent key counts as 0.",
+        summary: "Increments an integer by one. An absent key counts as 0.",
         about: COUNTER,
     },
     CommandSpec {
         name: "decr",
         arity: 2,
         run: Handler::Write(decr),
-        summary: "Takes one from a number; an absent key counts as 0.",
+        summary: "Decrements an integer by one. An absent key counts as 0.",
         about: COUNTER,
     },
     CommandSpec {
@@ -53,6 +53,15 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         },
     },
 ];
+
+pub(crate) const OVERFLOW: CommandError<'static> =
+    CommandError::Words("ERR increment or decrement would overflow");
+
+pub(crate) const NOT_A_FLOAT: CommandError<'static> =
+    CommandError::Words("ERR value is not a valid float");
+
+pub(crate) const NOT_FINITE: CommandError<'static> =
+    CommandError::Words("ERR increment would produce NaN or Infinity");
 
 fn incr<'a>(
     args: Arguments<'a>,
@@ -94,9 +103,9 @@ fn add<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let found = keys.find(key);
-    let before = found.as_ref().map_or(Ok(0), |found| integer(found.value))?;
+    let before = found.as_ref().map_or(Ok(0), |found| integer(found.string()?))?;
     let sum = before.checked_add(more);
-    let sum = sum.ok_or(CommandError::Words("ERR increment or decrement would overflow"))?;
+    let sum = sum.ok_or(OVERFLOW)?;
     let deadline = found.and_then(|found| found.deadline);
     keys.set(key, itoa::Buffer::new().format(sum).as_bytes(), deadline);
     keys.notify(Class::String, "incrby", key);
@@ -109,14 +118,12 @@ fn incrbyfloat<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let read =
-        |word| Extended::read(word).ok_or(CommandError::Words("ERR value is not a valid float"));
+    let read = |word| Extended::read(word).ok_or(NOT_A_FLOAT);
     let key = args.get(1);
     let found = keys.find(key);
-    let before = found.map_or(Ok(Extended::ZERO), |found| read(found.value))?;
+    let before = found.map_or(Ok(Extended::ZERO), |found| read(found.string()?))?;
     let sum = before.plus(read(args.get(2))?);
-    let sum =
-        sum.ok_or(CommandError::Words("ERR increment would produce NaN or Infinity"))?.print();
+    let sum = sum.ok_or(NOT_FINITE)?.print();
     let deadline = found.and_then(|found| found.deadline);
     keys.set(key, sum.as_bytes(), deadline);
     keys.notify(Class::String, "incrbyfloat", key);

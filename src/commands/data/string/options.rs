@@ -58,18 +58,18 @@ impl<'a> Condition<'a> {
         make(words.next().ok_or(CommandError::Syntax)?).map(Some)
     }
 
-    pub(crate) fn holds(self, found: Option<&Found<'_>>) -> bool {
-        let value = found.map(|found| found.value);
-        match self {
+    pub(crate) fn holds(self, found: Option<&Found<'_>>) -> Result<bool, CommandError<'static>> {
+        let value = || found.map(Found::string).transpose();
+        Ok(match self {
             Condition::Always => true,
-            Condition::Absent => value.is_none(),
-            Condition::Exists => value.is_some(),
-            Condition::Equals(other) => value == Some(other),
+            Condition::Absent => found.is_none(),
+            Condition::Exists => found.is_some(),
+            Condition::Equals(other) => value()? == Some(other),
             // As in Redis: an absent key differs from every value.
-            Condition::Differs(other) => value != Some(other),
-            Condition::DigestEquals(other) => value.map(digest) == Some(other),
-            Condition::DigestDiffers(other) => value.map(digest) != Some(other),
-        }
+            Condition::Differs(other) => value()? != Some(other),
+            Condition::DigestEquals(other) => value()?.map(digest) == Some(other),
+            Condition::DigestDiffers(other) => value()?.map(digest) != Some(other),
+        })
     }
 }
 

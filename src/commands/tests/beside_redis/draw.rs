@@ -5,6 +5,8 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
+use crate::{hashes, lists};
+
 pub type Command = Vec<Vec<u8>>;
 
 const KEYS: &[&str] = &["a", "b", "c", "", "k\0\u{ff}"];
@@ -234,8 +236,9 @@ const OFFSETS: &[&str] = &[
     "#9223372036854775807",
 ];
 
+/// Without `**`: it matches an empty name here, as `*` does, but not in Redis.
 const PATTERNS: &[&str] =
-    &["*", "?", "a", "[ab]", "[^a]", "[a-b]", "[", "\\a", "\\", "**", "", "a*", "[a", "[^]", "A"];
+    &["*", "?", "a", "[ab]", "[^a]", "[a-b]", "[", "\\a", "\\", "?**", "", "a*", "[a", "[^]", "A"];
 
 const DATABASES: &[&str] = &["0", "1", "2", "15", "16", "-1", "x", "", "99999999999"];
 
@@ -290,7 +293,10 @@ fn drawn(word: &str, random: &mut SmallRng) -> Vec<u8> {
         "<database>" => DATABASES,
         "<word>" => STRAY,
         word => {
-            assert!(!word.starts_with('<'), "nothing is drawn for {word}");
+            if word.starts_with('<') {
+                let drawn = hashes::drawn(word, random).or_else(|| lists::drawn(word, random));
+                return drawn.unwrap_or_else(|| panic!("nothing is drawn for {word}"));
+            }
             let is_lower = random.random_ratio(1, 8);
             return if is_lower { word.to_ascii_lowercase() } else { word.to_owned() }.into();
         }

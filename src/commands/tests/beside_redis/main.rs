@@ -7,13 +7,18 @@
 
 mod acl;
 mod draw;
+mod hashes;
+mod lists;
 mod model;
 mod node;
 mod redis;
 #[path = "../resp_support/mod.rs"]
 mod resp_support;
 mod server;
+mod sets;
 mod table;
+mod transcripts;
+mod types;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -36,6 +41,9 @@ const COMMANDS: usize = 16;
 /// How many differences are shown.
 const DIFFERENCES_MAX: usize = 12;
 
+/// Longer arguments and replies are abbreviated in a failure.
+const SHOWN_BYTES_MAX: usize = 400;
+
 /// The differences that are meant: what a reply of Redis begins with, and what kvorum says instead.
 /// `RESP.md` has the reasons.
 const INTENDED: &[(&str, &str)] = &[
@@ -43,6 +51,9 @@ const INTENDED: &[(&str, &str)] = &[
     (":2147483647\r\n", ":1\r\n"),
     // Redis quotes an argument up to its first zero byte.
     ("-ERR unknown command", "-ERR unknown command"),
+    ("-ERR unknown subcommand", "-ERR unknown subcommand"),
+    ("-ERR unknown argument", "-ERR unknown argument"),
+    ("-ERR Unsupported option", "-ERR Unsupported option"),
 ];
 
 const STRINGS: &[&str] = &[
@@ -264,7 +275,7 @@ fn no_command_fails_whatever_the_number_of_its_words() {
 fn deadlines_of_one_duration_are_compared_as_in_redis() {
     let commands = ["SET k v EX 1000", "EXPIRE k 1000 gt", "EXPIRE k 1000 LT"].repeat(100);
     let sequence: Vec<_> = commands.into_iter().map(words).collect();
-    if let Some(found) = difference(&mut Redis::start(), "2", &sequence) {
+    if let Some(found) = difference(&mut Redis::start(), "2", &sequence, Hooks::NONE) {
         panic!("{found}");
     }
 }
@@ -297,20 +308,40 @@ fn number(variable: &str) -> Option<u64> {
     Some(word.parse().unwrap_or_else(|_| panic!("{variable} is no number: {word}")))
 }
 
+/// What a family adds to its patterns.
+#[derive(Clone, Copy)]
+struct Hooks {
+    /// Returns the commands that a sequence begins with. Their replies are compared too.
+    set_up: fn(&mut SmallRng) -> Vec<Command>,
+    /// Rewrites either side's reply to a command, if the two differ, before they are compared.
+    normalize: fn(&[Vec<u8>], Vec<u8>) -> Vec<u8>,
+}
+
+impl Hooks {
+    const NONE: Hooks = Hooks { set_up: |_| Vec::new(), normalize: |_, reply| reply };
+}
+
 fn compare(family: &str, patterns: &[&str]) {
-    let mut redis = Redis::start();
+    compare_with(family, patterns, Hooks::NONE);
+}
+
+fn compare_with(family: &str, patterns: &[&str], hooks: Hooks) {
+    compare_at(Redis::start(), family, patterns, hooks);
+}
+
+fn compare_at(mut redis: Redis, family: &str, patterns: &[&str], hooks: Hooks) {
     let first = number("BESIDE_REDIS_SEED").unwrap_or(0);
     let count = number("BESIDE_REDIS_SEQUENCES").unwrap_or(SEQUENCES);
     // One for each kind of difference, so that one run shows them all.
     let mut differences = BTreeMap::new();
     for seed in first..first + count {
         let mut random = SmallRng::seed_from_u64(seed);
-        let sequence: Vec<Command> =
-            (0..COMMANDS).map(|_| draw::command(patterns, &mut random)).collect();
+        let mut sequence = (hooks.set_up)(&mut random);
+        sequence.extend((0..COMMANDS).map(|_| draw::command(patterns, &mut random)));
         let version = if seed % 2 == 0 { "3" } else { "2" };
-        let Some(found) = difference(&mut redis, version, &sequence) else { continue };
+        let Some(found) = difference(&mut redis, version, &sequence, hooks) else { continue };
         differences.entry(found.kind()).or_insert_with(|| {
-            let (shortest, found) = shorten(&mut redis, version, sequence, found);
+            let (shortest, found) = shorten(&mut redis, version, sequence, found, hooks);
             let shown: Vec<String> = shortest.iter().map(|command| shown(command)).collect();
             format!("BESIDE_REDIS_SEED={seed}, RESP{version}:\n{}\n{found}\n", shown.join("\n"))
         });
@@ -339,7 +370,8 @@ impl Difference {
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Difference { theirs, ours, .. } = self;
+        let [theirs, ours] =
+            [&self.theirs, &self.ours].map(|reply| &reply[..reply.len().min(SHOWN_BYTES_MAX)]);
         write!(f, "  Redis:  {}\n  kvorum: {}", theirs.escape_ascii(), ours.escape_ascii())
     }
 }
@@ -350,12 +382,13 @@ fn shorten(
     version: &str,
     mut sequence: Vec<Command>,
     mut last: Difference,
+    hooks: Hooks,
 ) -> (Vec<Command>, Difference) {
     let mut at = 0;
     while at < sequence.len() {
         let mut shorter = sequence.clone();
         shorter.remove(at);
-        match difference(redis, version, &shorter) {
+        match difference(redis, version, &shorter, hooks) {
             Some(difference) => (sequence, last, at) = (shorter, difference, 0),
             None => at += 1,
         }
@@ -364,7 +397,12 @@ fn shorten(
 }
 
 /// What the two answer differently first, if anything.
-fn difference(redis: &mut Redis, version: &str, sequence: &[Command]) -> Option<Difference> {
+fn difference(
+    redis: &mut Redis,
+    version: &str,
+    sequence: &[Command],
+    hooks: Hooks,
+) -> Option<Difference> {
     let mut node = Node::new();
     let hello = words(&format!("HELLO {version}"));
     for command in [words("RESET"), hello.clone(), words("FLUSHALL")] {
@@ -386,7 +424,8 @@ fn difference(redis: &mut Redis, version: &str, sequence: &[Command]) -> Option<
         let (theirs, ours) = match name.as_slice() {
             b"SCAN" if !are_complete(command, &theirs, &ours) => continue,
             b"KEYS" | b"SCAN" => (ordered(&theirs), ordered(&ours)),
-            _ => (theirs, ours),
+            _ if theirs == ours => (theirs, ours),
+            _ => ((hooks.normalize)(command, theirs), (hooks.normalize)(command, ours)),
         };
         is_timed |= name.ends_with(b"TTL") || name.ends_with(b"TIME");
         if theirs == ours || is_intended(&theirs, &ours) {
@@ -457,6 +496,9 @@ fn now() -> u64 {
 }
 
 fn shown(command: &[Vec<u8>]) -> String {
-    let words = command.iter().map(|word| format!("\"{}\"", word.escape_ascii()));
+    let words = command.iter().map(|word| match word.len() {
+        ..=SHOWN_BYTES_MAX => format!("\"{}\"", word.escape_ascii()),
+        len => format!("<{len} bytes>"),
+    });
     words.collect::<Vec<_>>().join(" ")
 }

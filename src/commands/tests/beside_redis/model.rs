@@ -1,16 +1,19 @@
 //! A minimal keyspace for commands to run on.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut};
+use kvorum_collections::{Collection, Kind};
+use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, Value};
 use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DB_SLOTS;
-use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
 struct Item {
-    value: Vec<u8>,
+    value: OwnedValue,
     version: LogIndex,
     created: LogIndex,
     deadline: Option<LogTimeMs>,
@@ -23,8 +26,10 @@ pub struct Model {
     /// What the keys that change now get.
     pub version: LogIndex,
     pub time: LogTimeMs,
-    pub random: u64,
+    random: Cell<u64>,
     pub cluster_version: u16,
+    /// The keyspace events so far, as `event:key`.
+    pub events: Vec<String>,
 }
 
 impl Model {
@@ -34,8 +39,9 @@ impl Model {
             database: 0,
             version: LogIndex(1),
             time: LogTimeMs(0),
-            random: 0,
+            random: Cell::new(1),
             cluster_version: NEWEST,
+            events: Vec::new(),
         }
     }
 
@@ -48,6 +54,26 @@ impl Model {
         items
             .filter(|(_, item)| self.is_there(item))
             .map(|(key, item)| (key.as_slice(), found(item)))
+    }
+
+    fn insert(&mut self, key: &[u8], value: OwnedValue, deadline: Option<LogTimeMs>) {
+        let created = self.find(key).map_or(self.version, |found| found.created);
+        let item = Item { value, version: self.version, created, deadline };
+        self.databases[usize::from(self.database)].insert(key.to_vec(), item);
+    }
+
+    /// Removes the hash fields that have expired, as the state machine does before each entry.
+    pub fn expire_fields(&mut self) {
+        for items in &mut self.databases {
+            items.retain(|_, item| {
+                let OwnedValue::Collection(collection) = &mut item.value else { return true };
+                if collection.as_ref().first_deadline().is_some_and(|at| at <= self.time.0) {
+                    collection.hash_mut().remove_expired(self.time.0);
+                    item.version = self.version;
+                }
+                !collection.as_ref().is_empty()
+            });
+        }
     }
 
     fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Item)) -> bool {
@@ -66,7 +92,7 @@ impl Model {
 
 fn found(item: &Item) -> Found<'_> {
     let Item { value, version, created, deadline } = item;
-    Found { value, version: *version, created: *created, deadline: *deadline }
+    Found { value: value.as_ref(), version: *version, created: *created, deadline: *deadline }
 }
 
 impl Keyspace for Model {
@@ -122,7 +148,8 @@ impl Keyspace for Model {
     }
 
     fn random(&self) -> u64 {
-        self.random
+        self.random.update(|state| state.wrapping_add(0x9e37_79b9_7f4a_7c15));
+        mix(self.random.get(), self.random.get().rotate_left(32) | 1)
     }
 }
 
@@ -190,15 +217,34 @@ impl Keyspace for View<'_> {
     }
 
     fn random(&self) -> u64 {
-        self.model.random
+        self.model.random()
     }
 }
 
 impl KeyspaceMut for Model {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        let created = self.find(key).map_or(self.version, |found| found.created);
-        let item = Item { value: value.to_vec(), version: self.version, created, deadline };
-        self.databases[usize::from(self.database)].insert(key.to_vec(), item);
+        self.insert(key, OwnedValue::String(value.to_vec()), deadline);
+    }
+
+    fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
+        assert!(!collection.as_ref().is_empty());
+        self.insert(key, OwnedValue::Collection(collection), deadline);
+    }
+
+    fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
+        let found = self.find(key);
+        let deadline = found.and_then(|found| found.deadline);
+        let mut collection = match found.map(|found| found.value) {
+            Some(Value::Collection(found)) if found.kind() == kind => found.to_owned(),
+            Some(other) => panic!("a {} is updated as a {}", other.type_name(), kind.name()),
+            None => Collection::new(kind),
+        };
+        change(&mut collection);
+        if collection.as_ref().is_empty() {
+            self.remove(key);
+        } else {
+            self.put(key, collection, deadline);
+        }
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
@@ -207,8 +253,9 @@ impl KeyspaceMut for Model {
         }
         self.change(key, |item| {
             let end = at + bytes.len();
-            item.value.resize(item.value.len().max(end), 0);
-            item.value[at..end].copy_from_slice(bytes);
+            let OwnedValue::String(value) = &mut item.value else { panic!("not a string") };
+            value.resize(value.len().max(end), 0);
+            value[at..end].copy_from_slice(bytes);
         });
     }
 
@@ -220,6 +267,10 @@ impl KeyspaceMut for Model {
         let exists = self.find(key).is_some();
         self.databases[usize::from(self.database)].remove(key);
         exists
+    }
+
+    fn notify(&mut self, _: Class, name: &'static str, key: &[u8]) {
+        self.events.push(format!("{name}:{}", key.escape_ascii()));
     }
 
     fn flush(&mut self, database: u8) {

@@ -5,15 +5,18 @@ use kvorum_commands::{
     Action, ConnectionState, dispatch, execute, run, run_read, run_read_transaction,
     run_transaction,
 };
-use kvorum_protocol::command::Op;
-use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, encode};
+use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, WRONG_TYPE, encode};
 use kvorum_protocol::{Command, Limits, LogTimeMs, Read, Request, Response, ValueListBuilder};
+use kvorum_protocol::{ErrorCode, command::Op};
 
 use crate::model::Model;
 use crate::resp_support::facts;
 
+const WRONG: Response<'static> =
+    Response::Error { code: ErrorCode::BadRequest, message: WRONG_TYPE };
+
 pub struct Node {
-    model: Model,
+    pub model: Model,
     session: ConnectionState,
 }
 
@@ -26,6 +29,7 @@ impl Node {
     pub fn ask(&mut self, time_ms: u64, command: &[Vec<u8>]) -> Vec<u8> {
         self.model.time = LogTimeMs(time_ms);
         self.model.version = self.model.version.next();
+        self.model.expire_fields();
         let (input, mut args) = (encoded(command), Args::new());
         let decoded = Decoder::default().decode(&input, &Limits::MAX, &mut args);
         assert_eq!(decoded, Ok(Decoded::Command { consumed: input.len() }));
@@ -112,23 +116,29 @@ fn answer<'a>(model: &'a Model, read: &Read<'_>, buffer: &'a mut Vec<u8>) -> Res
     let (version, mut args) = (model.version, Args::new());
     match *read {
         Read::Get(key) => match model.find(key) {
-            Some(found) => Response::Value { version: found.version, value: found.value },
+            Some(found) => found
+                .value
+                .as_string()
+                .map_or(WRONG, |value| Response::Value { version: found.version, value }),
             None => Response::NotFound,
         },
         Read::GetMany(keys) => {
             let mut values = ValueListBuilder::new(u32::try_from(keys.len()).unwrap(), buffer);
             for key in keys.iter() {
                 let found = model.find(key);
-                values.push(found.map(|found| (found.version, found.value))).unwrap();
+                values
+                    .push(found.and_then(|found| Some((found.version, found.value.as_string()?))))
+                    .unwrap();
             }
             Response::Values(kvorum_protocol::ValueList::decode(buffer).unwrap())
         }
         Read::Exists(keys) => {
             Response::Number(keys.iter().filter(|key| model.find(key).is_some()).count() as u64)
         }
-        Read::Length(key) => {
-            Response::Number(model.find(key).map_or(0, |found| found.value.len()) as u64)
-        }
+        Read::Length(key) => match model.find(key).map(|found| found.value.as_string()) {
+            Some(None) => WRONG,
+            found => Response::Number(found.flatten().map_or(0, <[u8]>::len) as u64),
+        },
         Read::Call(call) => {
             run_read(&*model.of(call.database()), call, &mut args, buffer);
             Response::Reply { version, reply: buffer }

@@ -19,8 +19,13 @@ pub struct Redis {
 impl Redis {
     /// Starts a server with the longest value that kvorum can have.
     pub fn start() -> Redis {
+        Redis::start_program("redis-server")
+    }
+
+    /// Like `start`, with another build of Redis.
+    pub fn start_program(program: &str) -> Redis {
         let options = ["--proto-max-bulk-len", "67108864", "--enable-debug-command", "yes"];
-        let server = server::Redis::start(&options);
+        let server = server::Redis::start_program(program, &options);
         let stream = TcpStream::connect(server.address()).expect("it listens");
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -15,15 +15,21 @@ pub struct Redis {
 
 impl Redis {
     /// Starts one with these options, too.
+    #[allow(dead_code, reason = "the server's tests share this file")]
     pub fn start(options: &[&str]) -> Redis {
-        let started = (0..ATTEMPTS).find_map(|_| Redis::try_start(options));
+        Redis::start_program("redis-server", options)
+    }
+
+    /// Like `start`, with another build of Redis.
+    pub fn start_program(program: &str, options: &[&str]) -> Redis {
+        let started = (0..ATTEMPTS).find_map(|_| Redis::try_start(program, options));
         started.expect("redis-server begins to listen")
     }
 
-    fn try_start(options: &[&str]) -> Option<Redis> {
+    fn try_start(program: &str, options: &[&str]) -> Option<Redis> {
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
         let address = free.expect("a free port");
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
         // The directory of the test binary has no `dump.rdb` that Redis would load.
         let test = std::env::current_exe().expect("the test binary has a path");

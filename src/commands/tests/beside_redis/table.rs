@@ -81,6 +81,30 @@ fn key_specifications_are_those_of_redis() {
     }
 }
 
+/// Returns the arity, flags, categories, first version and group of a command.
+fn metadata(name: &str, mut ask: impl FnMut(&[Vec<u8>]) -> Vec<u8>) -> Vec<Value> {
+    let info = array(parsed(&ask(&words(&format!("COMMAND INFO {name}")))).remove(0));
+    let docs = array(parsed(&ask(&words(&format!("COMMAND DOCS {name}")))).remove(1));
+    [&info[1], &info[2], &info[6], &docs[3], &docs[5]].map(Value::clone).to_vec()
+}
+
+#[test]
+fn collections_are_described_as_in_redis() {
+    let (mut redis, mut node) = (Redis::start(), Node::new());
+    for category in ["list", "sortedset", "hash", "set"] {
+        for name in names(&redis.ask(&words(&format!("ACL CAT {category}")))) {
+            let mut theirs = metadata(&name, |command| redis.ask(command));
+            // Later versions of Redis add `WITHSCORE`, and allow blocking commands in scripts.
+            if ["zrank", "zrevrank"].contains(&&*name) {
+                theirs[0] = Value::Integer(-3);
+            }
+            let Value::Array(flags) = &mut theirs[1] else { panic!("{name} has no flags") };
+            flags.retain(|flag| *flag != Value::Simple("noscript".into()));
+            assert_eq!(metadata(&name, |command| node.ask(0, command)), theirs, "{name}");
+        }
+    }
+}
+
 #[test]
 fn rules_may_name_every_command_of_redis() {
     let (mut redis, mut node) = (Redis::start(), Node::new());

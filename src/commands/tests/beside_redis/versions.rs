@@ -3,7 +3,7 @@
 use kvorum_commands::acl::User;
 use kvorum_commands::cluster_version_of;
 use kvorum_commands::{ScriptKeys, Writes, run, run_for_script, run_transaction};
-use kvorum_protocol::cluster_version::{COMMANDS, COUNTED_LOOPS, HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{COLLECTIONS, COMMANDS, COUNTED_LOOPS, HARDENED, NEWEST};
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
 
@@ -49,27 +49,58 @@ fn in_script(cluster_version: u16, user: Option<&User>, call: &str) -> String {
     String::from_utf8(out).unwrap()
 }
 
+fn listed(cluster_version: u16) -> Vec<String> {
+    names(alone(cluster_version, "COMMAND LIST").as_bytes())
+}
+
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
-    let released = names(alone(COUNTED_LOOPS, "COMMAND LIST").as_bytes());
-    let listed = include_str!("../../table/released.txt");
-    assert_eq!(released, listed.lines().collect::<Vec<_>>());
-    let mut newer = names(alone(NEWEST, "COMMAND LIST").as_bytes());
-    newer.retain(|name| !released.contains(name));
-    // A name that no release has shows the replies to expect.
-    for name in newer.iter().map(String::as_str).chain(["nosuch", "lease|nosuch"]) {
-        let call = name.replace('|', " ");
-        assert!(alone(COUNTED_LOOPS, &call).starts_with("-ERR unknown "), "{name}");
-        assert!(in_transaction(COUNTED_LOOPS, &call).starts_with("*1\r\n-ERR unknown "), "{name}");
-        assert!(in_script(COUNTED_LOOPS, None, &call).starts_with("-ERR Unknown "), "{name}");
-        assert_eq!(check("+@all", &call, COUNTED_LOOPS), None, "{name}");
-        let rule = alone(COUNTED_LOOPS, &format!("ACL SETUSER ada -{name}"));
-        assert!(rule.contains("Unknown command or category"), "{name}");
+    let released = include_str!("../../table/released.txt");
+    assert_eq!(listed(HARDENED), released.lines().collect::<Vec<_>>());
+    for version in [COUNTED_LOOPS, HARDENED] {
+        let (known, mut newer) = (listed(version), listed(NEWEST));
+        newer.retain(|name| !known.contains(name));
+        // A name that no release has shows the replies to expect.
+        for name in newer.iter().map(String::as_str).chain(["nosuch", "lease|nosuch"]) {
+            let call = name.replace('|', " ");
+            assert!(alone(version, &call).starts_with("-ERR unknown "), "{name}");
+            assert!(in_transaction(version, &call).starts_with("*1\r\n-ERR unknown "), "{name}");
+            assert!(in_script(version, None, &call).starts_with("-ERR Unknown "), "{name}");
+            // From version 4 on, rules may name all commands of Redis.
+            let is_nameable = version >= HARDENED && !name.ends_with("nosuch");
+            assert_eq!(check("+@all", &call, version), is_nameable.then_some(true), "{name}");
+            let rule = alone(version, &format!("ACL SETUSER ada -{name}"));
+            assert_eq!(rule.contains("Unknown command or category"), !is_nameable, "{name}");
+        }
+        for name in newer {
+            let bytes = transaction(&name.replace('|', " "));
+            let op = Op::Transaction(Transaction::decode(&bytes).unwrap());
+            assert!(op.cluster_version() > version, "{name}");
+        }
     }
-    for name in newer {
-        let bytes = transaction(&name.replace('|', " "));
-        let op = Op::Transaction(Transaction::decode(&bytes).unwrap());
-        assert!(op.cluster_version() > COUNTED_LOOPS, "{name}");
+}
+
+#[test]
+fn collection_commands_have_their_own_rows_from_version_5() {
+    assert_eq!(alone(HARDENED, "ACL CAT hash"), "*0\r\n");
+    assert!(names(alone(COLLECTIONS, "ACL CAT hash").as_bytes()).contains(&"hset".into()));
+    // Version 4 knows only the first key of SORT.
+    let check_sort = |version| check("%R~a +@all", "sort a store b", version);
+    assert_eq!([HARDENED, COLLECTIONS].map(check_sort), [Some(true), Some(false)]);
+    let info = alone(COLLECTIONS, "COMMAND INFO sort");
+    assert!(info.contains(":1\r\n:1\r\n:1\r\n") && info.contains("unknown"), "{info}");
+    for (rules, call, is_allowed) in [
+        ("~* +@hash", "hset a f v", true),
+        ("~* +@hash -hset", "hset a f v", false),
+        ("~* +hset", "sadd a m", false),
+        ("%R~a +@set", "sadd a m", false),
+        ("%W~a %R~b +@set", "sunionstore a b", true),
+        ("%W~a +@set", "sunionstore a b", false),
+    ] {
+        assert_eq!(check(rules, call, HARDENED), Some(is_allowed), "{rules}: {call}");
+        assert_eq!(check(rules, call, COLLECTIONS), Some(is_allowed), "{rules}: {call}");
+        let reply = in_script(COLLECTIONS, Some(&User::parse(rules.as_bytes())), call);
+        assert_eq!(!reply.starts_with("-ERR The user"), is_allowed, "{rules}: {call}");
     }
 }
 
@@ -101,4 +132,43 @@ fn scripts_get_the_permissions_of_redis_from_version_4() {
     }
     let flags = |version| in_script(version, None, "COMMAND GETKEYSANDFLAGS SETEX a 5 v");
     assert!(flags(COUNTED_LOOPS).contains("+RW\r\n+access") && flags(HARDENED).contains("+OW"));
+}
+
+/// Returns everything that a log entry can learn about commands and permissions.
+fn observable_table(version: u16) -> String {
+    let mut text = ["COMMAND", "COMMAND DOCS", "COMMAND COUNT", "ACL CAT"]
+        .map(|call| alone(version, call))
+        .concat();
+    for category in names(alone(version, "ACL CAT").as_bytes()) {
+        text += &alone(version, &format!("ACL CAT {category}"));
+        text += &alone(version, &format!("COMMAND LIST FILTERBY ACLCAT {category}"));
+    }
+    for name in COLLECTION_COMMANDS.split(' ') {
+        for call in ["ACL SETUSER ada +?", "ACL SETUSER ada +?|k", "COMMAND INFO ?"] {
+            text += &alone(version, &call.replace('?', name));
+        }
+        for arguments in ["", " a", " 1 a", " a 1 b", " a b c d e"] {
+            let call = format!("{name}{arguments}");
+            text += &alone(version, &call);
+            text += &alone(version, &format!("COMMAND GETKEYSANDFLAGS {call}"));
+            text += &alone(version, &format!("ACL DRYRUN default {call}"));
+            for rules in ["~* +@hash +@list", "~* +hset +@fast", "%R~a +@all", "%W~a %R~b +@all"] {
+                text += &format!("{:?}", check(rules, &call, version));
+            }
+        }
+    }
+    text
+}
+
+/// Commands of version 5, one for each form of key specification.
+const COLLECTION_COMMANDS: &str = "hset hget hlen hdel hgetdel hexpire sadd spop smove sinter \
+    sintercard sinterstore zadd zunionstore zrangestore zmpop lpush lmove blpop sort sort_ro";
+
+/// The digests were taken before the table had any command of version 5.
+#[test]
+fn released_versions_describe_commands_and_permissions_unchanged() {
+    let digests = [COUNTED_LOOPS, HARDENED].map(|version| {
+        format!("{:016x}", xxhash_rust::xxh3::xxh3_64(observable_table(version).as_bytes()))
+    });
+    assert_eq!(digests, ["f990846031da8dae", "a2f9d92562197f57"]);
 }

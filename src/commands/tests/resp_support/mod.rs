@@ -107,6 +107,7 @@ fn client(id: u64) -> ClientFacts<'static> {
         local_address: "10.0.0.1:6379",
         age_s: 60,
         idle_s: 1,
+        is_blocked: false,
     }
 }
 
@@ -116,6 +117,7 @@ pub enum Value {
     Simple(String),
     Error(String),
     Integer(i128),
+    Double(f64),
     Bulk(Vec<u8>),
     Null,
     Verbatim(String),
@@ -147,6 +149,7 @@ pub fn read_reply(bytes: &[u8]) -> Option<(Value, &[u8])> {
         b'+' => Value::Simple(text),
         b'-' => Value::Error(text),
         b':' => Value::Integer(text.parse().ok()?),
+        b',' => Value::Double(text.parse().ok()?),
         b'_' if text.is_empty() => Value::Null,
         b'$' | b'*' if text == "-1" => Value::Null,
         b'$' | b'=' => {

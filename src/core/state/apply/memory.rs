@@ -43,7 +43,7 @@ fn refuses_at_limit(
     when_full: WhenFull,
     limit: u64,
 ) -> bool {
-    let need = MemoryNeed::of(&entry.command.op);
+    let need = MemoryNeed::of(&entry.command.op, parts.metadata.version);
     if need > MemoryNeed::None && when_full != WhenFull::Refuse {
         evict(parts, entry, when_full, limit - limit / FREED_PART);
     }

@@ -22,11 +22,13 @@ pub(super) enum Kind {
     Named,
     Published,
     PublishedSharded,
+    /// A change of a collection. The value has its type and the kind of note that a string gets.
+    Collection,
     /// The entry had no effect, because it was a retry.
     Nothing,
 }
 
-const KINDS: [Kind; 9] = [
+pub(super) const KINDS: [Kind; 10] = [
     Kind::Set,
     Kind::Deleted,
     Kind::Expired,
@@ -35,6 +37,7 @@ const KINDS: [Kind; 9] = [
     Kind::Named,
     Kind::Published,
     Kind::PublishedSharded,
+    Kind::Collection,
     Kind::Nothing,
 ];
 

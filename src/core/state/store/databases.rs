@@ -14,7 +14,8 @@ const OVERHEAD_BYTES: usize = 32;
 #[inline]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
     let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
-    (item.key().len() + item.value().len() + overhead) as u64
+    let value = item.large().map_or(item.value().len() as u64, |large| large.summary().bytes);
+    (item.key().len() + overhead) as u64 + value
 }
 
 /// One database.
@@ -38,7 +39,7 @@ impl Database {
         self.keys += 1;
         self.data_bytes += data_bytes_of(item);
         self.deadlines += usize::from(item.deadline().is_some());
-        self.digest.add(item.encoded().term());
+        self.digest.add(item.term());
     }
 
     #[inline]
@@ -46,7 +47,7 @@ impl Database {
         self.keys -= 1;
         self.data_bytes -= data_bytes_of(item);
         self.deadlines -= usize::from(item.deadline().is_some());
-        self.digest.subtract(item.encoded().term());
+        self.digest.subtract(item.term());
     }
 
     /// Accounts for replacing the value of `item` with `value`.
@@ -99,7 +100,7 @@ impl Store {
     /// become invisible and are swept incrementally. If the same entry `has_written` before, all
     /// items are scanned, because its writes before and after the flush have the same version.
     pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
-        if has_written {
+        if has_written || self.field_expiry.last_entry == version {
             let is_new = |item: &&Item| item.database() == database && item.version() == version;
             let items = self.shards.iter().flat_map(Shard::iter).filter(is_new);
             let keys: Vec<Box<[u8]>> = items.map(|item| item.key().into()).collect();

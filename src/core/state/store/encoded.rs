@@ -12,12 +12,20 @@
 //! four are `flags << 27 | value length`. An optional field is present only if its flag is set: bit
 //! 0 for the deadline, bit 1 for a creating entry other than `version`, bit 2 for a database other
 //! than 0, and bit 3 for a lease. No flag is set before cluster version 2.
+//!
+//! From cluster version 5 on, bit 2 is also set for a collection, and the second byte of `database`
+//! is its [`Form`]: 0x10 if it is packed, 0x20 for the first piece of a large one and 0x30 for a
+//! continuation, plus the type (1 hash, 2 set, 3 sorted set, 4 list). A continuation repeats the
+//! key and the metadata, follows the earlier pieces in the file, and does not count as a key. The
+//! crate `kvorum-collections` specifies packed values and pieces.
 
-use kvorum_protocol::limits::{LEASES, SETTINGS, VALUE_BYTES_MAX};
+use kvorum_collections::{Piece, Summary, check_packed};
+use kvorum_protocol::limits::{DATABASES, LEASES, SETTINGS, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::state::digest;
-use crate::state::store::item::{Fields, Flags, Item};
+use crate::state::store::fields::{Fields, Flags, Form};
+use crate::state::store::item::Item;
 use crate::state::store::leases::are_sound;
 
 const HEADER_BYTES: usize = 12;
@@ -76,16 +84,59 @@ impl<'a> EncodedItem<'a> {
         if fields.database == LEASES && !are_sound(key, value) {
             return Err(DecodeError::Invalid("lease"));
         }
-        Ok((EncodedItem { version, fields, key, value }, rest))
+        let item = EncodedItem { version, fields, key, value };
+        if fields.form != Form::String {
+            item.check_collection()?;
+        }
+        Ok((item, rest))
     }
 
-    /// The term of the item in the state hash.
+    fn check_collection(&self) -> Result<(), DecodeError> {
+        let is_valid = match self.fields.form {
+            _ if self.fields.database >= DATABASES => false,
+            Form::Packed(kind) => check_packed(kind, self.value).is_ok(),
+            _ => self.piece().is_some(),
+        };
+        if is_valid { Ok(()) } else { Err(DecodeError::Invalid("collection")) }
+    }
+
+    /// Returns the value if it is a valid piece of a large collection.
+    #[must_use]
+    pub fn piece(&self) -> Option<Piece<'a>> {
+        match self.fields.form {
+            Form::Large(kind) | Form::Continuation(kind) => Piece::check(kind, self.value).ok(),
+            Form::String | Form::Packed(_) => None,
+        }
+    }
+
+    /// Whether the item counts as a key, which a continuation does not.
+    #[inline]
+    #[must_use]
+    pub fn is_key(&self) -> bool {
+        !matches!(self.fields.form, Form::Continuation(_))
+    }
+
+    /// The term of the item in the state hash. The terms of a large collection's pieces add up to
+    /// that of the whole.
     #[inline]
     #[must_use]
     pub fn term(&self) -> u64 {
+        match self.piece() {
+            Some(piece) => self.term_of_large(piece.summary()),
+            None => self.term_of_bytes(self.value),
+        }
+    }
+
+    #[inline]
+    fn term_of_bytes(&self, value: &[u8]) -> u64 {
         let key = digest::key(self.key);
-        let term = digest::item(key, self.version, self.value);
+        let term = digest::item(key, self.version, value);
         term.wrapping_add(digest::fields(key, self.version, &self.fields))
+    }
+
+    fn term_of_large(&self, summary: Summary) -> u64 {
+        let head = if self.is_key() { self.term_of_bytes(&[]) } else { 0 };
+        head.wrapping_add(digest::elements(digest::key(self.key), summary.digest))
     }
 }
 
@@ -116,16 +167,28 @@ fn decode_fields(
     if flags.has_database() {
         let database;
         (database, rest) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
-        match *database {
-            [number @ 1..=SETTINGS, 0, 0, 0] => fields.database = number,
-            _ => return Err(DecodeError::Invalid("database of an item")),
-        }
+        let ([number @ 1..=SETTINGS, form, 0, 0] | [number @ 0, form @ 1..=u8::MAX, 0, 0]) =
+            *database
+        else {
+            return Err(DecodeError::Invalid("database of an item"));
+        };
+        fields.database = number;
+        fields.form = Form::from_code(form).ok_or(DecodeError::Invalid("type of an item"))?;
     }
     Ok((fields, rest))
 }
 
 impl Item {
-    /// The item as a snapshot holds it.
+    /// The term of the item in the state hash.
+    #[inline]
+    pub(super) fn term(&self) -> u64 {
+        match self.large() {
+            Some(large) => self.encoded().term_of_large(large.summary()),
+            None => self.encoded().term_of_bytes(self.value()),
+        }
+    }
+
+    /// The item as a snapshot holds it, unless it is a large collection.
     #[inline]
     pub fn encoded(&self) -> EncodedItem<'_> {
         let (version, fields) = (self.version(), self.fields());
@@ -153,7 +216,7 @@ mod tests {
         ) {
             let (created, version) = (LogIndex(created.min(version)), LogIndex(version));
             let (deadline, lease) = (deadline.map(LogTimeMs), lease.map(LogIndex));
-            let fields = Fields { created, deadline, lease, database };
+            let fields = Fields { created, deadline, lease, database, form: Form::String };
             let mut bytes = Vec::new();
             Item::new(version, &fields, &key, &value).encoded().encode(&mut bytes);
             for length in 0..bytes.len() {

@@ -12,6 +12,10 @@
 //! was written once and has no TTL stores none of them. A large value is followed by a [`Tail`],
 //! which lets replies share it without a copy.
 //!
+//! The second byte of `database` is the [`Form`] of the value, so a string pays nothing for the
+//! other types. The value of a small collection is its packed bytes. The value of a large one is
+//! padding and an aligned [`Large`], which the item owns.
+//!
 //! A `Box<[u8]>` would avoid `unsafe`, but its fat pointer doubles the size of the table: 80 to 160
 //! MB more at ten million keys.
 
@@ -20,154 +24,28 @@ use std::fmt;
 use std::ops::Deref;
 use std::ptr::NonNull;
 
+use kvorum_collections::{CollectionRef, Large};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use super::fields::{Fields, Flags, Form};
 use super::size_class::size_class;
 use crate::zero_copy::{Lent, RefCount, SpliceState};
 
 const HEADER_BYTES: usize = 12;
-const ALIGN: usize = align_of::<Tail>();
+const ALIGN: usize = align_of::<Large>();
+
+const _: () = assert!(ALIGN.is_multiple_of(align_of::<Tail>()));
 
 /// A shorter value has no [`Tail`], because copying it is as fast as loading the `Tail`.
 const LARGE_VALUE_BYTES: usize = 2 << 10;
 
-const VALUE_LENGTH_BITS: u32 = 27;
 const VERSION_BITS: u32 = 48;
 
 /// Exclusive upper bound of versions. Reaching it takes nine years at a million entries per second.
 pub const VERSION_END: LogIndex = LogIndex(1 << VERSION_BITS);
 
-const _: () = assert!(VALUE_BYTES_MAX < 1 << VALUE_LENGTH_BITS);
 const _: () = assert!(KEY_BYTES_MAX < 1 << (64 - VERSION_BITS));
-
-/// Flags for the optional fields between the header and the key. They are part of the snapshot
-/// format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Flags(u32);
-
-impl Flags {
-    const DEADLINE: u32 = 1;
-    const CREATED: u32 = 2;
-    const DATABASE: u32 = 4;
-    const LEASE: u32 = 8;
-    const ALL: u32 = 15;
-
-    /// Extracts the flags from the upper bits of the value length word.
-    #[inline]
-    pub(super) fn of_word(word: u32) -> Flags {
-        Flags(word >> VALUE_LENGTH_BITS)
-    }
-
-    /// Whether this release supports all flags that are set.
-    pub(super) fn are_known(self) -> bool {
-        self.0 & !Flags::ALL == 0
-    }
-
-    /// Combines the flags with a value length into one word.
-    #[inline]
-    pub(super) fn word(self, value_len: usize) -> u32 {
-        let value_len = u32::try_from(value_len).expect("bounded by VALUE_BYTES_MAX");
-        value_len | self.0 << VALUE_LENGTH_BITS
-    }
-
-    /// Extracts the value length from such a word.
-    #[inline]
-    pub(super) fn value_len(word: u32) -> usize {
-        (word & ((1 << VALUE_LENGTH_BITS) - 1)) as usize
-    }
-
-    #[inline]
-    pub(super) fn has_deadline(self) -> bool {
-        self.0 & Flags::DEADLINE != 0
-    }
-
-    #[inline]
-    pub(super) fn has_created(self) -> bool {
-        self.0 & Flags::CREATED != 0
-    }
-
-    #[inline]
-    pub(super) fn has_lease(self) -> bool {
-        self.0 & Flags::LEASE != 0
-    }
-
-    #[inline]
-    pub(super) fn has_database(self) -> bool {
-        self.0 & Flags::DATABASE != 0
-    }
-
-    /// How many bytes the fields take.
-    #[inline]
-    pub(super) fn bytes(self) -> usize {
-        const BYTES: [usize; 16] = [0, 8, 8, 16, 4, 12, 12, 20, 8, 16, 16, 24, 12, 20, 20, 28];
-        BYTES[(self.0 & Flags::ALL) as usize]
-    }
-
-    #[inline]
-    fn created_at(self) -> usize {
-        if self.has_deadline() { 8 } else { 0 }
-    }
-
-    #[inline]
-    fn lease_at(self) -> usize {
-        self.created_at() + if self.has_created() { 8 } else { 0 }
-    }
-
-    #[inline]
-    fn database_at(self) -> usize {
-        self.bytes() - 4
-    }
-}
-
-/// The metadata of a key, besides its version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fields {
-    /// The entry that created the key. Creation is not tracked before cluster version 2, so for an
-    /// older key this is its last write before then.
-    pub created: LogIndex,
-    /// The log time at which the key expires, if any.
-    pub deadline: Option<LogTimeMs>,
-    /// The lease that the key is attached to, if any.
-    pub lease: Option<LogIndex>,
-    /// The store index of the key's database.
-    pub database: u8,
-}
-
-impl Fields {
-    /// Returns the fields of a key without a TTL that entry `version` creates in database 0.
-    #[inline]
-    pub fn plain(version: LogIndex) -> Fields {
-        Fields { created: version, deadline: None, lease: None, database: 0 }
-    }
-
-    #[inline]
-    pub(super) fn flags(&self, version: LogIndex) -> Flags {
-        Flags(
-            (u32::from(self.deadline.is_some()) * Flags::DEADLINE)
-                | (u32::from(self.created != version) * Flags::CREATED)
-                | (u32::from(self.database != 0) * Flags::DATABASE)
-                | (u32::from(self.lease.is_some()) * Flags::LEASE),
-        )
-    }
-
-    /// Calls `put` with the bytes of each field that is there, in order.
-    #[inline]
-    pub(super) fn encode(&self, flags: Flags, mut put: impl FnMut(&[u8])) {
-        if let Some(deadline) = self.deadline {
-            put(&deadline.0.to_le_bytes());
-        }
-        if flags.has_created() {
-            put(&self.created.0.to_le_bytes());
-        }
-        if let Some(lease) = self.lease {
-            put(&lease.0.to_le_bytes());
-        }
-        if flags.has_database() {
-            put(&u32::from(self.database).to_le_bytes());
-        }
-    }
-}
 
 /// Tracks the other readers of a large value. The value is immutable while there are any.
 #[derive(Default)]
@@ -191,13 +69,14 @@ impl Deref for SharedItem {
 
 /// An owned key and value with the version of the last change.
 pub struct Item {
-    /// Invariant: points to an allocation made by `of_parts` whose header describes its size.
+    /// Invariant: points to an allocation made by `allocate` whose header describes its size.
+    /// If its form is large, `large_slot` holds a `Large`.
     /// Other pointers to it are counted in its `Tail`, and it is not written while there are any.
     header: NonNull<u8>,
 }
 
 // SAFETY: an `Item` owns its allocation as an `Arc<[u8]>` does, and holds nothing that is bound to
-// a thread.
+// a thread. A `Large` is `Send` and `Sync`.
 unsafe impl Send for Item {}
 // SAFETY: `&Item` only reads the allocation, except for its `Tail`, which is atomic.
 unsafe impl Sync for Item {}
@@ -210,9 +89,51 @@ impl Item {
     }
 
     /// Like `new`, with the value given in two parts.
+    ///
+    /// # Panics
+    /// If the form is that of a large collection.
+    #[inline]
     pub fn of_parts(version: LogIndex, fields: &Fields, key: &[u8], value: [&[u8]; 2]) -> Item {
+        assert!(matches!(fields.form, Form::String | Form::Packed(_)));
+        Item::allocate(version, fields, key, value)
+    }
+
+    /// Creates the item of a collection, whose form replaces that of `fields`.
+    pub fn of_collection(
+        version: LogIndex,
+        fields: &Fields,
+        key: &[u8],
+        collection: CollectionRef<'_>,
+    ) -> Item {
+        let large = match collection {
+            CollectionRef::Packed(kind, bytes) => {
+                let fields = Fields { form: Form::Packed(kind), ..*fields };
+                return Item::new(version, &fields, key, bytes);
+            }
+            CollectionRef::Large(large) => large.clone(),
+        };
+        let fields = Fields { form: Form::Large(large.kind()), ..*fields };
+        let key_end = HEADER_BYTES + fields.flags(version).bytes() + key.len();
+        let padding = &[0; ALIGN][..key_end.next_multiple_of(ALIGN) - key_end];
+        let item = Item::allocate(version, &fields, key, [padding, &[0; size_of::<Large>()]]);
+        // SAFETY: the slot is aligned and within the new allocation. Nothing before this write can
+        // panic and drop the item.
+        unsafe { item.large_slot().write(large) };
+        item
+    }
+
+    /// Returns an item with the same key and value, and other metadata.
+    pub fn with_fields(&self, version: LogIndex, fields: &Fields) -> Item {
+        match self.collection() {
+            Some(collection) => Item::of_collection(version, fields, self.key(), collection),
+            None => Item::new(version, fields, self.key(), self.value()),
+        }
+    }
+
+    fn allocate(version: LogIndex, fields: &Fields, key: &[u8], value: [&[u8]; 2]) -> Item {
         let value_len = value[0].len() + value[1].len();
         assert!(key.len() <= KEY_BYTES_MAX && value_len <= VALUE_BYTES_MAX);
+        assert!(version < VERSION_END, "the log index outgrew its 48 bits");
         let flags = fields.flags(version);
         let layout = layout(flags, key.len(), value_len);
         // SAFETY: the layout is never empty, it holds at least the header.
@@ -246,7 +167,13 @@ impl Item {
     #[inline]
     pub fn fields(&self) -> Fields {
         let (created, deadline) = (self.created(), self.deadline());
-        Fields { created, deadline, lease: self.lease(), database: self.database() }
+        Fields {
+            created,
+            deadline,
+            lease: self.lease(),
+            database: self.database(),
+            form: self.form(),
+        }
     }
 
     /// The log time at which the key expires.
@@ -286,6 +213,62 @@ impl Item {
         unsafe { self.header.as_ptr().add(HEADER_BYTES + flags.database_at()).read() }
     }
 
+    /// Returns the type and the representation of the value.
+    #[inline]
+    pub fn form(&self) -> Form {
+        Form::from_code(self.form_code()).expect("`write_head` stored a form")
+    }
+
+    /// Whether the value is a string.
+    #[inline]
+    pub fn is_string(&self) -> bool {
+        self.form_code() == 0
+    }
+
+    #[inline(always)]
+    fn form_code(&self) -> u8 {
+        let flags = self.flags();
+        if !flags.has_database() {
+            return 0;
+        }
+        // SAFETY: the flag says that the field is there, and it has four bytes.
+        unsafe { self.header.as_ptr().add(HEADER_BYTES + flags.database_at() + 1).read() }
+    }
+
+    /// Returns the value if it is a collection.
+    #[inline]
+    pub fn collection(&self) -> Option<CollectionRef<'_>> {
+        match self.form() {
+            Form::Packed(kind) => Some(CollectionRef::Packed(kind, self.value())),
+            _ => self.large().map(CollectionRef::Large),
+        }
+    }
+
+    /// Returns the value if it is a large collection.
+    #[inline]
+    pub fn large(&self) -> Option<&Large> {
+        // SAFETY: the invariant of `header`; `&self` keeps the value alive and unchanged.
+        self.is_large().then(|| unsafe { self.large_slot().as_ref() })
+    }
+
+    /// Like [`large`](Item::large), for changing the collection.
+    pub(super) fn large_mut(&mut self) -> Option<&mut Large> {
+        // SAFETY: as in `large`. The value is too short to be shared, so `&mut self` is unique.
+        self.is_large().then(|| unsafe { self.large_slot().as_mut() })
+    }
+
+    #[inline]
+    fn is_large(&self) -> bool {
+        self.form_code() & Form::REPRESENTATION == Form::LARGE
+    }
+
+    /// Returns the address of the last word of the value.
+    #[inline]
+    fn large_slot(&self) -> NonNull<Large> {
+        // SAFETY: the header alone is longer than a word, so the offset is within the allocation.
+        unsafe { self.header.add(self.value_end() - size_of::<Large>()).cast() }
+    }
+
     /// The key.
     #[inline]
     pub fn key(&self) -> &[u8] {
@@ -296,8 +279,8 @@ impl Item {
         }
     }
 
-    /// The value.
-    #[inline]
+    /// The bytes of a string or of a packed collection.
+    #[inline(always)]
     pub fn value(&self) -> &[u8] {
         // SAFETY: as in `key`; the value follows the key.
         unsafe {
@@ -331,7 +314,7 @@ impl Item {
     #[inline]
     fn tail(&self) -> Option<&Tail> {
         let at = || self.value_end().next_multiple_of(ALIGN);
-        // SAFETY: for a value of this length, `of_parts` wrote a `Tail` at the next aligned offset.
+        // SAFETY: for a value of this length, `allocate` wrote a `Tail` at the next aligned offset.
         has_tail(self.value_len()).then(|| unsafe { self.header.add(at()).cast().as_ref() })
     }
 
@@ -341,10 +324,10 @@ impl Item {
         self.tail().is_some_and(|tail| tail.sharers.has_others() || tail.loan.is_out())
     }
 
-    /// Whether it has no deadline and no lease, and is in database 0.
+    /// Whether it is a string in database 0 without a deadline or a lease.
     #[inline]
     pub fn is_plain(&self) -> bool {
-        self.flags().0 & !Flags::CREATED == 0
+        self.flags().are_plain()
     }
 
     /// Whether it stores the creating entry separately from its version.
@@ -354,10 +337,10 @@ impl Item {
     }
 
     /// Overwrites the value in place and keeps the fields. Returns false, changing nothing, if the
-    /// length differs or the value is shared.
+    /// length differs, or the value is shared or no string.
     #[inline]
     pub fn rewrite(&mut self, version: LogIndex, value: &[u8]) -> bool {
-        if value.len() != self.value_len() || self.is_borrowed() {
+        if value.len() != self.value_len() || !self.is_string() || self.is_borrowed() {
             return false;
         }
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
@@ -369,11 +352,12 @@ impl Item {
     }
 
     /// Overwrites part of the value in place, from offset `at`. Returns false, changing nothing, if
-    /// the bytes do not fit, the set of fields differs, or the value is shared.
+    /// the bytes do not fit, the set of fields differs, or the value is shared or no string.
     pub fn patch(&mut self, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> bool {
         let (value_len, flags) = (self.value_len(), fields.flags(version));
         let fits = at.checked_add(bytes.len()).is_some_and(|end| end <= value_len);
-        if !fits || flags != self.flags() || self.is_borrowed() {
+        let are_strings = self.is_string() && fields.form == Form::String;
+        if !fits || flags != self.flags() || !are_strings || self.is_borrowed() {
             return false;
         }
         self.value_mut()[at..][..bytes.len()].copy_from_slice(bytes);
@@ -389,7 +373,8 @@ impl Item {
     /// Returns the memory that the item takes, including the allocator's rounding.
     #[inline]
     pub fn bytes(&self) -> usize {
-        size_class(layout(self.flags(), self.key_len(), self.value_len()).size())
+        let own = size_class(layout(self.flags(), self.key_len(), self.value_len()).size());
+        own + self.large().map_or(0, Large::heap_bytes)
     }
 
     /// Prefetches the header and the start of the key.
@@ -422,8 +407,8 @@ impl Item {
     ) {
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
         let word = version.0 << 16 | key_len as u64;
-        // SAFETY: every allocation starts with `HEADER_BYTES` of header; unaligned writes, since
-        // the allocation is only 4-aligned.
+        // SAFETY: every allocation starts with `HEADER_BYTES` of header; the writes need no
+        // alignment.
         unsafe {
             self.header.as_ptr().cast::<u64>().write_unaligned(word);
             let value_word = self.header.as_ptr().add(8).cast::<u32>();
@@ -502,8 +487,13 @@ impl Drop for Item {
                 return;
             }
         }
+        if self.is_large() {
+            // SAFETY: the invariant of `header`. The value is too short to be shared, so this is
+            // the only pointer to the allocation.
+            unsafe { self.large_slot().drop_in_place() }
+        }
         let layout = layout(self.flags(), self.key_len(), self.value_len());
-        // SAFETY: allocated in `of_parts` with this layout: neither the flags nor a length ever
+        // SAFETY: made by `allocate` with this layout: neither the flags nor a length ever
         // change.
         unsafe { dealloc(self.header.as_ptr(), layout) }
     }
@@ -537,64 +527,4 @@ fn layout(flags: Flags, key_len: usize, value_len: usize) -> Layout {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Run under Miri for the unsafe parts.
-    #[test]
-    fn an_item_holds_what_it_was_given() {
-        let version = LogIndex(VERSION_END.0 - 1);
-        for combination in 0..16 {
-            let has = |bit: u32| combination & bit != 0;
-            let fields = Fields {
-                created: if has(1) { LogIndex(3) } else { version },
-                deadline: has(2).then_some(LogTimeMs(u64::MAX)),
-                lease: has(4).then_some(LogIndex(5)),
-                database: if has(8) { 15 } else { 0 },
-            };
-            for (key, value) in [(&b""[..], &b""[..]), (b"key", b"value"), (&[7; 300], b"v")] {
-                let mut item = Item::new(version, &fields, key, value);
-                assert_eq!(item.fields(), fields);
-                assert_eq!((item.version(), item.key(), item.value()), (version, key, value));
-                let changed = vec![b'x'; value.len()];
-                assert!(item.rewrite(version, &changed));
-                assert_eq!((item.key(), item.value()), (key, &changed[..]));
-                assert!(!item.rewrite(version, b"another length"));
-                assert_eq!(item.fields(), fields);
-            }
-        }
-    }
-
-    /// Run under Miri, too.
-    #[test]
-    fn a_shared_item_stays_as_it_was_for_as_long_as_anybody_has_it() {
-        let (version, fields) = (LogIndex(5), Fields::plain(LogIndex(5)));
-        let [old, new] = [1, 2].map(|byte| vec![byte; LARGE_VALUE_BYTES]);
-        assert!(Item::new(version, &fields, b"k", &old[1..]).share().is_none());
-        let mut item = Item::new(version, &fields, b"k", &old);
-        let shared = item.share().unwrap();
-        assert!(!item.rewrite(version, &new) && !item.patch(version, &fields, 0, b"x"));
-        assert_eq!(shared.value(), old);
-        drop(shared);
-        assert!(item.rewrite(version, &new));
-        let [first, second] = [(); 2].map(|()| item.share().unwrap());
-        std::thread::spawn(|| drop((item, first))).join().unwrap();
-        assert_eq!(
-            (second.version(), second.key(), second.value()),
-            (version, &b"k"[..], &new[..])
-        );
-    }
-
-    #[test]
-    fn a_patch_stays_within_the_value() {
-        let (version, fields) = (LogIndex(5), Fields::plain(LogIndex(5)));
-        let mut item = Item::of_parts(version, &fields, b"k", [b"abc", b"def"]);
-        assert!(item.patch(version, &fields, 4, b"XY"));
-        assert_eq!(item.value(), b"abcdXY");
-        assert!(!item.patch(version, &fields, 5, b"XY"));
-        assert!(!item.patch(version, &fields, usize::MAX, b"X"));
-        let another = Fields { deadline: Some(LogTimeMs(9)), ..fields };
-        assert!(!item.patch(version, &another, 0, b"X"), "there is no room for a deadline");
-        assert_eq!(item.value(), b"abcdXY");
-    }
-}
+mod tests;

@@ -184,7 +184,7 @@ impl Store {
     #[must_use]
     pub fn first_end(&self) -> Option<LogTimeMs> {
         let (key, lease) = (self.first_deadline(), self.leases.ends.first());
-        key.into_iter().chain(lease).min()
+        key.into_iter().chain(lease).chain(self.field_expiry.first()).min()
     }
 
     /// Whether there is a lease.
@@ -268,7 +268,7 @@ impl Store {
             self.leases.vacate(database, key);
             if let Some(item) = item {
                 let fields = Fields { database, ..item.fields() };
-                let item = Item::new(version, &fields, key, item.value());
+                let item = item.with_fields(version, &fields);
                 self.insert(self.hash_in(database, key), item);
             }
         }

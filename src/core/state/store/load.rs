@@ -1,12 +1,14 @@
 //! Loads an empty store in parallel. Each loader owns a contiguous range of shards.
 
+use kvorum_collections::{CollectionRef, Large};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::DB_SLOTS;
 
 use super::databases::Database;
+use super::field_expiry::FieldExpiry;
 use super::hasher::{KeyHash, KeyHasher};
 use super::leases::Leases;
-use super::{EncodedItem, Item, SHARDS, Shard, Store, shard_of};
+use super::{EncodedItem, Fields, Form, Item, SHARDS, Shard, Store, shard_of};
 
 /// Fills a range of shards. Its result must be passed to [`Store::take_in`], which updates the
 /// store's counters and indexes.
@@ -28,6 +30,7 @@ pub struct Loaded {
     table_bytes: usize,
     deadlines: Vec<(LogTimeMs, KeyHash)>,
     leases: Leases,
+    field_expiry: FieldExpiry,
 }
 
 impl Store {
@@ -59,12 +62,54 @@ impl Store {
         self.table_bytes += loaded.table_bytes;
         self.deadlines.extend(loaded.deadlines);
         self.leases.take_in(loaded.leases);
+        self.field_expiry.merge(loaded.field_expiry);
+    }
+}
+
+/// Creates the item of a key from its first record.
+#[inline]
+fn first_item(encoded: &EncodedItem<'_>) -> Option<Item> {
+    let &EncodedItem { version, ref fields, key, value } = encoded;
+    match fields.form {
+        Form::String | Form::Packed(_) => Some(Item::new(version, fields, key, value)),
+        Form::Large(kind) => {
+            let mut large = Large::new(kind);
+            large.extend(encoded.piece()?).ok()?;
+            Some(Item::of_collection(version, fields, key, CollectionRef::Large(&large)))
+        }
+        Form::Continuation(_) => None,
+    }
+}
+
+impl Loaded {
+    #[inline]
+    fn add(&mut self, item: &Item) {
+        self.item_bytes += item.bytes();
+        self.databases[usize::from(item.database())].add(item);
+        self.field_expiry.insert(item);
+    }
+
+    /// Adds a continuation to the large collection of `item`. Returns false if it is none of it.
+    fn extend(&mut self, item: &mut Item, next: &EncodedItem<'_>) -> bool {
+        let (Form::Continuation(kind), Some(piece)) = (next.fields.form, next.piece()) else {
+            return false;
+        };
+        let fields = Fields { form: Form::Large(kind), ..next.fields };
+        if (item.version(), item.fields()) != (next.version, fields) {
+            return false;
+        }
+        self.item_bytes -= item.bytes();
+        self.databases[usize::from(item.database())].subtract(item);
+        self.field_expiry.remove(item);
+        let is_valid = item.large_mut().is_some_and(|large| large.extend(piece).is_ok());
+        self.add(item);
+        is_valid
     }
 }
 
 impl ShardLoader<'_> {
-    /// Inserts an item, unless it belongs to another loader's shard. Returns false, changing
-    /// nothing, for a duplicate key.
+    /// Inserts an item, unless it belongs to another loader's shard. Returns false for a
+    /// duplicate key or element, and for a continuation that continues nothing.
     #[inline]
     #[must_use]
     pub fn insert_own(&mut self, item: &EncodedItem<'_>) -> bool {
@@ -74,12 +119,12 @@ impl ShardLoader<'_> {
         if shard.capacity() == 0 {
             shard.resize(self.keys_per_shard, |item| self.hasher.hash_of(item));
         }
-        if shard.find(hash, |found| found.is(item.fields.database, item.key)).is_some() {
-            return false;
+        if let Some(found) = shard.find_mut(hash, |found| found.is(item.fields.database, item.key))
+        {
+            return self.loaded.extend(found, item);
         }
-        let item = Item::new(item.version, &item.fields, item.key, item.value);
-        self.loaded.item_bytes += item.bytes();
-        self.loaded.databases[usize::from(item.database())].add(&item);
+        let Some(item) = first_item(item) else { return false };
+        self.loaded.add(&item);
         if item.has_to_do_with_leases() {
             self.loaded.leases.insert(hash, &item);
         }

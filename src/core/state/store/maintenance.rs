@@ -15,16 +15,23 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn needs_maintenance(&self) -> bool {
+        self.table_needs_maintenance() || !self.discarded.is_empty()
+    }
+
+    #[inline]
+    fn table_needs_maintenance(&self) -> bool {
         let moves = self.former.is_some() || self.sweeping.is_some();
         (moves && self.walk.is_none()) || self.orders.needs_maintenance()
     }
 
-    /// Does a bounded amount of maintenance, in order of priority: rehashing under the current
-    /// secret, building ordered indexes, and sweeping flushed items. No item is moved or swept
+    /// Does a bounded amount of maintenance. It frees removed collections, and then works on the
+    /// table in order of priority: rehashing under the current secret,
+    /// building ordered indexes, and sweeping flushed items. No item is moved or swept
     /// during a snapshot walk, which relies on unvisited items staying in place.
     pub fn do_maintenance(&mut self) {
+        self.discarded.free_slice();
         let mut items = 0;
-        while items < ITEMS_SOFT && self.needs_maintenance() {
+        while items < ITEMS_SOFT && self.table_needs_maintenance() {
             if self.former.is_some() {
                 items += 1 + self.len() / SHARDS;
                 self.move_over();
@@ -48,18 +55,18 @@ impl Store {
         self.table_bytes -= former.bytes();
         let (gone, kept): (Vec<_>, Vec<_>) =
             former.into_items().partition(|item| self.is_flushed(item));
-        gone.iter().for_each(|item| self.forget(hasher.hash_of(item), item));
+        gone.into_iter().for_each(|item| self.forget(hasher.hash_of(&item), &item));
         let (table, hash_of) = (&mut self.shards[shard], |item: &Item| hasher.hash_of(item));
         table.resize(kept.len(), hash_of);
         kept.into_iter().for_each(|item| table.insert(hash_of(&item), item, hash_of));
         self.table_bytes += table.bytes();
     }
 
-    /// Whether any key has a TTL.
+    /// Whether any key or hash field has a TTL.
     #[inline]
     #[must_use]
     pub fn has_deadlines(&self) -> bool {
-        !self.deadlines.is_empty()
+        !self.deadlines.is_empty() || self.field_expiry.bytes() > 0
     }
 
     /// How many deadlines were set since the last call.
@@ -74,11 +81,12 @@ impl Store {
         self.deadlines.first()
     }
 
-    /// Whether a key expires after the state's log time and no later than `time`.
+    /// Whether a key or a hash field expires after the state's log time and no later than `time`.
     #[inline]
     #[must_use]
     pub fn ends_by(&self, time: LogTimeMs) -> bool {
         self.deadlines.next_after(self.time()).is_some_and(|deadline| deadline <= time)
+            || self.has_expired_fields(time)
     }
 
     /// Returns the items that have expired at `time` and are not removed yet, earliest first.

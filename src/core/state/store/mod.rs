@@ -11,20 +11,24 @@
 //! *flushed* with its database is invisible too, and is removed in the background
 //! ([`maintenance`]).
 
+use kvorum_collections::Kind;
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::state::digest::{self, Sum};
 
 pub use encoded::EncodedItem;
+pub use fields::{Fields, Form};
 pub use hasher::{HashSecret, KeyHash};
-pub use item::{Fields, Item, SharedItem, VERSION_END};
+pub use item::{Item, SharedItem, VERSION_END};
 pub use load::{Loaded, ShardLoader};
 pub use usage::Measure;
 pub use walk::WalkSlice;
 
 use databases::Database;
 use deadlines::Deadlines;
+use field_expiry::FieldExpiry;
+use garbage::Discarded;
 use hasher::KeyHasher;
 use leases::Leases;
 use order::Orders;
@@ -33,10 +37,14 @@ use shard::Shard;
 use usage::Usage;
 use walk::Walk;
 
+mod collections;
 mod databases;
 mod deadlines;
 mod encoded;
 mod evictable;
+mod field_expiry;
+mod fields;
+mod garbage;
 mod hasher;
 mod item;
 mod key_set;
@@ -76,6 +84,12 @@ pub struct Store {
     databases: [Database; DB_SLOTS],
     /// Every item with a deadline has an entry here, unless it is a lease.
     deadlines: Deadlines,
+    field_expiry: FieldExpiry,
+    discarded: Discarded,
+    /// See [`Store::removed_kind`].
+    removed_kind: Option<Kind>,
+    /// A buffer for changing packed collections.
+    packed: Vec<u8>,
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
     leases: Leases,
@@ -111,6 +125,10 @@ impl Store {
             keeps_creation: false,
             databases: [Database::default(); DB_SLOTS],
             deadlines: Deadlines::default(),
+            field_expiry: FieldExpiry::default(),
+            discarded: Discarded::default(),
+            removed_kind: None,
+            packed: Vec::new(),
             orders: Orders::default(),
             leases: Leases::default(),
             item_bytes: 0,
@@ -147,6 +165,7 @@ impl Store {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
+        let indexes = indexes + self.field_expiry.bytes();
         self.item_bytes + self.table_bytes + indexes + self.stray_bytes()
     }
 
@@ -162,7 +181,7 @@ impl Store {
         let mut sum = Sum::default();
         let former = self.former.iter().flat_map(|former| former.shards.iter());
         let items = self.shards.iter().chain(former).flat_map(Shard::iter);
-        items.filter(|item| !self.is_flushed(item)).for_each(|item| sum.add(item.encoded().term()));
+        items.filter(|item| !self.is_flushed(item)).for_each(|item| sum.add(item.term()));
         sum
     }
 
@@ -275,7 +294,7 @@ impl Store {
         }
     }
 
-    /// The value of a key of database 0, with its version.
+    /// The string at a key of database 0, with its version.
     #[inline]
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<(LogIndex, &[u8])> {
@@ -286,7 +305,7 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn get_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<(LogIndex, &[u8])> {
-        let item = self.item_hashed(hash, 0, key)?;
+        let item = self.item_hashed(hash, 0, key).filter(|item| item.is_string())?;
         Some((item.version(), item.value()))
     }
 
@@ -416,6 +435,7 @@ impl Store {
         let item = shard.remove(hash, |item| item.is(database, key))?;
         let exists = self.exists(&item);
         self.has_lapsed = !exists && !self.is_flushed(&item);
+        self.removed_kind = item.form().kind();
         self.leases.note_gone(&item);
         self.forget(hash, &item);
         exists.then_some(item)
@@ -426,6 +446,10 @@ impl Store {
     fn forget(&mut self, hash: KeyHash, item: &Item) {
         self.item_bytes -= item.bytes();
         self.leave_indexes(hash, item);
+        if !item.is_string() {
+            self.field_expiry.remove(item);
+            self.discarded.add(item.large());
+        }
         if !self.is_flushed(item) {
             self.databases[usize::from(item.database())].subtract(item);
             self.orders.remove(item);
@@ -448,6 +472,9 @@ impl Store {
         self.item_bytes += item.bytes();
         self.databases[usize::from(item.database())].add(&item);
         self.orders.insert(&item);
+        if !item.is_string() {
+            self.field_expiry.insert(&item);
+        }
         self.insert_new(hash, item);
     }
 

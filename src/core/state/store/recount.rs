@@ -18,6 +18,7 @@ impl Store {
             item.own_deadline().into_iter().for_each(|deadline| deadlines.insert(deadline, hash));
             leases.insert(hash, item);
         }
+        bytes += self.field_expiry.bytes();
         bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
     }
 }

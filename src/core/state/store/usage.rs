@@ -112,7 +112,7 @@ impl Store {
     }
 
     /// Returns the item of a key for a client's read, and counts the read.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn read(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
         let item = self.item_hashed(hash, database, key)?;

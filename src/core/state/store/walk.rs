@@ -8,19 +8,35 @@
 //!
 //! Growing a shard moves its items to other buckets. If the walk is in the middle of that shard,
 //! its unvisited items become strays first.
+//!
+//! A large collection is never copied. The walk keeps a reference to it, which later writes leave
+//! unchanged, and writes it piece by piece before it visits further buckets.
 
 use std::collections::VecDeque;
 
+use kvorum_collections::Pieces;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DB_SLOTS;
 
-use crate::state::store::{Item, KeyHash, SHARDS, Shard, Store, shard_of};
+use crate::state::store::garbage::Discarded;
+use crate::state::store::{EncodedItem, Form, Item, KeyHash, SHARDS, Shard, Store, shard_of};
 
 /// Number of buckets prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
 
 /// Size of the buffers for strays, unless an item is larger.
 const STRAY_PIECE_BYTES: usize = 128 << 10;
+
+/// The size of a large collection's pieces, unless an element is larger.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// A large collection as of the cut.
+struct PendingLarge {
+    /// An item that refers to the collection.
+    item: Item,
+    pieces: Pieces,
+    is_started: bool,
+}
 
 /// A walk in progress.
 pub(super) struct Walk {
@@ -36,14 +52,16 @@ pub(super) struct Walk {
     strays: VecDeque<(u32, Vec<u8>)>,
     /// Sum of the pieces' capacities.
     stray_bytes: usize,
+    /// The large collections that are still to be written.
+    large: VecDeque<PendingLarge>,
 }
 
 /// The result of one slice of a walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalkSlice {
-    /// How many items were appended.
+    /// How many keys were appended. The continuations of large collections do not count.
     pub items: u32,
-    /// All buckets have been visited. Only strays may remain.
+    /// All buckets and large collections are done. Only strays may remain.
     pub is_last: bool,
 }
 
@@ -56,11 +74,11 @@ impl Store {
         assert!(self.walk.is_none(), "one walk at a time");
         assert!(self.is_settled(), "items stand in two tables");
         let flushed = self.databases.map(|database| database.flushed);
-        let strays = VecDeque::new();
-        self.walk = Some(Walk { cut, flushed, shard: 0, bucket: 0, strays, stray_bytes: 0 });
+        let (strays, large) = (VecDeque::new(), VecDeque::new());
+        self.walk = Some(Walk { cut, flushed, shard: 0, bucket: 0, strays, stray_bytes: 0, large });
     }
 
-    /// Appends the next items to `out`, each as an [`EncodedItem`](super::EncodedItem). Visits at
+    /// Appends the next items to `out`, each as an [`EncodedItem`]. Visits at
     /// most `buckets_max` buckets, and stops once `bytes_max` bytes are reached.
     ///
     /// # Panics
@@ -69,7 +87,12 @@ impl Store {
         let walk = self.walk.as_mut().expect("a walk is in progress");
         let (mut items, mut left) = (0, buckets_max);
         let out_end = out.len().saturating_add(bytes_max);
-        while walk.shard < SHARDS && left > 0 && out.len() < out_end {
+        while !walk.is_complete() && left > 0 && out.len() < out_end {
+            if !walk.large.is_empty() {
+                items += walk.write_piece(bytes_max.min(PIECE_BYTES), &mut self.discarded, out);
+                left -= 1;
+                continue;
+            }
             let shard = &self.shards[walk.shard];
             let start = walk.bucket;
             let end = shard.buckets().min(start.saturating_add(left.min(LOOKAHEAD)));
@@ -83,7 +106,7 @@ impl Store {
                 walk.next_shard();
             }
         }
-        WalkSlice { items, is_last: walk.shard == SHARDS }
+        WalkSlice { items, is_last: walk.is_complete() }
     }
 
     /// Bytes held by strays until they are taken. Part of [`bytes`](Store::bytes).
@@ -133,6 +156,39 @@ impl Store {
 }
 
 impl Walk {
+    fn is_complete(&self) -> bool {
+        self.shard == SHARDS && self.large.is_empty()
+    }
+
+    /// Appends the next piece of the first large collection, and returns the number of keys that
+    /// this adds.
+    fn write_piece(&mut self, bytes: usize, discarded: &mut Discarded, out: &mut Vec<u8>) -> u32 {
+        let pending = self.large.front_mut().expect("a large collection is pending");
+        let mut value = Vec::new();
+        if !pending.pieces.next(bytes, &mut value) {
+            // The walk may hold the last reference.
+            discarded.add(pending.item.large());
+            self.large.pop_front();
+            return 0;
+        }
+        let mut piece = EncodedItem { value: &value, ..pending.item.encoded() };
+        if let (true, Form::Large(kind)) = (pending.is_started, piece.fields.form) {
+            piece.fields.form = Form::Continuation(kind);
+        }
+        pending.is_started = true;
+        piece.encode(out);
+        u32::from(piece.is_key())
+    }
+
+    /// Queues an item if it is a large collection, and returns whether it is.
+    #[inline]
+    fn defers(&mut self, item: &Item) -> bool {
+        let Some(large) = item.large() else { return false };
+        let item = item.with_fields(item.version(), &item.fields());
+        self.large.push_back(PendingLarge { item, pieces: large.pieces(), is_started: false });
+        true
+    }
+
     /// Whether an item belongs to the snapshot.
     #[inline]
     fn wants(&self, item: &Item) -> bool {
@@ -142,7 +198,7 @@ impl Walk {
     /// Visits one bucket, and returns the number of items appended.
     #[inline]
     fn pass(&mut self, shard: &Shard, out: &mut Vec<u8>) -> u32 {
-        let item = shard.at(self.bucket).filter(|item| self.wants(item));
+        let item = shard.at(self.bucket).filter(|item| self.wants(item) && !self.defers(item));
         self.bucket += 1;
         if let Some(item) = item {
             item.encoded().encode(out);
@@ -151,7 +207,7 @@ impl Walk {
     }
 
     fn keep(&mut self, item: &Item) {
-        if !self.wants(item) {
+        if !self.wants(item) || self.defers(item) {
             return;
         }
         let bytes = item.value_end();

@@ -5,7 +5,7 @@ use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
-use super::{Fields, Item, Store, shard_of};
+use super::{Fields, Form, Item, Store, shard_of};
 
 impl Store {
     /// Stores a value in any database, with or without a deadline.
@@ -47,7 +47,7 @@ impl Store {
     }
 
     /// Replaces the value and the deadline of a key. Returns false, changing nothing, if the key
-    /// does not exist, has a lease, or gains or loses a deadline.
+    /// is absent or no string, has a lease, or gains or loses a deadline.
     fn replace(
         &mut self,
         hash: KeyHash,
@@ -67,12 +67,16 @@ impl Store {
         let (flushed, former) = (self.databases[usize::from(database)].flushed, item.deadline());
         let exists =
             item.version() >= flushed && former.is_none_or(|deadline| deadline > self.time);
-        if !exists || item.lease().is_some() || former.is_some() != deadline.is_some() {
+        if !exists
+            || !item.is_string()
+            || item.lease().is_some()
+            || former.is_some() != deadline.is_some()
+        {
             return false;
         }
         let created = if self.keeps_creation { item.created() } else { version };
-        let term = item.encoded().term();
-        let fields = Fields { created, deadline, lease: None, database };
+        let term = item.term();
+        let fields = Fields { created, deadline, lease: None, database, form: Form::String };
         if item.value().len() != value.len() || !item.patch(version, &fields, 0, value) {
             self.databases[usize::from(database)].resize(item, value);
             self.item_bytes -= item.bytes();
@@ -81,7 +85,7 @@ impl Store {
         }
         let sum = &mut self.databases[usize::from(database)].digest;
         sum.subtract(term);
-        sum.add(item.encoded().term());
+        sum.add(item.term());
         if former != deadline {
             former.into_iter().for_each(|former| self.deadlines.remove(former, hash));
             deadline.into_iter().for_each(|deadline| self.deadlines.insert(deadline, hash));
@@ -89,7 +93,7 @@ impl Store {
         true
     }
 
-    /// Returns the fields of an item that replaces `before`. Writing a key detaches it from its
+    /// Returns the fields of a string that replaces `before`. Writing a key detaches it from its
     /// lease, unless it is that lease's lock.
     pub(super) fn fields(
         &self,
@@ -100,7 +104,7 @@ impl Store {
     ) -> Fields {
         let created = before.filter(|_| self.keeps_creation).map_or(version, Item::created);
         let lease = before.and_then(|before| self.holder_of(before));
-        Fields { created, deadline, lease, database }
+        Fields { created, deadline, lease, database, form: Form::String }
     }
 
     /// Sets or clears a key's deadline, and returns whether the key exists.
@@ -130,13 +134,13 @@ impl Store {
         let Some(before) = self.take(hash, database, key) else { return false };
         let mut fields = self.fields(version, database, Some(&before), before.deadline());
         change(&mut fields);
-        self.insert(hash, Item::new(version, &fields, key, before.value()));
+        self.insert(hash, before.with_fields(version, &fields));
         true
     }
 
-    /// Overwrites a value from offset `at`, extending it with zeros as needed. An absent key counts
-    /// as an empty value. The deadline is kept. Returns whether the value is new or longer than
-    /// before.
+    /// Overwrites a string from offset `at`, extending it with zeros as needed. An absent key
+    /// counts as an empty value. The deadline is kept. Returns whether the value is new or longer
+    /// than before.
     pub fn patch(
         &mut self,
         version: LogIndex,

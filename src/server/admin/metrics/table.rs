@@ -163,7 +163,7 @@ fn replicas<'a>(
     members.filter_map(|member| Some((member.id, member.copy?)))
 }
 
-const REQUESTS: [Metric; 14] = [
+const REQUESTS: [Metric; 15] = [
     counter("kvorum_requests_total", "Client requests received.", |source, out| {
         source.report().for_each(|report| out.one(report.stats.commands_total));
     }),
@@ -231,6 +231,9 @@ const REQUESTS: [Metric; 14] = [
             out.labeled("kind", "pattern", stats.patterns);
             out.labeled("kind", "shard_channel", stats.shard_channels);
         }
+    }),
+    gauge("kvorum_blocked_clients", "Clients that wait in a blocking command.", |source, out| {
+        source.report().for_each(|report| out.one(report.stats.blocked_clients));
     }),
     gauge(
         "kvorum_tracking_connections",

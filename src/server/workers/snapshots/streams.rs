@@ -1,4 +1,4 @@
-//! Sends converted snapshots to clients: exports, and backups for the previous release.
+//! Sends converted snapshots to clients: exports, and backups for older releases.
 //!
 //! A stream belongs to one connection. It waits for a snapshot of at least the state at its start,
 //! which makes it a point-in-time view. A thread of its own then converts the file, one part per
@@ -26,8 +26,8 @@ use crate::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 pub enum Format {
     /// JSON lines, read with `EXPORT NEXT`.
     Export(ExportOptions),
-    /// A snapshot of an older cluster version, read in order with `SNAPSHOT_READ`.
-    Downgrade,
+    /// A snapshot of this older cluster version, read in order with `SNAPSHOT_READ`.
+    Downgrade(u16),
 }
 
 /// The reply to a request about a stream.
@@ -186,7 +186,7 @@ impl Streams {
                 }
             };
             let name = snapshot_name(index);
-            let mut converter = Converter::open(&*disk, &name, format, index).map_err(failed);
+            let mut converter = Converter::open(&*disk, &name, format, index);
             reply(to, converter.as_ref().map_or_else(Clone::clone, |_| StreamReply::Begun(index)));
             for (to, read) in received {
                 let part = converter.as_mut().map_err(|failure| failure.clone());
@@ -221,6 +221,12 @@ fn failed(error: SnapshotError) -> StreamReply {
     StreamReply::Failed(ErrorCode::Busy, format!("{error}; try another node"))
 }
 
+fn has_collections() -> StreamReply {
+    let message = "the data includes hashes, sets, sorted sets or lists, which this kvorum command \
+                   line cannot read; upgrade the command line";
+    StreamReply::Failed(ErrorCode::BadRequest, message.to_owned())
+}
+
 enum Source<'a> {
     Export(Export<'a>),
     Downgrade(Downgrade<'a>),
@@ -243,10 +249,15 @@ impl<'a> Converter<'a> {
         name: &'a str,
         format: Format,
         index: LogIndex,
-    ) -> Result<Converter<'a>, SnapshotError> {
+    ) -> Result<Converter<'a>, StreamReply> {
         let source = match format {
-            Format::Export(options) => Source::Export(Export::open(disk, name, options, None)?),
-            Format::Downgrade => Source::Downgrade(Downgrade::open(disk, name)?),
+            Format::Export(options) => {
+                Source::Export(Export::open(disk, name, options, None).map_err(failed)?)
+            }
+            Format::Downgrade(version) => {
+                let source = Downgrade::open(disk, name, version).map_err(failed)?;
+                Source::Downgrade(source.ok_or_else(has_collections)?)
+            }
         };
         Ok(Converter { source, index, buffer: Vec::new(), taken: 0, offset: 0 })
     }

@@ -278,7 +278,12 @@ impl Cluster {
             let mut keys = Vec::new();
             for place in (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
                 state.store.each(place, |item| {
-                    keys.push((place, item.key().to_vec(), crc32fast::hash(item.value())));
+                    let mut value = Vec::new();
+                    match item.large() {
+                        Some(large) => _ = large.pieces().next(usize::MAX, &mut value),
+                        None => value.extend_from_slice(item.value()),
+                    }
+                    keys.push((place, item.key().to_vec(), crc32fast::hash(&value)));
                 });
             }
             keys.sort_unstable();

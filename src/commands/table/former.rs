@@ -1,7 +1,7 @@
-//! Key specifications and summaries as they were up to cluster version 3, where they differed.
+//! Key specifications and summaries as they were under earlier cluster versions.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -30,7 +30,8 @@ impl CommandSpec {
     /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
     pub(crate) fn reported_summary(&self, cluster_version: u16) -> &'static str {
         match self.name {
-            _ if cluster_version >= HARDENED => self.summary,
+            _ if cluster_version >= COLLECTIONS => self.summary,
+            _ if cluster_version >= HARDENED => self.summary_in_version_4(),
             "client|no-touch" => "Does nothing: reads leave no trace at a key.",
             "config|set" => {
                 "Changes settings of this node until it starts again; all of them or none."
@@ -42,8 +43,16 @@ impl CommandSpec {
             "script|kill" => {
                 "Always an error: no script runs for long, and nothing else runs meanwhile."
             }
-            _ => self.summary,
+            _ => self.summary_in_version_4(),
         }
+    }
+
+    fn summary_in_version_4(&self) -> &'static str {
+        // Each line has the name and the former summary of a command whose summary has changed.
+        let mut lines = include_str!("summaries_4.txt").lines();
+        lines
+            .find_map(|line| line.strip_prefix(self.name)?.strip_prefix(' '))
+            .unwrap_or(self.summary)
     }
 
     /// Whether the command needs read permission under a cluster version, although it only writes.

@@ -1,0 +1,129 @@
+//! Lists.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::Key;
+use crate::error::{Error, ErrorKind};
+
+/// A blocking pop checks an empty list at intervals that double from the minimum to the maximum.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
+
+/// An end of a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListEnd {
+    /// The end with index 0, which Redis calls `LEFT`.
+    Front,
+    /// The end with index -1, which Redis calls `RIGHT`.
+    Back,
+}
+
+impl ListEnd {
+    fn choose(self, front: &'static str, back: &'static str) -> &'static str {
+        if self == ListEnd::Front { front } else { back }
+    }
+}
+
+/// A handle to a list, from [`Calls::list_at`](crate::Calls::list_at). An absent key is an empty
+/// list, and a negative index counts from the back. Methods fail like
+/// [`Calls::command`](crate::Calls::command).
+#[derive(Clone, Debug)]
+pub struct ListKey<'a>(pub(super) Key<'a>);
+
+impl ListKey<'_> {
+    /// Adds an element and returns the new length (`LPUSH`, `RPUSH`).
+    pub fn push(&self, end: ListEnd, element: impl AsRef<[u8]>) -> Result<u64, Error> {
+        self.push_many(end, &[element])
+    }
+
+    /// Pushes one or more elements in turn, atomically, and returns the new length.
+    pub fn push_many(&self, end: ListEnd, elements: &[impl AsRef<[u8]>]) -> Result<u64, Error> {
+        self.0.run_with_all(end.choose("LPUSH", "RPUSH"), elements)
+    }
+
+    /// Removes and returns an element (`LPOP`, `RPOP`).
+    ///
+    /// If the reply is lost, as in a failover, the client's retry returns the same element and pops
+    /// no other. After [`ErrorKind::OutcomeUnknown`], an element may have been popped and lost. Use
+    /// [`move_to`](ListKey::move_to) if that is not acceptable.
+    pub fn pop(&self, end: ListEnd) -> Result<Option<Vec<u8>>, Error> {
+        self.0.run(end.choose("LPOP", "RPOP"), &[])
+    }
+
+    /// Like [`pop`](ListKey::pop), but waits up to `timeout` for an element. Pass [`Duration::MAX`]
+    /// to wait without limit.
+    ///
+    /// The client polls an empty list with reads, at least every 50 ms, and writes nothing to the
+    /// log. Waiting clients are served in no particular order. The wait continues while the cluster
+    /// is unavailable, and returns the error only if that is still so after `timeout`.
+    pub fn blocking_pop(&self, end: ListEnd, timeout: Duration) -> Result<Option<Vec<u8>>, Error> {
+        self.wait(timeout, || self.pop(end))
+    }
+
+    /// Atomically moves the front element to the back of the list `destination`, and returns the
+    /// element (`LMOVE`).
+    pub fn move_to(&self, destination: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        self.0.run("LMOVE", &[destination.as_ref(), b"LEFT", b"RIGHT"])
+    }
+
+    /// Like [`move_to`](ListKey::move_to), but waits like [`blocking_pop`](ListKey::blocking_pop).
+    pub fn blocking_move_to(
+        &self,
+        destination: impl AsRef<[u8]>,
+        timeout: Duration,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        self.wait(timeout, || self.move_to(&destination))
+    }
+
+    /// Returns the element at an index (`LINDEX`).
+    pub fn get(&self, index: i64) -> Result<Option<Vec<u8>>, Error> {
+        self.0.run_with_all("LINDEX", &[index.to_string()])
+    }
+
+    /// Returns the elements from index `first` to index `last` inclusive (`LRANGE`).
+    pub fn range(&self, first: i64, last: i64) -> Result<Vec<Vec<u8>>, Error> {
+        self.0.run_with_all("LRANGE", &[first.to_string(), last.to_string()])
+    }
+
+    /// Keeps only the elements from index `first` to index `last` inclusive (`LTRIM`).
+    pub fn trim(&self, first: i64, last: i64) -> Result<(), Error> {
+        self.0.run_with_all("LTRIM", &[first.to_string(), last.to_string()])
+    }
+
+    /// Removes the first occurrence of an element, and returns whether there was one (`LREM`).
+    pub fn remove(&self, element: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.0.run("LREM", &[b"1", element.as_ref()])
+    }
+
+    /// Returns the number of elements (`LLEN`).
+    pub fn count(&self) -> Result<u64, Error> {
+        self.0.run("LLEN", &[])
+    }
+
+    /// Calls `take` whenever the list has elements, until it returns one or the timeout passes.
+    ///
+    /// A write that waited at the server would hold its sequence number, and so stall the other
+    /// threads of the client once they had used up the session's window.
+    fn wait(
+        &self,
+        timeout: Duration,
+        take: impl Fn() -> Result<Option<Vec<u8>>, Error>,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let (start, mut interval) = (Instant::now(), POLL_INTERVAL_MIN);
+        loop {
+            let result = self.count().and_then(|count| if count > 0 { take() } else { Ok(None) });
+            let may_retry = match &result {
+                // The list is empty, or another client was faster.
+                Ok(element) => element.is_none(),
+                Err(error) => error.kind() == ErrorKind::NotApplied && !error.is_lasting(),
+            };
+            let left = timeout.saturating_sub(start.elapsed());
+            if !may_retry || left.is_zero() {
+                return result;
+            }
+            thread::sleep(interval.min(left));
+            interval = POLL_INTERVAL_MAX.min(2 * interval);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The steps that the commands of hashes, sets, sorted sets and lists have in common.
+
+use kvorum_collections::{
+    Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
+};
+use kvorum_protocol::resp::Reply;
+use kvorum_protocol::{Class, DecodeError};
+
+use super::keys::delete_one;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut, Value};
+
+/// The result of a step that can fail for a reason other than an argument's text.
+pub(crate) type Checked<T = ()> = Result<T, CommandError<'static>>;
+
+/// The work of visiting one element, in bytes that could be copied in the same time.
+const ELEMENT_WORK: usize = 64;
+
+/// Returns the collection at `key`, or `None` if the key is absent.
+pub(crate) fn find<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Option<CollectionRef<'k>>> {
+    match keys.find(key).map(|found| found.value) {
+        Some(Value::Collection(collection)) => Ok(Some(collection)),
+        Some(Value::String(_)) => Err(CommandError::WrongType),
+        None => Ok(None),
+    }
+}
+
+fn view<'k, V: Default>(
+    keys: &'k dyn Keyspace,
+    key: &[u8],
+    of_kind: impl FnOnce(CollectionRef<'k>) -> Option<V>,
+) -> Checked<V> {
+    find(keys, key)?.map_or(Ok(V::default()), |found| of_kind(found).ok_or(CommandError::WrongType))
+}
+
+/// Returns the hash at `key`. An absent key counts as empty.
+pub(crate) fn hash<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Hash<'k>> {
+    view(keys, key, |found| found.hash())
+}
+
+/// Returns the set at `key`. An absent key counts as empty.
+pub(crate) fn set<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Set<'k>> {
+    view(keys, key, |found| found.set())
+}
+
+/// Returns the sorted set at `key`. An absent key counts as empty.
+pub(crate) fn sorted_set<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<SortedSet<'k>> {
+    view(keys, key, |found| found.sorted_set())
+}
+
+/// Returns the list at `key`. An absent key counts as empty.
+pub(crate) fn list<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<List<'k>> {
+    view(keys, key, |found| found.list())
+}
+
+fn class_of(kind: Kind) -> Class {
+    match kind {
+        Kind::Hash => Class::Hash,
+        Kind::Set => Class::Set,
+        Kind::SortedSet => Class::SortedSet,
+        Kind::List => Class::List,
+    }
+}
+
+/// Changes the collection at `key` as [`KeyspaceMut::update`] does, and returns the result of
+/// `change`. Emits the keyspace event, followed by `del` if the last element was removed.
+pub(crate) fn update<R>(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    kind: Kind,
+    event: &'static str,
+    change: impl FnOnce(&mut Collection) -> R,
+) -> R {
+    let (mut change, mut result) = (Some(change), None);
+    keys.update(key, kind, &mut |collection| {
+        result = change.take().map(|change| (change(collection), collection.as_ref().is_empty()));
+    });
+    let (result, is_empty) = result.expect("the keyspace calls the change once");
+    keys.notify(class_of(kind), event, key);
+    if is_empty {
+        keys.notify(Class::Generic, "del", key);
+    }
+    result
+}
+
+/// Replaces `key` with the result of a command such as `SUNIONSTORE`, or deletes it if the result
+/// is empty. Returns the number of elements.
+pub(crate) fn store(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    collection: Collection,
+    event: &'static str,
+) -> usize {
+    let (kind, len) = (collection.as_ref().kind(), collection.as_ref().len());
+    if len == 0 {
+        delete_one(keys, key);
+    } else {
+        keys.put(key, collection, None);
+        keys.notify(class_of(kind), event, key);
+    }
+    len
+}
+
+/// Rejects elements that are too long to be stored.
+pub(crate) fn check_elements<'e>(mut elements: impl Iterator<Item = &'e [u8]>) -> Checked {
+    let error = DecodeError::TooLarge { what: "element", limit: ELEMENT_BYTES_MAX };
+    match elements.all(|element| element.len() <= ELEMENT_BYTES_MAX) {
+        true => Ok(()),
+        false => Err(CommandError::OverLimit(error)),
+    }
+}
+
+/// Charges a script for a visit of `elements` elements with `bytes` bytes in all. Call it before
+/// work that grows with a collection and not with the arguments or the reply.
+pub(crate) fn charge(reply: &mut Reply<'_>, elements: usize, bytes: usize) -> Checked {
+    let work = elements.saturating_mul(ELEMENT_WORK).saturating_add(bytes);
+    if reply.affords(work) { Ok(()) } else { Err(CommandError::OutOfSteps) }
+}
+
+/// Appends an element to the reply. If the reply would exceed its limit, the whole command fails,
+/// so a command that writes must reply before it changes the keyspace.
+#[inline]
+pub(crate) fn put_element(reply: &mut Reply<'_>, element: &[u8]) -> Checked {
+    // An empty element takes space too.
+    if element.len() >= reply.capacity_left() {
+        return Err(CommandError::ReplyTooLarge);
+    }
+    reply.bulk(element);
+    Ok(())
+}

@@ -1,0 +1,355 @@
+//! The commands that pop from the first key that has elements, and their blocking forms.
+//!
+//! No handler blocks. If there is nothing to pop, it changes nothing and replies with a null, as
+//! Redis does in a transaction. The server does the waiting, guided by [`blocking_of`].
+
+use kvorum_collections::Kind;
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::collection::{Checked, find, put_element};
+use super::list::ranks::End::{Back, Front};
+use super::list::ranks::{self, End};
+use super::list::{self, DESTINATION, FROM, MOVE, SOURCE, TO, ends_of_move, move_element};
+use super::sorted_set::{self, Layout, score};
+use super::string::options::word;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::resolve;
+use crate::table::spec::{
+    self, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional, token,
+};
+use crate::words::is;
+
+const TIMEOUT: Argument = argument("timeout", spec::Kind::Double);
+const NUMKEYS: Argument = argument("numkeys", spec::Kind::Integer);
+const COUNT: Argument = optional(token("COUNT", "count", spec::Kind::Integer));
+const SIDE: Argument = argument("where", list::SIDES);
+const EXTREME: Argument =
+    argument("where", spec::Kind::OneOf(&[word("min", "MIN"), word("max", "MAX")]));
+
+const MPOP: About = About {
+    flags: &[Flag::Write, Flag::MovableKeys],
+    categories: &["@write", "@list", "@slow"],
+    keys: &[KeySpec::counted(1, KeyUse::ReadDelete)],
+    since: "7.0.0",
+    complexity: "O(K + M log N) where K keys are given and M of N elements are popped",
+    ..list::POP
+};
+
+const BMPOP: About = About {
+    flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
+    categories: &["@write", "@list", "@slow", "@blocking"],
+    keys: &[KeySpec::counted(2, KeyUse::ReadDelete)],
+    ..MPOP
+};
+
+const BPOP: About = About {
+    flags: &[Flag::Write, Flag::Blocking],
+    keys: &[KeySpec::range(1, -2, 1, KeyUse::ReadDelete)],
+    since: "2.0.0",
+    complexity: "O(K + log N) where K keys are given and N is the number of elements",
+    arguments: &[many(KEY), TIMEOUT],
+    blocking: Some(|args| wait_for_any(args, Kind::List)),
+    ..BMPOP
+};
+
+const BZPOP: About = About {
+    flags: &[Flag::Write, Flag::Blocking, Flag::Fast],
+    categories: &["@write", "@sortedset", "@fast", "@blocking"],
+    since: "5.0.0",
+    group: "sorted-set",
+    blocking: Some(|args| wait_for_any(args, Kind::SortedSet)),
+    ..BPOP
+};
+
+const BMOVE: About = About {
+    flags: &[Flag::Write, Flag::DenyOom, Flag::Blocking],
+    categories: BMPOP.categories,
+    ..MOVE
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "lmpop",
+        arity: -4,
+        run: Handler::Write(|args, keys, reply| mpop(args, keys, reply, Kind::List)),
+        summary: "Pops elements from the first of several lists that exists.",
+        about: About { arguments: &[NUMKEYS, many(KEY), SIDE, COUNT], ..MPOP },
+    },
+    CommandSpec {
+        name: "zmpop",
+        arity: -4,
+        run: Handler::Write(|args, keys, reply| mpop(args, keys, reply, Kind::SortedSet)),
+        summary: "Pops members from the first of several sorted sets that exists.",
+        about: About {
+            categories: &["@write", "@sortedset", "@slow"],
+            group: "sorted-set",
+            arguments: &[NUMKEYS, many(KEY), EXTREME, COUNT],
+            ..MPOP
+        },
+    },
+    CommandSpec {
+        name: "blpop",
+        arity: -3,
+        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::List, Front)),
+        summary: "Pops the first element of one of several lists, or waits for one.",
+        about: BPOP,
+    },
+    CommandSpec {
+        name: "brpop",
+        arity: -3,
+        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::List, Back)),
+        summary: "Pops the last element of one of several lists, or waits for one.",
+        about: BPOP,
+    },
+    CommandSpec {
+        name: "bzpopmin",
+        arity: -3,
+        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::SortedSet, Front)),
+        summary: "Pops the lowest member of one of several sorted sets, or waits for one.",
+        about: BZPOP,
+    },
+    CommandSpec {
+        name: "bzpopmax",
+        arity: -3,
+        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::SortedSet, Back)),
+        summary: "Pops the highest member of one of several sorted sets, or waits for one.",
+        about: BZPOP,
+    },
+    CommandSpec {
+        name: "blmpop",
+        arity: -5,
+        run: Handler::Write(|args, keys, reply| bmpop(args, keys, reply, Kind::List)),
+        summary: "Pops elements from one of several lists, or waits for some.",
+        about: About {
+            arguments: &[TIMEOUT, NUMKEYS, many(KEY), SIDE, COUNT],
+            blocking: Some(|args| wait_for_many(args, Kind::List)),
+            ..BMPOP
+        },
+    },
+    CommandSpec {
+        name: "bzmpop",
+        arity: -5,
+        run: Handler::Write(|args, keys, reply| bmpop(args, keys, reply, Kind::SortedSet)),
+        summary: "Pops members from one of several sorted sets, or waits for some.",
+        about: About {
+            categories: &["@write", "@sortedset", "@slow", "@blocking"],
+            group: "sorted-set",
+            arguments: &[TIMEOUT, NUMKEYS, many(KEY), EXTREME, COUNT],
+            blocking: Some(|args| wait_for_many(args, Kind::SortedSet)),
+            ..BMPOP
+        },
+    },
+    CommandSpec {
+        name: "blmove",
+        arity: 6,
+        run: Handler::Write(|args, keys, reply| bmove(args, keys, reply, ends_of_move(args)?)),
+        summary: "Moves an element from one list to another, or waits for one.",
+        about: About {
+            arguments: &[SOURCE, DESTINATION, FROM, TO, TIMEOUT],
+            blocking: Some(|args| ends_of_move(args).and_then(|_| wait_for_source(args))),
+            ..BMOVE
+        },
+    },
+    CommandSpec {
+        name: "brpoplpush",
+        arity: 4,
+        run: Handler::Write(|args, keys, reply| bmove(args, keys, reply, [Back, Front])),
+        summary: "Moves the last element of a list to the front of another, or waits for one.",
+        about: About {
+            since: "2.2.0",
+            arguments: &[SOURCE, DESTINATION, TIMEOUT],
+            blocking: Some(wait_for_source),
+            ..BMOVE
+        },
+    },
+];
+
+/// What a blocking command waits for.
+#[derive(Clone, Copy, Debug)]
+pub struct Blocking<'a> {
+    /// The longest wait, in milliseconds. `None` waits indefinitely.
+    pub timeout_ms: Option<u64>,
+    /// The kind of collection that the command pops from.
+    pub kind: Kind,
+    keys: Keys<'a>,
+}
+
+impl<'a> Blocking<'a> {
+    /// Returns the keys to wait on, in the order in which the command tries them. They can repeat.
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        self.keys.iter()
+    }
+}
+
+/// Returns what a command waits for, or `None` if it does not block. `args` has at least a name.
+///
+/// # Errors
+/// The error reply, if the timeout or another argument of a blocking command is invalid.
+#[must_use]
+pub fn blocking_of(args: Arguments<'_>) -> Option<Result<Blocking<'_>, Vec<u8>>> {
+    let blocking = resolve(args).ok()?.about.blocking?;
+    Some(blocking(args).map_err(|error| {
+        let mut out = Vec::new();
+        error.write(&mut Reply::neutral(&mut out, usize::MAX));
+        out
+    }))
+}
+
+/// The first `count` of `args`.
+#[derive(Clone, Copy, Debug)]
+struct Keys<'a> {
+    args: Arguments<'a>,
+    count: usize,
+}
+
+impl<'a> Keys<'a> {
+    fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        self.args.from(0).take(self.count)
+    }
+}
+
+/// Parses a timeout in seconds, and rounds it up to milliseconds.
+fn timeout(word: &[u8]) -> Checked<Option<u64>> {
+    /// Like Redis, this leaves space to add the present time within 63 bits.
+    const MILLISECONDS_MAX: f64 = 9.2e18;
+    let seconds = score::parse(word)
+        .ok_or(CommandError::Words("ERR timeout is not a float or out of range"))?;
+    match (seconds * 1000.0).ceil() {
+        0.0 => Ok(None),
+        ..0.0 => Err(CommandError::Words("ERR timeout is negative")),
+        MILLISECONDS_MAX.. => Err(CommandError::Words("ERR timeout is out of range")),
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in range")]
+        milliseconds => Ok(Some(milliseconds as u64)),
+    }
+}
+
+/// Parses `key [key ...] timeout`.
+fn wait_for_any(args: Arguments<'_>, kind: Kind) -> Checked<Blocking<'_>> {
+    let timeout_ms = timeout(args.get(args.len() - 1))?;
+    Ok(Blocking { timeout_ms, kind, keys: Keys { args: args.rest(1), count: args.len() - 2 } })
+}
+
+/// Parses `source destination ... timeout`.
+fn wait_for_source(args: Arguments<'_>) -> Checked<Blocking<'_>> {
+    let keys = Keys { args: args.rest(1), count: 1 };
+    Ok(Blocking { keys, ..wait_for_any(args, Kind::List)? })
+}
+
+/// Parses `timeout numkeys key [key ...] where [COUNT count]`. Redis checks the timeout last.
+fn wait_for_many(args: Arguments<'_>, kind: Kind) -> Checked<Blocking<'_>> {
+    let keys = Many::parse(args.rest(2), kind)?.keys;
+    Ok(Blocking { timeout_ms: timeout(args.get(1))?, kind, keys })
+}
+
+/// Finds the first key that exists and appends it to the reply, as the first of `len` values.
+/// Appends a null array if there is none.
+fn begin_reply<'a>(
+    candidates: Keys<'a>,
+    keys: &dyn Keyspace,
+    len: usize,
+    reply: &mut Reply<'_>,
+) -> Checked<Option<&'a [u8]>> {
+    for key in candidates.iter() {
+        if find(keys, key)?.is_some() {
+            reply.array(len);
+            put_element(reply, key)?;
+            return Ok(Some(key));
+        }
+    }
+    reply.null_array();
+    Ok(None)
+}
+
+/// `BLPOP`, `BRPOP`, `BZPOPMIN` and `BZPOPMAX`.
+fn bpop<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    kind: Kind,
+    end: End,
+) -> Answered<'a> {
+    let len = if kind == Kind::List { 2 } else { 3 };
+    match begin_reply(wait_for_any(args, kind)?.keys, keys, len, reply)? {
+        Some(key) if kind == Kind::List => list::pop_from(keys, key, end, None, reply).map(drop),
+        Some(key) => sorted_set::pop_from(keys, key, end, 1, Layout::Inline, reply),
+        None => Ok(()),
+    }
+}
+
+/// `BLMOVE` and `BRPOPLPUSH`.
+fn bmove<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    ends: [End; 2],
+) -> Answered<'a> {
+    wait_for_source(args)?;
+    move_element(args, keys, reply, ends)
+}
+
+/// `LMPOP` and `ZMPOP`.
+fn mpop<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    kind: Kind,
+) -> Answered<'a> {
+    Many::parse(args.rest(1), kind)?.pop(keys, reply)
+}
+
+/// `BLMPOP` and `BZMPOP`.
+fn bmpop<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    kind: Kind,
+) -> Answered<'a> {
+    let many = Many::parse(args.rest(2), kind)?;
+    timeout(args.get(1))?;
+    many.pop(keys, reply)
+}
+
+/// The arguments of `LMPOP` or `ZMPOP`.
+struct Many<'a> {
+    keys: Keys<'a>,
+    kind: Kind,
+    end: End,
+    count: usize,
+}
+
+impl<'a> Many<'a> {
+    /// Parses `numkeys key [key ...] where [COUNT count]`.
+    fn parse(args: Arguments<'a>, kind: Kind) -> Checked<Many<'a>> {
+        let count = ranks::count(args.get(0), 1, "ERR numkeys should be greater than 0")?;
+        let keys = Keys { args: args.rest(1), count };
+        let mut options = args.from(count.saturating_add(1).min(args.len()));
+        let ends = if kind == Kind::List { list::ENDS } else { ["MIN", "MAX"] };
+        let end = End::parse(options.next().ok_or(CommandError::Syntax)?, ends)?;
+        let count = match (options.next(), options.next()) {
+            (None, _) => 1,
+            (Some(option), Some(count)) if is(option, "COUNT") => {
+                ranks::count(count, 1, "ERR count should be greater than 0")?
+            }
+            _ => return Err(CommandError::Syntax),
+        };
+        if options.len() > 0 {
+            Err(CommandError::Syntax)
+        } else {
+            Ok(Many { keys, kind, end, count })
+        }
+    }
+
+    fn pop(self, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
+        let Many { kind, end, count, .. } = self;
+        match begin_reply(self.keys, keys, 2, reply)? {
+            Some(key) if kind == Kind::List => {
+                list::pop_from(keys, key, end, Some(count), reply).map(drop)
+            }
+            Some(key) => sorted_set::pop_from(keys, key, end, count, Layout::Nested, reply),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Set commands.
+
+mod algebra;
+
+use kvorum_collections::Kind as CollectionKind;
+use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::notices::Class;
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use self::algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
+use super::collection::{Checked, check_elements, put_element, set, update};
+use super::keys::delete_one;
+use super::sample::distinct_ranks;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+    token,
+};
+use crate::words::integer;
+
+const MEMBER: Argument = argument("member", Kind::String);
+
+const DESTINATION: Argument = argument("destination", Kind::Key);
+
+const READ: About = About {
+    flags: &[Flag::ReadOnly, Flag::Fast],
+    categories: &["@read", "@set", "@fast"],
+    keys: &[KeySpec::one(1, KeyUse::Read)],
+    group: "set",
+    complexity: "O(N) where N is the number of given members",
+    arguments: &[KEY, many(MEMBER)],
+    cluster_version: COLLECTIONS,
+    ..ABOUT
+};
+
+const INSPECT: About =
+    About { keys: &[KeySpec::one(1, KeyUse::Inspect)], complexity: "O(1)", ..READ };
+
+pub(super) const READ_ALL: About = About {
+    flags: &[Flag::ReadOnly],
+    categories: &["@read", "@set", "@slow"],
+    complexity: "O(N) where N is the size of the set",
+    arguments: &[KEY],
+    ..READ
+};
+
+const WRITE: About =
+    About { flags: &[Flag::Write, Flag::Fast], categories: &["@write", "@set", "@fast"], ..READ };
+
+const COMBINE: About = About {
+    keys: &[KeySpec::range(1, -1, 1, KeyUse::Read)],
+    complexity: "O(N log N) where N is the total size of the sets",
+    arguments: &[many(KEY)],
+    ..READ_ALL
+};
+
+const SOURCES: KeySpec = KeySpec::range(2, -1, 1, KeyUse::Read);
+
+const STORE: About = About {
+    flags: &[Flag::Write, Flag::DenyOom],
+    categories: &["@write", "@set", "@slow"],
+    keys: &[KeySpec::one(1, KeyUse::Overwrite), SOURCES],
+    arguments: &[DESTINATION, many(KEY)],
+    ..COMBINE
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "sadd",
+        arity: -3,
+        run: Handler::Write(sadd),
+        summary: "Adds members to a set and returns the number of new members.",
+        about: About {
+            flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
+            keys: &[KeySpec::one(1, KeyUse::Insert)],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "srem",
+        arity: -3,
+        run: Handler::Write(srem),
+        summary: "Removes members from a set and returns how many existed.",
+        about: About { keys: &[KeySpec::one(1, KeyUse::Delete)], ..WRITE },
+    },
+    CommandSpec {
+        name: "sismember",
+        arity: 3,
+        run: Handler::Read(sismember),
+        summary: "Returns whether a set has a member.",
+        about: About { arguments: &[KEY, MEMBER], ..INSPECT },
+    },
+    CommandSpec {
+        name: "smismember",
+        arity: -3,
+        run: Handler::Read(smismember),
+        summary: "Returns for each given member whether a set has it.",
+        about: About { since: "6.2.0", ..READ },
+    },
+    CommandSpec {
+        name: "smembers",
+        arity: 2,
+        run: Handler::Read(smembers),
+        summary: "Returns all members of a set.",
+        about: READ_ALL,
+    },
+    CommandSpec {
+        name: "scard",
+        arity: 2,
+        run: Handler::Read(scard),
+        summary: "Returns the number of members in a set.",
+        about: About { arguments: &[KEY], ..INSPECT },
+    },
+    CommandSpec {
+        name: "spop",
+        arity: -2,
+        run: Handler::Write(spop),
+        summary: "Removes random members from a set and returns them.",
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
+            complexity: "O(N) where N is the count",
+            arguments: &[KEY, optional(argument("count", Kind::Integer))],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "smove",
+        arity: 4,
+        run: Handler::Write(smove),
+        summary: "Moves a member from one set to another.",
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Insert)],
+            complexity: "O(1)",
+            arguments: &[argument("source", Kind::Key), DESTINATION, MEMBER],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "sinter",
+        arity: -2,
+        run: Handler::Read(sinter),
+        summary: "Returns the intersection of sets.",
+        about: COMBINE,
+    },
+    CommandSpec {
+        name: "sintercard",
+        arity: -3,
+        run: Handler::Read(sintercard),
+        summary: "Returns the size of the intersection of sets.",
+        about: About {
+            flags: &[Flag::ReadOnly, Flag::MovableKeys],
+            keys: &[KeySpec::counted(1, KeyUse::Read)],
+            since: "7.0.0",
+            arguments: &[
+                argument("numkeys", Kind::Integer),
+                many(KEY),
+                optional(token("LIMIT", "limit", Kind::Integer)),
+            ],
+            ..COMBINE
+        },
+    },
+    CommandSpec {
+        name: "sinterstore",
+        arity: -3,
+        run: Handler::Write(sinterstore),
+        summary: "Stores the intersection of sets under a key.",
+        about: About { keys: &[KeySpec::one(1, KeyUse::Update), SOURCES], ..STORE },
+    },
+    CommandSpec {
+        name: "sunion",
+        arity: -2,
+        run: Handler::Read(sunion),
+        summary: "Returns the union of sets.",
+        about: COMBINE,
+    },
+    CommandSpec {
+        name: "sunionstore",
+        arity: -3,
+        run: Handler::Write(sunionstore),
+        summary: "Stores the union of sets under a key.",
+        about: STORE,
+    },
+    CommandSpec {
+        name: "sdiff",
+        arity: -2,
+        run: Handler::Read(sdiff),
+        summary: "Returns the members of the first set that are in none of the others.",
+        about: COMBINE,
+    },
+    CommandSpec {
+        name: "sdiffstore",
+        arity: -3,
+        run: Handler::Write(sdiffstore),
+        summary: "Stores the members of the first set that are in none of the others.",
+        about: STORE,
+    },
+];
+
+fn sadd<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let set = set(keys, args.get(1))?;
+    check_elements(args.from(2))?;
+    let first = args.from(2).position(|member| !set.contains(member));
+    reply.unsigned(first.map_or(0, |first| add(keys, args.get(1), args.from(2 + first))));
+    Ok(())
+}
+
+/// Adds members, of which at least one is new, and returns the number of new ones.
+fn add<'m>(keys: &mut dyn KeyspaceMut, key: &[u8], members: impl Iterator<Item = &'m [u8]>) -> u64 {
+    update(keys, key, CollectionKind::Set, "sadd", |collection| {
+        let mut set = collection.set_mut();
+        members.map(|member| u64::from(set.insert(member))).sum()
+    })
+}
+
+fn srem<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let set = set(keys, args.get(1))?;
+    let first = args.from(2).position(|member| set.contains(member));
+    reply.unsigned(first.map_or(0, |first| remove(keys, args.get(1), args.from(2 + first))));
+    Ok(())
+}
+
+/// Removes members, of which at least one exists, and returns how many existed.
+fn remove<'m>(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    members: impl Iterator<Item = &'m [u8]>,
+) -> u64 {
+    update(keys, key, CollectionKind::Set, "srem", |collection| {
+        let mut set = collection.set_mut();
+        members.map(|member| u64::from(set.remove(member))).sum()
+    })
+}
+
+fn sismember<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(u64::from(set(keys, args.get(1))?.contains(args.get(2))));
+    Ok(())
+}
+
+fn smismember<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let set = set(keys, args.get(1))?;
+    reply.array(args.len() - 2);
+    args.from(2).for_each(|member| reply.unsigned(u64::from(set.contains(member))));
+    Ok(())
+}
+
+fn put_members<'m>(
+    reply: &mut Reply<'_>,
+    mut members: impl ExactSizeIterator<Item = &'m [u8]>,
+) -> Checked {
+    reply.set(members.len());
+    members.try_for_each(|member| put_element(reply, member))
+}
+
+fn smembers<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    put_members(reply, set(keys, args.get(1))?.iter())
+}
+
+fn scard<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(set(keys, args.get(1))?.len() as u64);
+    Ok(())
+}
+
+/// Parses an integer that is not negative. Any other word gets the error `message`.
+fn natural(word: &[u8], message: &'static str) -> Checked<usize> {
+    let number = integer(word).ok().and_then(|number| usize::try_from(number).ok());
+    number.ok_or(CommandError::Words(message))
+}
+
+fn spop<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let count = match args.len() {
+        2 => None,
+        3 => Some(natural(args.get(2), "ERR value is out of range, must be positive")?),
+        _ => return Err(CommandError::Syntax),
+    };
+    let key = args.get(1);
+    let set = set(keys, key)?;
+    if count.is_some_and(|count| count >= set.len()) {
+        put_members(reply, set.iter())?;
+        if !set.is_empty() {
+            // Deleting the key frees a large set in slices.
+            keys.notify(Class::Set, "spop", key);
+            delete_one(keys, key);
+        }
+        return Ok(());
+    }
+    let ranks = distinct_ranks(keys, set.len(), count.unwrap_or(1), reply)?;
+    match (count, ranks.first()) {
+        (Some(_), _) => put_members(reply, ranks.iter().map(|rank| set.nth(*rank)))?,
+        (None, Some(rank)) => put_element(reply, set.nth(*rank))?,
+        (None, None) => reply.null(),
+    }
+    if !ranks.is_empty() {
+        update(keys, key, CollectionKind::Set, "spop", |collection| {
+            let (mut set, mut member) = (collection.set_mut(), Vec::new());
+            // Removing the highest rank first keeps the lower ones valid.
+            for rank in ranks.into_iter().rev() {
+                set.view().nth(rank).clone_into(&mut member);
+                set.remove(&member);
+            }
+        });
+    }
+    Ok(())
+}
+
+fn smove<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let (source, destination, member) = (args.get(1), args.get(2), args.get(3));
+    let from = set(keys, source)?;
+    // Without a source, Redis does not check the type of the destination.
+    let is_new = !from.is_empty() && !set(keys, destination)?.contains(member);
+    let exists = from.contains(member);
+    if exists && source != destination {
+        remove(keys, source, [member].into_iter());
+        if is_new {
+            add(keys, destination, [member].into_iter());
+        }
+    }
+    reply.unsigned(u64::from(exists));
+    Ok(())
+}

@@ -1,0 +1,425 @@
+//! Sorted set commands.
+
+pub(crate) mod algebra;
+pub(crate) mod range;
+pub(crate) mod score;
+
+use kvorum_collections::{Collection, Kind};
+use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::collection::{Checked, check_elements, put_element, sorted_set, update};
+use super::list::ranks::End::{Back, Front};
+use super::list::ranks::{self, End};
+use super::string::options::word;
+use crate::command_error::CommandError;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::flag::Flag;
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{
+    self, ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional,
+};
+use crate::words::is;
+
+const MEMBER: Argument = argument("member", spec::Kind::String);
+const SCORE: Argument = argument("score", spec::Kind::Double);
+const WITHSCORES: Argument = optional(word("withscores", "WITHSCORES"));
+
+const READ: About = About {
+    flags: &[Flag::ReadOnly, Flag::Fast],
+    categories: &["@read", "@sortedset", "@fast"],
+    keys: &[KeySpec::one(1, KeyUse::Read)],
+    since: "1.2.0",
+    group: "sorted-set",
+    complexity: "O(log N) for each member, where N is the size of the sorted set",
+    arguments: &[KEY, MEMBER],
+    cluster_version: COLLECTIONS,
+    ..ABOUT
+};
+
+const RANK: About = About {
+    since: "2.0.0",
+    arguments: &[KEY, MEMBER, optional(word("withscore", "WITHSCORE"))],
+    ..READ
+};
+
+const WRITE: About = About {
+    flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
+    categories: &["@write", "@sortedset", "@fast"],
+    ..READ
+};
+
+const POP: About = About {
+    flags: &[Flag::Write, Flag::Fast],
+    keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
+    since: "5.0.0",
+    arguments: &[KEY, optional(argument("count", spec::Kind::Integer))],
+    ..WRITE
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "zadd",
+        arity: -4,
+        run: Handler::Write(|args, keys, reply| add(args, keys, reply, false)),
+        summary: "Adds members to a sorted set, or changes their scores.",
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::Update)],
+            arguments: &[
+                KEY,
+                optional(argument(
+                    "condition",
+                    spec::Kind::OneOf(&[word("nx", "NX"), word("xx", "XX")]),
+                )),
+                optional(argument(
+                    "comparison",
+                    spec::Kind::OneOf(&[word("gt", "GT"), word("lt", "LT")]),
+                )),
+                optional(word("change", "CH")),
+                optional(word("increment", "INCR")),
+                many(argument("data", spec::Kind::Block(&[SCORE, MEMBER]))),
+            ],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "zincrby",
+        arity: 4,
+        run: Handler::Write(|args, keys, reply| add(args, keys, reply, true)),
+        summary: "Adds to the score of a member; an absent member counts as 0.",
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
+            arguments: &[KEY, argument("increment", spec::Kind::Double), MEMBER],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "zrem",
+        arity: -3,
+        run: Handler::Write(zrem),
+        summary: "Removes members from a sorted set.",
+        about: About {
+            flags: POP.flags,
+            keys: &[KeySpec::one(1, KeyUse::Delete)],
+            arguments: &[KEY, many(MEMBER)],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "zscore",
+        arity: 3,
+        run: Handler::Read(put_scores),
+        summary: "Returns the score of a member.",
+        about: READ,
+    },
+    CommandSpec {
+        name: "zmscore",
+        arity: -3,
+        run: Handler::Read(zmscore),
+        summary: "Returns the scores of several members.",
+        about: About { since: "6.2.0", arguments: &[KEY, many(MEMBER)], ..READ },
+    },
+    CommandSpec {
+        name: "zcard",
+        arity: 2,
+        run: Handler::Read(zcard),
+        summary: "Returns the number of members of a sorted set.",
+        about: About {
+            keys: &[KeySpec::one(1, KeyUse::Inspect)],
+            complexity: "O(1)",
+            arguments: &[KEY],
+            ..READ
+        },
+    },
+    CommandSpec {
+        name: "zrank",
+        arity: -3,
+        run: Handler::Read(|args, keys, reply| rank(args, keys, reply, Front)),
+        summary: "Returns the rank of a member, counted from the lowest score.",
+        about: RANK,
+    },
+    CommandSpec {
+        name: "zrevrank",
+        arity: -3,
+        run: Handler::Read(|args, keys, reply| rank(args, keys, reply, Back)),
+        summary: "Returns the rank of a member, counted from the highest score.",
+        about: RANK,
+    },
+    CommandSpec {
+        name: "zpopmin",
+        arity: -2,
+        run: Handler::Write(|args, keys, reply| pop(args, keys, reply, Front)),
+        summary: "Removes and returns the members with the lowest scores.",
+        about: POP,
+    },
+    CommandSpec {
+        name: "zpopmax",
+        arity: -2,
+        run: Handler::Write(|args, keys, reply| pop(args, keys, reply, Back)),
+        summary: "Removes and returns the members with the highest scores.",
+        about: POP,
+    },
+];
+
+/// The form of a reply with members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// An array of members without scores.
+    Members,
+    /// An array of pairs in RESP3, and a flat array in RESP2.
+    Pairs,
+    /// An array of pairs in both versions.
+    Nested,
+    /// A flat array in both versions.
+    Flat,
+    /// Members and scores in an array that the caller has begun.
+    Inline,
+}
+
+/// Appends `count` members to the reply.
+fn put_members<'m>(
+    reply: &mut Reply<'_>,
+    layout: Layout,
+    count: usize,
+    members: impl Iterator<Item = (&'m [u8], f64)>,
+) -> Checked {
+    match layout {
+        Layout::Members | Layout::Nested => reply.array(count),
+        Layout::Pairs => reply.pairs(count),
+        Layout::Flat => reply.array(2 * count),
+        Layout::Inline => {}
+    }
+    for (member, score) in members {
+        if matches!(layout, Layout::Pairs | Layout::Nested) {
+            reply.array(2);
+        }
+        put_element(reply, member)?;
+        if layout != Layout::Members {
+            score::put(reply, score);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the score to store. Like a small sorted set of Redis, kvorum stores -0 as 0.
+fn stored(score: f64) -> f64 {
+    score + 0.0
+}
+
+/// Builds a sorted set for a command that stores its result.
+fn collect<'m>(members: impl Iterator<Item = (&'m [u8], f64)>) -> Collection {
+    let mut collection = Collection::new(Kind::SortedSet);
+    for (member, score) in members {
+        collection.sorted_set_mut().insert(member, stored(score));
+    }
+    collection
+}
+
+/// The options of `ZADD`.
+#[derive(Clone, Copy, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is one option")]
+struct AddOptions {
+    nx: bool,
+    xx: bool,
+    gt: bool,
+    lt: bool,
+    ch: bool,
+    incr: bool,
+}
+
+impl AddOptions {
+    /// Returns the options and the position of the first score.
+    fn parse(args: Arguments<'_>, incr: bool) -> Checked<(AddOptions, usize)> {
+        let (mut options, mut first) = (AddOptions { incr, ..AddOptions::default() }, 2);
+        for word in args.from(first) {
+            match word {
+                _ if is(word, "NX") => options.nx = true,
+                _ if is(word, "XX") => options.xx = true,
+                _ if is(word, "GT") => options.gt = true,
+                _ if is(word, "LT") => options.lt = true,
+                _ if is(word, "CH") => options.ch = true,
+                _ if is(word, "INCR") => options.incr = true,
+                _ => break,
+            }
+            first += 1;
+        }
+        let (AddOptions { nx, xx, gt, lt, incr, .. }, words) = (options, args.len() - first);
+        let message = if words == 0 || !words.is_multiple_of(2) {
+            return Err(CommandError::Syntax);
+        } else if nx && xx {
+            "ERR XX and NX options at the same time are not compatible"
+        } else if nx && (gt || lt) || gt && lt {
+            "ERR GT, LT, and/or NX options at the same time are not compatible"
+        } else if incr && words > 2 {
+            "ERR INCR option supports a single increment-element pair"
+        } else {
+            return Ok((options, first));
+        };
+        Err(CommandError::Words(message))
+    }
+
+    /// Returns whether the options let a member with the score `former` get `score`.
+    fn allow(self, former: Option<f64>, score: f64) -> bool {
+        match former {
+            Some(former) => !(self.nx || self.gt && score <= former || self.lt && score >= former),
+            None => !self.xx,
+        }
+    }
+
+    /// Returns whether giving a member this score changes the sorted set.
+    fn change(self, former: Option<f64>, score: f64) -> bool {
+        self.allow(former, score) && former != Some(score)
+    }
+}
+
+/// `ZADD` and `ZINCRBY`.
+fn add<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    incr: bool,
+) -> Answered<'a> {
+    let (key, (options, first)) = (args.get(1), AddOptions::parse(args, incr)?);
+    // Parsing each score again costs less than allocating space for them.
+    let pairs = |from| {
+        let pairs = args.pairs_from(from);
+        pairs.map_while(|(score, member)| Some((member, stored(score::parse(score)?))))
+    };
+    if pairs(first).count() < args.pairs_from(first).len() {
+        return Err(CommandError::Words("ERR value is not a valid float"));
+    }
+    let set = sorted_set(keys, key)?;
+    check_elements(args.pairs_from(first).map(|(_, member)| member))?;
+    if let Some((member, amount)) = options.incr.then(|| pairs(first).next()).flatten() {
+        let former = set.score(member);
+        let score = former.unwrap_or(0.0) + amount;
+        if score.is_nan() && !options.nx {
+            return Err(CommandError::Words("ERR resulting score is not a number (NaN)"));
+        }
+        if options.change(former, score) {
+            update(keys, key, Kind::SortedSet, "zincr", |set| {
+                set.sorted_set_mut().insert(member, score)
+            });
+        }
+        put_score(reply, options.allow(former, score).then_some(score));
+        return Ok(());
+    }
+    let mut count = 0;
+    let unchanged =
+        pairs(first).position(|(member, score)| options.change(set.score(member), score));
+    if let Some(unchanged) = unchanged {
+        let is_conditional = options.nx || options.xx || options.gt || options.lt;
+        update(keys, key, Kind::SortedSet, "zadd", |set| {
+            let mut set = set.sorted_set_mut();
+            for (member, score) in pairs(first + 2 * unchanged) {
+                if !is_conditional || options.change(set.view().score(member), score) {
+                    let former = set.insert(member, score);
+                    count += u64::from(former.is_none() || options.ch && former != Some(score));
+                }
+            }
+        });
+    }
+    reply.unsigned(count);
+    Ok(())
+}
+
+fn zrem<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let set = sorted_set(keys, args.get(1))?;
+    let absent = args.from(2).position(|member| set.score(member).is_some());
+    let removed = absent.map_or(0, |absent| {
+        update(keys, args.get(1), Kind::SortedSet, "zrem", |set| {
+            args.from(2 + absent).filter(|member| set.sorted_set_mut().remove(member)).count()
+        })
+    });
+    reply.unsigned(removed as u64);
+    Ok(())
+}
+
+fn put_score(reply: &mut Reply<'_>, score: Option<f64>) {
+    match score {
+        Some(score) => score::put(reply, score),
+        None => reply.null(),
+    }
+}
+
+/// Appends the score of each member in `args`.
+fn put_scores<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let set = sorted_set(keys, args.get(1))?;
+    args.from(2).for_each(|member| put_score(reply, set.score(member)));
+    Ok(())
+}
+
+fn zmscore<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.array(args.len() - 2);
+    put_scores(args, keys, reply)
+}
+
+fn zcard<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(sorted_set(keys, args.get(1))?.len() as u64);
+    Ok(())
+}
+
+/// `ZRANK` and `ZREVRANK`.
+fn rank<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+    from: End,
+) -> Answered<'a> {
+    let with_score = match args.len() {
+        3 => false,
+        4 if is(args.get(3), "WITHSCORE") => true,
+        4 => return Err(CommandError::Syntax),
+        _ => return Err(CommandError::WrongArity(from.pick("zrank", "zrevrank"))),
+    };
+    let (set, member) = (sorted_set(keys, args.get(1))?, args.get(2));
+    match set.rank(member).map(|rank| from.pick(rank, set.len() - 1 - rank) as u64) {
+        Some(rank) if with_score => {
+            reply.array(2);
+            reply.unsigned(rank);
+            put_score(reply, set.score(member));
+        }
+        Some(rank) => reply.unsigned(rank),
+        None if with_score => reply.null_array(),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+/// `ZPOPMIN` and `ZPOPMAX`.
+fn pop<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    end: End,
+) -> Answered<'a> {
+    let (count, layout) = match args.len() {
+        2 => (1, Layout::Flat),
+        3 => (ranks::pop_count(args.get(2))?, Layout::Pairs),
+        _ => return Err(CommandError::Syntax),
+    };
+    pop_from(keys, args.get(1), end, count, layout, reply)
+}
+
+/// Pops up to `count` members, and appends them to the reply.
+pub(crate) fn pop_from(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    end: End,
+    count: usize,
+    layout: Layout,
+    reply: &mut Reply<'_>,
+) -> Checked {
+    let set = sorted_set(keys, key)?;
+    let ranks = end.window(0..set.len(), 0, count);
+    put_members(reply, layout, ranks.len(), end.walk(set.range(ranks.clone())))?;
+    if !ranks.is_empty() {
+        let event = end.pick("zpopmin", "zpopmax");
+        update(keys, key, Kind::SortedSet, event, |set| set.sorted_set_mut().remove_range(ranks));
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! The index of hashes that have fields with a TTL.
+//!
+//! Expired fields are removed before the first entry whose log time has reached their deadline is
+//! applied. Commands therefore never see one, and all nodes remove them at the same index.
+
+use std::collections::BTreeSet;
+
+use kvorum_protocol::{LogIndex, LogTimeMs};
+
+use super::{Item, Store};
+
+/// The memory of an entry without its key.
+const ENTRY_BYTES: usize = 64;
+
+/// The earliest field deadline of a hash, the store index of its database, and its key. The order
+/// is the same on all nodes.
+type Entry = (LogTimeMs, u8, Box<[u8]>);
+
+/// Has an entry for every visible hash with a field TTL. It may also have one for a hash that has
+/// expired or was flushed.
+#[derive(Debug, Default)]
+pub(super) struct FieldExpiry {
+    entries: BTreeSet<Entry>,
+    bytes: usize,
+    /// The last log entry before which fields were removed. Their hashes have its version.
+    pub(super) last_entry: LogIndex,
+}
+
+fn entry_of(item: &Item) -> Option<Entry> {
+    let deadline = item.collection()?.first_deadline()?;
+    Some((LogTimeMs(deadline), item.database(), item.key().into()))
+}
+
+impl FieldExpiry {
+    pub(super) fn insert(&mut self, item: &Item) {
+        if entry_of(item).is_some_and(|entry| self.entries.insert(entry)) {
+            self.bytes += ENTRY_BYTES + item.key().len();
+        }
+    }
+
+    pub(super) fn remove(&mut self, item: &Item) {
+        if entry_of(item).is_some_and(|entry| self.entries.remove(&entry)) {
+            self.bytes -= ENTRY_BYTES + item.key().len();
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: FieldExpiry) {
+        self.entries.extend(other.entries);
+        self.bytes += other.bytes;
+    }
+
+    #[inline]
+    pub(super) fn first(&self) -> Option<LogTimeMs> {
+        self.entries.first().map(|entry| entry.0)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Store {
+    /// Whether a hash field has expired by `time` and is not removed yet.
+    #[inline]
+    #[must_use]
+    pub fn has_expired_fields(&self, time: LogTimeMs) -> bool {
+        self.field_expiry.bytes > 0 && self.field_expiry.first().is_some_and(|first| first <= time)
+    }
+
+    /// Takes the next hash with fields that have expired at the state's log time: the store index
+    /// of its database, and its key. The caller must remove these fields.
+    pub fn take_hash_with_expired_fields(&mut self) -> Option<(u8, Box<[u8]>)> {
+        while self.has_expired_fields(self.time) {
+            let (_, database, key) = self.field_expiry.entries.pop_first()?;
+            self.field_expiry.bytes -= ENTRY_BYTES + key.len();
+            if self.item(database, &key).is_some() {
+                self.field_expiry.last_entry = self.applied;
+                return Some((database, key));
+            }
+        }
+        None
+    }
+}

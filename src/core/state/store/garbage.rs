@@ -1,0 +1,56 @@
+//! Frees large collections in slices, so that removing a key takes constant time.
+
+use kvorum_collections::{Garbage, Large};
+
+/// The number of tree nodes that one step of maintenance frees.
+const NODES_PER_SLICE: usize = 1024;
+
+/// The number of tree nodes that a write frees. It exceeds the number that a typical write
+/// allocates, so garbage does not accumulate while the log is replayed without maintenance.
+const NODES_PER_WRITE: usize = 32;
+
+/// The large collections that have left the store.
+#[derive(Default)]
+pub(super) struct Discarded {
+    /// The latest one. Its item may still be alive and refer to it.
+    last: Option<Large>,
+    earlier: Vec<Garbage>,
+}
+
+impl Discarded {
+    /// Keeps a reference, so that dropping the collection's item frees none of its elements.
+    pub(super) fn add(&mut self, large: Option<&Large>) {
+        if let Some(large) = large {
+            self.keep_pace();
+            self.last = Some(large.clone());
+        }
+    }
+
+    /// Drops the reference that the last call of `add` kept, because the collection stays in use.
+    pub(super) fn withdraw_last(&mut self) {
+        self.last = None;
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.last.is_none() && self.earlier.is_empty()
+    }
+
+    /// Frees a write's share.
+    #[inline]
+    pub(super) fn keep_pace(&mut self) {
+        if !self.is_empty() {
+            self.free(NODES_PER_WRITE);
+        }
+    }
+
+    /// Frees one slice.
+    pub(super) fn free_slice(&mut self) {
+        self.free(NODES_PER_SLICE);
+    }
+
+    fn free(&mut self, nodes: usize) {
+        self.earlier.extend(self.last.take().map(Large::into_garbage));
+        self.earlier.pop_if(|garbage| garbage.free(nodes));
+    }
+}

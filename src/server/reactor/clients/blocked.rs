@@ -1,0 +1,79 @@
+//! Answers [blocked commands](crate::server::request::blocking).
+
+use kvorum_protocol::{ErrorCode, Response};
+
+use super::Clients;
+use crate::core::{Node, Now, Refusal, ReplyTo};
+use crate::server::request::blocking::{self, End, Pop};
+use crate::server::stats::latencies::reason_of;
+
+const NULL: &[u8] = b"*-1\r\n";
+const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+const UNBLOCKED_BY_ROLE: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance \
+    state changed (master -> replica?)\r\n";
+const UNBLOCKED_BY_CLOSE: &[u8] = b"-UNBLOCKED the connection is closing\r\n";
+
+impl Clients {
+    /// Submits the pops of blocked commands, and answers those whose wait has ended. Runs after the
+    /// users are reloaded, so that no pop is submitted with revoked permissions.
+    #[inline]
+    pub fn serve_blocked(&mut self, now: &Now, node: &mut Node) {
+        if !self.server.waiters.is_idle() {
+            blocking::advance(&mut self.server, now, node);
+            self.answer_ended(node);
+        }
+    }
+
+    /// Ends the waits of a connection that either side is closing. The commands after a blocked
+    /// one are then dropped, as in Redis.
+    #[inline]
+    pub(super) fn unblock_if_closing(&mut self, id: u64) {
+        if self.server.waiters.is_empty() {
+            return;
+        }
+        let is_closing = self.connections.get_mut(id).is_none_or(|it| it.is_closing());
+        if is_closing {
+            self.server.waiters.end(id, &End::Closed);
+        }
+    }
+
+    /// Takes the core's response to a waiter.
+    pub(super) fn on_waiter_response(&mut self, to: ReplyTo, response: &Response<'_>, node: &Node) {
+        if let Some(pop) = self.server.waiters.on_response(to.tag, response, node) {
+            self.server.latencies.complete(to.stamp);
+            self.answer(&pop, response, node);
+        }
+    }
+
+    fn answer_ended(&mut self, node: &Node) {
+        for (pop, end) in self.server.waiters.take_ended() {
+            let Some(connection) = self.connections.get_mut(pop.connection) else { continue };
+            let is_resp = connection.frontend().resp().is_some();
+            let reply = |reply| Response::Reply { version: node.applied(), reply };
+            let response = match &end {
+                End::Timeout => reply(NULL),
+                End::Unblocked => reply(UNBLOCKED),
+                End::NotLeader if is_resp => reply(UNBLOCKED_BY_ROLE),
+                End::Closed if is_resp => {
+                    connection.close();
+                    reply(UNBLOCKED_BY_CLOSE)
+                }
+                End::NotLeader | End::Closed => {
+                    let leader = node.leader().filter(|_| !node.leads());
+                    let refusal = leader.map(|leader| Refusal::NotLeader { leader });
+                    refusal.unwrap_or(Refusal::NoLeader).response(node.members())
+                }
+                End::Denied(message) => Response::Error { code: ErrorCode::Denied, message },
+                End::Refused(refusal) => refusal.response(node.members()),
+            };
+            self.answer(&pop, &response, node);
+        }
+    }
+
+    fn answer(&mut self, pop: &Pop, response: &Response<'_>, node: &Node) {
+        let Some(connection) = self.connections.mark_dirty(pop.connection) else { return };
+        self.server.latencies.refuse(reason_of(response));
+        connection.note_write(pop.index);
+        connection.complete(pop.tag, response, None, node.applied(), &mut self.pool);
+    }
+}

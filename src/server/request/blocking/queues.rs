@@ -1,0 +1,372 @@
+//! The queues of blocked commands, and the state of each. This module does not access the core or
+//! a connection: its caller reports events, and submits the pops that it selects.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+
+use kvorum_collections::Kind;
+use slab::Slab;
+
+use crate::core::{Instant, Refusal};
+
+/// A key that commands wait on, with the type of collection that they pop from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Source<'a> {
+    /// The number of the database.
+    pub database: u8,
+    /// A list or a sorted set.
+    pub kind: Kind,
+    /// The key.
+    pub key: &'a [u8],
+}
+
+/// An encoded [`Source`]: the database, the type, and then the key.
+type Name = Rc<[u8]>;
+
+impl<'a> Source<'a> {
+    fn encode(self, out: &mut Vec<u8>) -> &[u8] {
+        out.clear();
+        out.extend([self.database, self.kind as u8]);
+        out.extend_from_slice(self.key);
+        out
+    }
+
+    fn decode(name: &'a [u8]) -> Source<'a> {
+        let kind = Kind::from_code(name[1]).expect("written by `encode`");
+        Source { database: name[0], kind, key: &name[2..] }
+    }
+}
+
+/// The reason why a wait ends without an element.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The timeout has passed, or `CLIENT UNBLOCK` has simulated that.
+    Timeout,
+    /// `CLIENT UNBLOCK` with `ERROR`.
+    Unblocked,
+    /// This node is no longer the leader, or cannot confirm that it is.
+    NotLeader,
+    /// The client or this node is closing the connection.
+    Closed,
+    /// The user has lost its permission for the command. Contains the error message.
+    Denied(String),
+    /// The core has refused the pop.
+    Refused(Refusal),
+}
+
+/// The state of a waiter. The [parent module](super) lists the transitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// It is in the queues of its keys.
+    Waiting,
+    /// Its command is in the log.
+    Popping {
+        /// It was submitted after a push that had not been applied yet.
+        is_speculative: bool,
+    },
+    /// It has timed out, and a read confirms that this node was still the leader.
+    Confirming,
+}
+
+#[derive(Debug)]
+struct Waiter<T> {
+    request: T,
+    connection: u64,
+    /// Its position in the order of arrival.
+    arrival: u64,
+    deadline: Instant,
+    /// Its keys, without duplicates.
+    names: Box<[Name]>,
+    state: State,
+    /// The end that has occurred while its pop is in flight.
+    end: Option<End>,
+    bytes: usize,
+}
+
+/// The waiters of one [`Source`]. Each is either in `waiting` or counted in `in_flight`.
+#[derive(Debug, Default)]
+struct Queue {
+    /// Slots by order of arrival.
+    waiting: BTreeMap<u64, usize>,
+    /// The number of waiters that await a reply from the core. Each may take an element.
+    in_flight: usize,
+    /// The number of elements in admitted pushes that no pop follows yet.
+    expected: usize,
+}
+
+/// All waiters, each with a request of type `T`. A waiter is identified by its slot.
+#[derive(Debug)]
+pub struct Queues<T> {
+    waiters: Slab<Waiter<T>>,
+    queues: HashMap<Name, Queue>,
+    /// The queues that may have an element for their first waiter, by that waiter's arrival.
+    ready: BTreeSet<(u64, Name)>,
+    by_connection: BTreeSet<(u64, usize)>,
+    deadlines: BTreeSet<(Instant, usize)>,
+    /// Requests that have ended without an element, and are not answered yet.
+    ended: Vec<(T, End)>,
+    arrivals: u64,
+    bytes: usize,
+    scratch: Vec<u8>,
+}
+
+impl<T> Default for Queues<T> {
+    fn default() -> Queues<T> {
+        Queues {
+            waiters: Slab::new(),
+            queues: HashMap::new(),
+            ready: BTreeSet::new(),
+            by_connection: BTreeSet::new(),
+            deadlines: BTreeSet::new(),
+            ended: Vec::new(),
+            arrivals: 0,
+            bytes: 0,
+            scratch: Vec::new(),
+        }
+    }
+}
+
+impl<T> Queues<T> {
+    /// Returns the number of waiters.
+    pub fn len(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Whether there are no waiters.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    /// Returns the total size of the waiters, as given to [`add`](Queues::add).
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the slots of a connection's waiters.
+    pub fn of_connection(&self, id: u64) -> impl Iterator<Item = usize> {
+        self.by_connection.range((id, 0)..=(id, usize::MAX)).map(|(_, slot)| *slot)
+    }
+
+    /// Returns a waiter's request.
+    pub fn request(&self, slot: usize) -> &T {
+        &self.waiters[slot].request
+    }
+
+    /// Returns a waiter's request.
+    pub fn request_mut(&mut self, slot: usize) -> &mut T {
+        &mut self.waiters[slot].request
+    }
+
+    /// Returns a waiter's state.
+    pub fn state(&self, slot: usize) -> State {
+        self.waiters[slot].state
+    }
+
+    /// Returns the keys of a waiter.
+    pub fn sources(&self, slot: usize) -> impl Iterator<Item = Source<'_>> {
+        self.waiters[slot].names.iter().map(|name| Source::decode(name))
+    }
+
+    /// Appends a waiter of `bytes` bytes to the queues of `sources`, and returns its slot.
+    pub fn add<'a>(
+        &mut self,
+        request: T,
+        connection: u64,
+        deadline: Instant,
+        sources: impl Iterator<Item = Source<'a>>,
+        bytes: usize,
+    ) -> usize {
+        self.arrivals += 1;
+        let (arrival, slot) = (self.arrivals, self.waiters.vacant_key());
+        let mut names = Vec::new();
+        for source in sources {
+            let name = Name::from(source.encode(&mut self.scratch));
+            let queue = self.queues.entry(Rc::clone(&name)).or_default();
+            if queue.waiting.insert(arrival, slot).is_none() {
+                queue.mark_ready(&name, &mut self.ready);
+                names.push(name);
+            }
+        }
+        self.by_connection.insert((connection, slot));
+        self.deadlines.insert((deadline, slot));
+        self.bytes += bytes;
+        let (names, state, end) = (names.into(), State::Waiting, None);
+        let waiter = Waiter { request, connection, arrival, deadline, names, state, end, bytes };
+        self.waiters.insert(waiter)
+    }
+
+    // Events
+
+    /// Records that a key has changed.
+    pub fn note_change(&mut self, source: Source<'_>) {
+        if let Some((name, queue)) = self.queues.get_key_value(source.encode(&mut self.scratch)) {
+            queue.mark_ready(name, &mut self.ready);
+        }
+    }
+
+    /// Records that any key may have changed.
+    pub fn note_unknown_changes(&mut self) {
+        self.queues.iter().for_each(|(name, queue)| queue.mark_ready(name, &mut self.ready));
+    }
+
+    /// Records that a push of `count` elements is admitted, so that pops may follow it in the log.
+    pub fn expect(&mut self, source: Source<'_>, count: usize) {
+        if let Some(queue) = self.queues.get_mut(source.encode(&mut self.scratch)) {
+            queue.expected = queue.waiting.len().min(queue.expected + count);
+            self.note_change(source);
+        }
+    }
+
+    /// Ends a wait. If a pop is in flight, the end takes effect only if that pop finds nothing.
+    pub fn end(&mut self, slot: usize, end: End) {
+        let waiter = &mut self.waiters[slot];
+        match waiter.state {
+            State::Waiting => self.finish(slot, end),
+            State::Popping { .. } | State::Confirming => _ = waiter.end.get_or_insert(end),
+        }
+    }
+
+    /// Ends the waits of a connection.
+    pub fn end_connection(&mut self, id: u64, end: &End) {
+        let slots: Vec<usize> = self.of_connection(id).collect();
+        slots.into_iter().for_each(|slot| self.end(slot, end.clone()));
+    }
+
+    /// Ends all waits.
+    pub fn end_all(&mut self, end: &End) {
+        let slots: Vec<usize> = self.waiters.iter().map(|(slot, _)| slot).collect();
+        slots.into_iter().for_each(|slot| self.end(slot, end.clone()));
+    }
+
+    // Work for the caller
+
+    /// Whether [`next_pop`](Queues::next_pop) has a queue to check.
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Returns the oldest waiter for which there is an element, and the state that its pop starts.
+    /// `len` returns the applied length of a collection.
+    pub fn next_pop(&mut self, len: impl Fn(Source<'_>) -> usize) -> Option<(usize, State)> {
+        while let Some((arrival, name)) = self.ready.pop_first() {
+            let Some(queue) = self.queues.get_mut(&name) else { continue };
+            let Some((&first, &slot)) = queue.waiting.first_key_value() else {
+                queue.expected = 0;
+                continue;
+            };
+            if first != arrival {
+                self.ready.insert((first, name));
+                continue;
+            }
+            let is_speculative = queue.expected > 0;
+            if is_speculative || len(Source::decode(&name)) > queue.in_flight {
+                queue.expected = queue.expected.saturating_sub(1);
+                // The queue stays ready for its next waiter, or for a retry of this one.
+                self.ready.insert((arrival, name));
+                return Some((slot, State::Popping { is_speculative }));
+            }
+        }
+        None
+    }
+
+    /// Returns when the next waiter times out.
+    pub fn deadline(&self) -> Instant {
+        self.deadlines.first().map_or(Instant::NEVER, |(deadline, _)| *deadline)
+    }
+
+    /// Returns a waiting command that has timed out. The caller must end it, or
+    /// [begin](Queues::begin) its last request to the core.
+    pub fn next_timeout(&mut self, now: Instant) -> Option<usize> {
+        while self.deadline() <= now {
+            let (_, slot) = self.deadlines.pop_first()?;
+            let waiter = &mut self.waiters[slot];
+            waiter.end.get_or_insert(End::Timeout);
+            if waiter.state == State::Waiting {
+                return Some(slot);
+            }
+        }
+        None
+    }
+
+    /// Whether [`take_ended`](Queues::take_ended) would return a request.
+    #[inline]
+    pub fn has_ended(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    /// Takes the requests that must be answered without an element.
+    pub fn take_ended(&mut self) -> Vec<(T, End)> {
+        std::mem::take(&mut self.ended)
+    }
+
+    // Requests to the core
+
+    /// Records that a waiting command now awaits a reply from the core.
+    pub fn begin(&mut self, slot: usize, state: State) {
+        let waiter = &mut self.waiters[slot];
+        assert_eq!(waiter.state, State::Waiting, "a waiter has one request in flight at most");
+        waiter.state = state;
+        for name in &waiter.names {
+            let queue = self.queues.get_mut(name).expect("it has this waiter");
+            queue.waiting.remove(&waiter.arrival);
+            queue.in_flight += 1;
+        }
+    }
+
+    /// Records that a pop has found nothing. The waiter returns to its former position, unless its
+    /// wait has ended meanwhile.
+    pub fn resume(&mut self, slot: usize) {
+        let waiter = &mut self.waiters[slot];
+        if let Some(end) = waiter.end.take() {
+            return self.finish(slot, end);
+        }
+        waiter.state = State::Waiting;
+        for name in &waiter.names {
+            let queue = self.queues.get_mut(name).expect("it has this waiter");
+            queue.in_flight -= 1;
+            queue.waiting.insert(waiter.arrival, slot);
+            queue.mark_ready(name, &mut self.ready);
+        }
+    }
+
+    /// Removes a waiter without an element. It must have no request in flight.
+    pub fn finish(&mut self, slot: usize, end: End) {
+        let request = self.remove(slot);
+        self.ended.push((request, end));
+    }
+
+    /// Removes a waiter, which the caller answers. It must have no request in flight.
+    pub fn remove(&mut self, slot: usize) -> T {
+        let waiter = self.waiters.remove(slot);
+        self.by_connection.remove(&(waiter.connection, slot));
+        self.deadlines.remove(&(waiter.deadline, slot));
+        self.bytes -= waiter.bytes;
+        for name in &waiter.names {
+            let queue = self.queues.get_mut(name).expect("it has this waiter");
+            if queue.waiting.remove(&waiter.arrival).is_none() {
+                // The pop may have left the element of this key to the next waiter.
+                queue.in_flight -= 1;
+                queue.mark_ready(name, &mut self.ready);
+            }
+            if queue.waiting.is_empty() && queue.in_flight == 0 {
+                self.queues.remove(name);
+            }
+        }
+        if self.waiters.is_empty() {
+            self.ready.clear();
+        }
+        waiter.request
+    }
+}
+
+impl Queue {
+    fn mark_ready(&self, name: &Name, ready: &mut BTreeSet<(u64, Name)>) {
+        if let Some((arrival, _)) = self.waiting.first_key_value() {
+            ready.insert((*arrival, Rc::clone(name)));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+use super::*;
+
+/// Waiters whose request is a letter.
+type Letters = Queues<char>;
+
+fn list(key: &str) -> Source<'_> {
+    Source { database: 0, kind: Kind::List, key: key.as_bytes() }
+}
+
+/// Adds a waiter on a connection of its own, which times out at instant 10.
+fn add(queues: &mut Letters, letter: char, keys: &[&str]) -> usize {
+    queues.add(letter, letter.into(), Instant(10), keys.iter().map(|key| list(key)), 100)
+}
+
+/// Begins all possible pops while the lists have these lengths, and returns their letters.
+fn pop(queues: &mut Letters, lengths: &[(&str, usize)]) -> String {
+    let len = |source: Source<'_>| {
+        lengths.iter().find(|(key, _)| list(key) == source).map_or(0, |(_, len)| *len)
+    };
+    let mut letters = String::new();
+    while let Some((slot, state)) = queues.next_pop(len) {
+        queues.begin(slot, state);
+        letters.push(*queues.request(slot));
+    }
+    letters
+}
+
+#[test]
+fn each_element_wakes_one_waiter_in_order_of_arrival() {
+    let mut queues = Letters::default();
+    for letter in ['a', 'b', 'c'] {
+        add(&mut queues, letter, &["k", "k"]);
+    }
+    assert_eq!(pop(&mut queues, &[]), "");
+    assert!(!queues.has_ready(), "idle waiters need no work");
+    queues.note_change(Source { kind: Kind::SortedSet, ..list("k") });
+    queues.note_change(Source { database: 1, ..list("k") });
+    assert!(!queues.has_ready(), "another type or database wakes no waiter");
+    queues.note_change(list("k"));
+    assert_eq!(pop(&mut queues, &[("k", 2)]), "ab");
+    add(&mut queues, 'd', &["k"]);
+    assert_eq!(pop(&mut queues, &[("k", 2)]), "", "both elements are claimed");
+    queues.note_unknown_changes();
+    assert_eq!(pop(&mut queues, &[("k", 3)]), "c");
+}
+
+#[test]
+fn the_oldest_waiter_is_first_whichever_key_changed_first() {
+    let mut queues = Letters::default();
+    add(&mut queues, 'a', &["y"]);
+    add(&mut queues, 'b', &["y", "x"]);
+    assert_eq!(pop(&mut queues, &[]), "");
+    queues.expect(list("x"), 1);
+    queues.expect(list("y"), 1);
+    assert_eq!(pop(&mut queues, &[]), "ab");
+}
+
+#[test]
+fn a_pop_that_finds_nothing_keeps_its_position() {
+    let mut queues = Letters::default();
+    let first = add(&mut queues, 'a', &["k"]);
+    add(&mut queues, 'b', &["k"]);
+    queues.expect(list("k"), 1);
+    assert_eq!(pop(&mut queues, &[]), "a");
+    assert_eq!(queues.state(first), State::Popping { is_speculative: true });
+    queues.resume(first);
+    assert_eq!(pop(&mut queues, &[("k", 1)]), "a");
+    assert_eq!(queues.state(first), State::Popping { is_speculative: false });
+}
+
+#[test]
+fn a_pop_from_one_key_releases_its_claim_on_the_others() {
+    let mut queues = Letters::default();
+    let first = add(&mut queues, 'a', &["x", "y"]);
+    add(&mut queues, 'b', &["y"]);
+    assert_eq!(pop(&mut queues, &[("x", 1), ("y", 1)]), "a");
+    assert_eq!(queues.remove(first), 'a');
+    assert_eq!(pop(&mut queues, &[("y", 1)]), "b");
+}
+
+#[test]
+fn an_end_waits_for_the_pop_in_flight() {
+    let mut queues = Letters::default();
+    let [a, b, c, d] = ['a', 'b', 'c', 'd'].map(|letter| add(&mut queues, letter, &["k"]));
+    assert_eq!(pop(&mut queues, &[("k", 3)]), "abc");
+    queues.end(b, End::Unblocked);
+    assert_eq!(queues.next_timeout(Instant(9)), None);
+    assert_eq!(queues.next_timeout(Instant(10)), Some(d));
+    assert!(!queues.has_ended());
+    assert_eq!(queues.remove(a), 'a', "its pop has found an element");
+    queues.resume(b);
+    queues.resume(c);
+    assert_eq!(queues.take_ended(), [('b', End::Unblocked), ('c', End::Timeout)]);
+}
+
+#[test]
+fn an_ended_waiter_gets_no_pop_and_leaves_nothing_behind() {
+    let mut queues = Letters::default();
+    add(&mut queues, 'a', &["k", "other"]);
+    let second = add(&mut queues, 'b', &["k"]);
+    queues.expect(list("k"), 1);
+    queues.end_connection('a'.into(), &End::Closed);
+    assert_eq!(pop(&mut queues, &[]), "b");
+    queues.end_all(&End::NotLeader);
+    queues.resume(second);
+    assert_eq!(queues.take_ended(), [('a', End::Closed), ('b', End::NotLeader)]);
+    assert!(queues.is_empty() && queues.queues.is_empty() && queues.by_connection.is_empty());
+    assert_eq!((queues.bytes(), queues.deadline(), queues.has_ready()), (0, Instant::NEVER, false));
+}

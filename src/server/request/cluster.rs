@@ -1,0 +1,77 @@
+//! Requests and errors that concern the cluster's members.
+
+use std::time::Duration;
+
+use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
+
+use super::execute::ClientState;
+use super::turn::Turn;
+use crate::core::{ChangeRefusal, Refusal, TransferError};
+use crate::server::stats::latencies::Group;
+use crate::server::stats::status;
+
+impl ClientState {
+    /// Begins a membership change, whose reply comes under `tag`.
+    ///
+    /// # Errors
+    /// The change is refused, and has no effect.
+    pub(super) fn change_members(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        change: &Change,
+        base: Option<LogIndex>,
+        timeout: Option<Duration>,
+    ) -> Result<(), ChangeRefusal> {
+        let to = self.reply_to(turn, tag, Group::Other);
+        let index = turn.node.change_members(turn.now, to, change, base, timeout)?;
+        log::info!("proposed a membership change at index {index}: {change}");
+        self.last_write = index;
+        Ok(())
+    }
+}
+
+/// Transfers leadership.
+pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Response<'t> {
+    let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
+    // The same request may succeed soon.
+    let busy = |message| Response::Error { code: ErrorCode::Busy, message };
+    match turn.node.transfer(turn.now, to) {
+        Ok(()) => Response::Ok,
+        Err(TransferError::NotLeader(leader)) => {
+            let refusal = leader.map_or(Refusal::NoLeader, |leader| Refusal::NotLeader { leader });
+            refusal.response(turn.node.members())
+        }
+        Err(TransferError::Alone) => refuse("there is no other voter"),
+        Err(TransferError::NotVoter(_)) => refuse("the target node is not a voter; choose a voter"),
+        Err(TransferError::Silent(_)) => busy("the target voter is unreachable; try again later"),
+        Err(TransferError::AllSilent) => busy("no other voter is reachable; try again later"),
+    }
+}
+
+/// Returns the error for a command that needs a newer cluster version, naming the members that lack
+/// it.
+#[cold]
+pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
+    let old = turn.node.oldest_members(version).map(|(id, known)| match known {
+        Some(_) => format!("node {id} runs an older release"),
+        None => format!("node {id} has not reported its release"),
+    });
+    let message = format!(
+        "not applied: this command needs a newer release on all members: {}; upgrade them, or \
+         remove members that no longer exist",
+        old.collect::<Vec<_>>().join(", ")
+    );
+    Response::Error { code: ErrorCode::BadRequest, message: status::in_scratch(turn, &message) }
+}
+
+/// Returns the response to a refused membership change, built in the turn's scratch buffer.
+pub(super) fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal) -> Response<'t> {
+    match refusal {
+        ChangeRefusal::Refused(refusal) => refusal.response(turn.node.members()),
+        other => {
+            let (code, message) = (other.code(), other.to_string());
+            Response::Error { code, message: status::in_scratch(turn, &message) }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Celery and Sidekiq, unmodified, on three nodes. Jobs that were enqueued before the leader is
+//! killed run after it. `tests/run` installs both.
+
+use std::process::{Child, Command, Stdio};
+
+use crate::support::child::Ends as _;
+use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
+use crate::support::until;
+
+/// The number of jobs that each phase enqueues. A job adds its number to the set `done`.
+const JOBS: usize = 10;
+
+/// A worker process, which is killed when the test ends.
+struct Worker(Child);
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Returns a command that finds the application in this directory and its server at `address`.
+fn command(line: &str, address: &str) -> Command {
+    let mut words = line.split(' ');
+    let mut command = Command::new(words.next().expect("a line names a program"));
+    command.args(words).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster"));
+    command.env("REDIS_URL", format!("redis://{address}")).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.stdin(Stdio::null());
+    command
+}
+
+/// `enqueue` takes the numbers of the first and the last job as its arguments.
+fn jobs_survive_their_leader(enqueue: &str, work: &str) {
+    let enqueue = |first: usize, address: &str| {
+        let line = format!("{enqueue} {first} {}", first + JOBS - 1);
+        let output = command(&line, address).output_in_time().expect("the interpreter starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader();
+    enqueue(0, cluster.address(leader));
+    cluster.kill(leader);
+
+    let address = cluster.address(cluster.leader());
+    let mut work = command(work, address);
+    let _worker = Worker(work.stdout(Stdio::null()).spawn().expect("the worker starts"));
+    let mut client = Resp::connect(address);
+    let mut await_jobs = |count: usize| {
+        let expected = format!(":{count} ");
+        until("the jobs have run", || {
+            (client.ask(&["SCARD", "done"]) == [&*expected]).then_some(())
+        });
+    };
+    await_jobs(JOBS);
+    // The worker is blocked in BRPOP now, or is about to be.
+    enqueue(JOBS, address);
+    await_jobs(2 * JOBS);
+}
+
+#[test]
+fn celery_jobs_survive_their_leader() {
+    let work = "python3 -m celery --quiet --app celery_jobs worker --pool solo --without-mingle";
+    jobs_survive_their_leader("python3 celery_jobs.py", work);
+}
+
+#[test]
+fn sidekiq_jobs_survive_their_leader() {
+    jobs_survive_their_leader("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
+}

@@ -1,0 +1,15 @@
+# A Sidekiq application. `sidekiq_jobs.rb FIRST LAST` enqueues the jobs with these numbers.
+
+require "sidekiq"
+
+class Record
+  include Sidekiq::Worker
+
+  def perform(number)
+    Sidekiq.redis { |redis| redis.sadd("done", [number]) }
+  end
+end
+
+if $PROGRAM_NAME == __FILE__
+  (Integer(ARGV[0])..Integer(ARGV[1])).each { |number| Record.perform_async(number) }
+end

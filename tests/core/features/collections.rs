@@ -1,0 +1,95 @@
+//! The commands on hashes, sets, sorted sets and lists, each with its effect on the model.
+
+use super::families::{Row, bulk, flag, integer, number};
+use super::model::{Model, Value};
+
+/// Returns the collection of the variant `$kind` at a key: an empty one if the key is absent. The
+/// command fails if the key has another type.
+macro_rules! get {
+    ($model:expr, $key:expr, $kind:ident) => {
+        match $model.get($key).map(|key| key.value) {
+            Some(Value::$kind(elements)) => elements,
+            Some(_) => return Err(()),
+            None => Default::default(),
+        }
+    };
+}
+
+/// Stores a collection if the command has changed it, and returns `has_changed`.
+fn update(model: &mut Model, key: &str, value: Value, has_changed: bool) -> bool {
+    if has_changed {
+        model.update(model.name(key), value);
+    }
+    has_changed
+}
+
+pub const COLLECTIONS: &[Row] = &[
+    ("HSET K E V", |model, words| {
+        let mut fields = get!(model, words[1], Hash);
+        let is_new = fields.insert(words[2].into(), (words[3].into(), None)).is_none();
+        update(model, words[1], Value::Hash(fields), true);
+        flag(is_new)
+    }),
+    ("HSETEX K PX T FIELDS 1 E V", |model, words| {
+        let mut fields = get!(model, words[1], Hash);
+        let expires_at = Some(model.time + number::<u64>(words[3]));
+        fields.insert(words[6].into(), (words[7].into(), expires_at));
+        flag(update(model, words[1], Value::Hash(fields), true))
+    }),
+    ("HDEL K E", |model, words| {
+        let mut fields = get!(model, words[1], Hash);
+        let existed = fields.remove(words[2]).is_some();
+        flag(update(model, words[1], Value::Hash(fields), existed))
+    }),
+    ("HGET K E", |model, words| {
+        let mut fields = get!(model, words[1], Hash);
+        bulk(fields.remove(words[2]).map(|(value, _)| value))
+    }),
+    ("SADD K E", |model, words| {
+        let mut members = get!(model, words[1], Set);
+        let is_new = members.insert(words[2].into());
+        flag(update(model, words[1], Value::Set(members), is_new))
+    }),
+    ("SREM K E", |model, words| {
+        let mut members = get!(model, words[1], Set);
+        let existed = members.remove(words[2]);
+        flag(update(model, words[1], Value::Set(members), existed))
+    }),
+    ("SUNIONSTORE K K K", |model, words| {
+        let mut union = get!(model, words[2], Set);
+        union.extend(get!(model, words[3], Set));
+        let (name, len) = (model.name(words[1]), union.len());
+        match len {
+            0 => drop(model.keys.remove(&name)),
+            _ => model.put(name, Value::Set(union), None),
+        }
+        integer(len)
+    }),
+    ("ZADD K T E", |model, words| {
+        let (mut members, score) = (get!(model, words[1], SortedSet), number(words[2]));
+        let before = members.insert(words[3].into(), score);
+        update(model, words[1], Value::SortedSet(members), before != Some(score));
+        flag(before.is_none())
+    }),
+    ("ZREMRANGEBYSCORE K 0 T", |model, words| {
+        let mut members = get!(model, words[1], SortedSet);
+        let len = members.len();
+        members.retain(|_, score| *score > number(words[3]));
+        let removed = len - members.len();
+        update(model, words[1], Value::SortedSet(members), removed > 0);
+        integer(removed)
+    }),
+    ("RPUSH K E V", |model, words| {
+        let mut elements = get!(model, words[1], List);
+        elements.extend(words[2..].iter().map(|word| word.to_string()));
+        let len = elements.len();
+        update(model, words[1], Value::List(elements), true);
+        integer(len)
+    }),
+    ("RPOP K", |model, words| {
+        let mut elements = get!(model, words[1], List);
+        let popped = elements.pop();
+        update(model, words[1], Value::List(elements), popped.is_some());
+        bulk(popped)
+    }),
+];

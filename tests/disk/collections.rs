@@ -1,0 +1,239 @@
+//! Collections in exports, imports, backups and the other command-line tools.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use kvorum::client::{Client, ListEnd, Options, Reply};
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::{Transaction, TransactionBuilder};
+use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
+
+use crate::support::child::Ends as _;
+use crate::support::cluster::Cluster;
+use crate::support::server::{Server, kvorum};
+use crate::support::{PATIENCE, deadline, until};
+
+/// Sorted, and as `export` writes them. 4102444800000 is in the year 2100.
+const LINES: [&str; 5] = [
+    r#"{"key":"hash","hash":[["z","1",4102444800000],[{"base64":"/w=="},{"base64":"/g=="}]]}"#,
+    r#"{"key":"list","list":["b","","b",{"base64":"/w=="}],"expires_at_ms":4102444800000}"#,
+    r#"{"key":"set","set":["1","2"],"database":3}"#,
+    r#"{"key":"string","value":"text"}"#,
+    r#"{"key":"zset","zset":[["a","-inf"],["b",5e-324],["c",0.9999999999999999],["d","inf"]]}"#,
+];
+
+/// Runs a command line, whose words are separated by spaces, in `directory`.
+fn run(directory: &Path, servers: &str, line: &str) -> Output {
+    let mut command = kvorum();
+    command.current_dir(directory).env("KVORUM_SERVERS", servers).stdin(Stdio::null());
+    command.args(line.split(' ')).output_in_time().unwrap()
+}
+
+/// A server and a working directory for the command line.
+struct Setup {
+    server: Server,
+    directory: tempfile::TempDir,
+}
+
+impl Setup {
+    fn new(flags: &[&str]) -> Setup {
+        Setup { server: Server::start(flags), directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn run(&self, line: &str) -> Output {
+        run(self.directory.path(), self.server.address(), line)
+    }
+
+    #[track_caller]
+    fn output(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn sorted(&self, line: &str) -> Vec<String> {
+        let mut lines: Vec<_> = self.output(line).lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    }
+
+    fn import(&self, text: &str) -> String {
+        fs::write(self.directory.path().join("input"), text).unwrap();
+        let output = self.run("import input");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+}
+
+fn connect(servers: &str) -> Client {
+    Client::connect(servers.split(','), Options { timeout: PATIENCE, ..Options::default() })
+        .unwrap()
+}
+
+/// Pushes 6 MB, which take several snapshot chunks, and returns the elements.
+fn push_large_list(client: &Client) -> Vec<Vec<u8>> {
+    let elements: Vec<_> = (0..1500).map(|n| format!("{n:04}").repeat(1000).into_bytes()).collect();
+    for part in elements.chunks(100) {
+        client.list_at("large").push_many(ListEnd::Back, part).unwrap();
+    }
+    elements
+}
+
+fn large_list(server: &Server) -> Vec<Vec<u8>> {
+    connect(server.address()).list_at("large").range(0, -1).unwrap()
+}
+
+#[test]
+fn every_type_survives_import_and_export_and_replaces_any_key() {
+    let setup = Setup::new(&[]);
+    setup.output("set list other --timeout-ms 30000");
+    setup.output("cli HSET hash other 1");
+    setup.output("cli RPUSH string other");
+    for text in [LINES.join("\n"), format!("[{}]", LINES.join(","))] {
+        assert_eq!(setup.import(&text), "imported 5 pairs\n");
+        assert_eq!(setup.sorted("export -"), LINES);
+    }
+    setup.output("backup backup");
+    assert_eq!(setup.sorted("export --from backup -"), LINES);
+    let persistent = LINES.map(|line| {
+        line.replace(",4102444800000", "").replace(r#","expires_at_ms":4102444800000"#, "")
+    });
+    assert_eq!(setup.sorted("export --no-expiry -"), persistent);
+}
+
+#[test]
+fn fields_that_expired_after_a_backup_are_not_exported_from_it() {
+    let setup = Setup::new(&[]);
+    setup.output("cli HSET hash short 1 long 2");
+    setup.output("cli HPEXPIRE hash 1500 FIELDS 1 short");
+    setup.output("backup backup");
+    until("the field expires", || (setup.output("cli HLEN hash") == "VALUE 1\n").then_some(()));
+    assert_eq!(setup.sorted("export --from backup -"), [r#"{"key":"hash","hash":[["long","2"]]}"#]);
+}
+
+#[test]
+fn a_large_collection_takes_several_lines_and_may_exceed_the_value_limit() {
+    let (source, target) = (Setup::new(&[]), Setup::new(&["--value-bytes-max", "4096"]));
+    let elements = push_large_list(&connect(source.server.address()));
+    let text = source.output("export -");
+    assert!(text.lines().count() > 2);
+    let (_, without_first) = text.split_once('\n').unwrap();
+    assert!(target.import(without_first).contains("does not continue the previous line"));
+    for _ in 0..2 {
+        assert_eq!(target.import(&text), "imported 1 pairs\n");
+        assert!(large_list(&target.server) == elements);
+    }
+}
+
+#[test]
+fn backup_restore_and_the_log_tools_handle_a_large_collection() {
+    let mut setup = Setup::new(&[]);
+    let client = connect(setup.server.address());
+    let mut elements = push_large_list(&client);
+    assert!(setup.output("backup backup").contains("keys=1 "));
+    client.list_at("large").push(ListEnd::Back, "skipped").unwrap();
+    let skipped = client.command(&["VERSION", "large"]).unwrap().as_integer().unwrap();
+    client.list_at("large").push(ListEnd::Back, "kept").unwrap();
+    setup.server.terminate();
+    let data = setup.server.data().display();
+    assert!(setup.output(&format!("wal dump {data}")).contains("skipped"));
+
+    let restored = |name| large_list(&Server::start_in(&setup.directory.path().join(name), &[]));
+    setup.output("restore backup --data first");
+    assert!(restored("first") == elements);
+    setup.output(&format!("restore {data} --data second --skip-entry {skipped}"));
+    elements.push(b"kept".into());
+    assert!(restored("second") == elements);
+}
+
+#[test]
+fn a_repaired_member_regains_a_large_collection() {
+    let mut cluster = Cluster::start(3);
+    let elements = push_large_list(&connect(&cluster.servers()));
+    let (id, servers) = (cluster.followers()[0], cluster.servers());
+    let data = cluster.data(id);
+    cluster.wait_until_applied(&[1, 2, 3]);
+    assert!(run(&data, &servers, "snapshot").status.success());
+    cluster.terminate(id);
+    // Damage both the snapshot and the log that it covers.
+    for path in fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(byte) = bytes.get_mut(100_000).filter(|byte| **byte != 0) {
+            *byte ^= 4;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let output = run(&data, &servers, "repair --data .");
+    assert!(output.status.success(), "{output:?}");
+    cluster.start_node(id);
+    cluster.wait_until_applied(&[1, 2, 3]);
+    let export = run(&data, cluster.address(id), "export -").stdout;
+    let lines = serde_json::Deserializer::from_slice(&export).into_iter::<serde_json::Value>();
+    let exported = lines.flat_map(|line| line.unwrap()["list"].as_array().unwrap().clone());
+    assert!(exported.map(|element| element.as_str().unwrap().as_bytes().to_vec()).eq(elements));
+}
+
+/// Sends the requests of the command line whose newest cluster version is 3.
+#[test]
+fn an_older_command_line_gets_no_backup_without_the_collections() {
+    let setup = Setup::new(&[]);
+    setup.output("cli SADD set member");
+    let mut connection = setup.server.binary();
+    let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+    connection.call(head, &Request::Read(Read::Length(b"kvorum")), deadline()).unwrap();
+    let reply = connection.call(head, &Request::Snapshot, deadline()).unwrap();
+    let Reply::Error { code: ErrorCode::BadRequest, message } = reply else { panic!("{reply:?}") };
+    assert!(message.ends_with("upgrade the command line"), "{message}");
+}
+
+/// Sends the requests of the command line whose newest cluster version is 4.
+#[test]
+fn the_previous_release_makes_backups_until_there_is_a_collection() {
+    /// After the chunk header, the format version and the cluster id.
+    const CLUSTER_VERSION_AT: usize = 32 + 4 + 8;
+    let setup = Setup::new(&[]);
+    setup.output("cli LOCK job 3600000 me");
+    let mut empty = Vec::new();
+    TransactionBuilder::default().encode(&mut empty);
+    let begin = || {
+        let mut connection = setup.server.binary();
+        let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+        let read = Request::Read(Read::Transaction(Transaction::decode(&empty).unwrap()));
+        connection.call(head, &read, deadline()).unwrap();
+        (connection.call(head, &Request::Snapshot, deadline()).unwrap(), connection)
+    };
+    let (Reply::Number(index), mut connection) = begin() else { panic!("no snapshot") };
+    let read = SnapshotRead { index: LogIndex(index), offset: 0, bytes_max: 1 << 18 };
+    let reply = connection.call(RequestHead::default(), &Request::SnapshotRead(read), deadline());
+    let Ok(Reply::SnapshotPart { bytes, .. }) = reply else { panic!("{reply:?}") };
+    assert_eq!(bytes[CLUSTER_VERSION_AT..][..2], [4, 0]);
+    fs::write(setup.directory.path().join("backup"), bytes).unwrap();
+    assert_eq!(setup.sorted("export --include-leased --from backup -").len(), 1);
+
+    setup.output("cli SADD set member");
+    assert!(matches!(begin().0, Reply::Error { code: ErrorCode::BadRequest, .. }));
+}
+
+#[test]
+fn the_command_line_prints_the_replies_of_collections() {
+    let setup = Setup::new(&[]);
+    setup.output("cli ZADD z 1 a 1e300 b inf c");
+    setup.output("cli HSET h f v");
+    setup.output("cli SADD s m");
+    for (command, line, json) in [
+        ("ZSCORE z a", "VALUE 1", "1.0"),
+        (
+            "ZRANGE z 1 2 WITHSCORES",
+            r#"VALUES ("b" 1e300) ("c" inf)"#,
+            r#"[["b",1e+300],["c","inf"]]"#,
+        ),
+        ("HGETALL h", r#"VALUES "f" "v""#, r#"{"f":"v"}"#),
+        ("SMEMBERS s", r#"VALUES "m""#, r#"["m"]"#),
+    ] {
+        assert_eq!(setup.output(&format!("cli {command}")).trim_end(), line);
+        assert_eq!(setup.output(&format!("cli --json {command}")).trim_end(), json);
+    }
+    let get = setup.run("get h");
+    assert!(!get.status.success() && get.stdout.is_empty(), "{get:?}");
+    assert!(String::from_utf8_lossy(&get.stderr).contains("WRONGTYPE"), "{get:?}");
+}
