@@ -21,5 +21,8 @@ pub const HARDENED: u16 = 4;
 /// Adds hashes, sets, sorted sets and lists.
 pub const COLLECTIONS: u16 = 5;
 
+/// Adds streams, geospatial indexes, HyperLogLog, `DUMP` and `RESTORE`.
+pub const STREAMS: u16 = 6;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = COLLECTIONS;
+pub const NEWEST: u16 = STREAMS;

@@ -5,6 +5,7 @@ pub(crate) mod command;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod diagnosis;
+pub(crate) mod lifecycle;
 pub(crate) mod observation;
 pub(crate) mod publish;
 pub(crate) mod replication;

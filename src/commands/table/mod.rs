@@ -60,6 +60,12 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::pop::ROWS,
     data::sample::ROWS,
     data::sort::ROWS,
+    data::stream::ROWS,
+    data::geo::ROWS,
+    data::hyperloglog::ROWS,
+    data::string::msetex::ROWS,
+    data::dump::ROWS,
+    admin::lifecycle::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.

@@ -7,6 +7,8 @@
 
 mod acl;
 mod draw;
+mod dump;
+mod geo;
 mod hashes;
 mod lists;
 mod model;
@@ -16,6 +18,7 @@ mod redis;
 mod resp_support;
 mod server;
 mod sets;
+mod streams;
 mod table;
 mod transcripts;
 mod types;

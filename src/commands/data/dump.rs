@@ -1,0 +1,5 @@
+//! `DUMP` and `RESTORE`.
+
+use crate::table::spec::CommandSpec;
+
+pub(crate) const ROWS: &[CommandSpec] = &[];

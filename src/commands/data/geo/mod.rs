@@ -1,0 +1,5 @@
+//! Geospatial indexes.
+
+use crate::table::spec::CommandSpec;
+
+pub(crate) const ROWS: &[CommandSpec] = &[];

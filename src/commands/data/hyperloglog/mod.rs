@@ -1,0 +1,5 @@
+//! HyperLogLog.
+
+use crate::table::spec::CommandSpec;
+
+pub(crate) const ROWS: &[CommandSpec] = &[];

@@ -1,0 +1,5 @@
+//! Streams.
+
+use crate::table::spec::CommandSpec;
+
+pub(crate) const ROWS: &[CommandSpec] = &[];

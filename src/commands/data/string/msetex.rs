@@ -1,0 +1,5 @@
+//! `MSETEX`.
+
+use crate::table::spec::CommandSpec;
+
+pub(crate) const ROWS: &[CommandSpec] = &[];
