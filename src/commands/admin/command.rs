@@ -294,7 +294,7 @@ fn key_specification(reply: &mut Reply<'_>, spec: &KeySpec) {
     reply.bulk(b"flags");
     let variable = spec.variable.map(|_| "variable_flags");
     words(reply, &[spec.usage.flags(), variable.as_slice()].concat());
-    if spec.locate.is_some() {
+    if spec.locate.is_some() && spec.keyword.is_none() {
         for step in ["begin_search", "find_keys"] {
             reply.bulk(step.as_bytes());
             search(reply, "unknown", &[]);
@@ -303,7 +303,16 @@ fn key_specification(reply: &mut Reply<'_>, spec: &KeySpec) {
     }
     let first = i64::from(spec.first);
     reply.bulk(b"begin_search");
-    search(reply, "index", &[("index", first)]);
+    if let Some((keyword, from)) = spec.keyword {
+        reply.map(2);
+        field(reply, "type", "keyword");
+        reply.bulk(b"spec");
+        reply.map(2);
+        field(reply, "keyword", keyword);
+        number(reply, "startfrom", from.into());
+    } else {
+        search(reply, "index", &[("index", first)]);
+    }
     reply.bulk(b"find_keys");
     match spec.find {
         Find::Range { last, step } => {
@@ -311,8 +320,12 @@ fn key_specification(reply: &mut Reply<'_>, spec: &KeySpec) {
             let last = if last < 0 { last.into() } else { i64::from(last) - first };
             search(reply, "range", &[("lastkey", last), ("keystep", step.into()), ("limit", 0)]);
         }
-        Find::Counted => {
-            search(reply, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+        Find::Counted { step } => {
+            search(reply, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step.into())]);
+        }
+        Find::Rest { parts } => {
+            let limit = if parts > 1 { parts.into() } else { 0 };
+            search(reply, "range", &[("lastkey", -1), ("keystep", 1), ("limit", limit)]);
         }
     }
 }

@@ -18,6 +18,10 @@ pub(crate) enum KeyUse {
     Read,
     /// Adds to the value.
     Insert,
+    /// Adds to the value, and uses what it holds.
+    ReadInsert,
+    /// Returns something of the value. Redis caches the result in the value, and kvorum does not.
+    ReadCached,
     /// Changes the value or the TTL.
     Update,
     /// Removes a part of the value.
@@ -43,6 +47,8 @@ impl KeyUse {
             KeyUse::Inspect => &["RO"],
             KeyUse::Read => &["RO", "access"],
             KeyUse::Insert => &["RW", "insert"],
+            KeyUse::ReadInsert => &["RW", "access", "insert"],
+            KeyUse::ReadCached => &["RW", "access"],
             KeyUse::Update => &["RW", "update"],
             KeyUse::Delete => &["RW", "delete"],
             KeyUse::ReadUpdate => &["RW", "access", "update"],
@@ -56,12 +62,12 @@ impl KeyUse {
 
     /// Whether the user needs read permission (`%R~`).
     pub(crate) fn reads(self) -> bool {
-        matches!(self, KeyUse::Read | KeyUse::ReadUpdate | KeyUse::ReadDelete)
+        self.flags().contains(&"access")
     }
 
     /// Whether the user needs write permission (`%W~`).
     pub(crate) fn writes(self) -> bool {
-        !matches!(self, KeyUse::Inspect | KeyUse::Read | KeyUse::NotKey)
+        !matches!(self, KeyUse::Inspect | KeyUse::Read | KeyUse::ReadCached | KeyUse::NotKey)
     }
 }
 
@@ -75,9 +81,11 @@ pub(crate) struct KeySpec {
     pub(crate) usage: KeyUse,
     /// Returns the use for given arguments, if it depends on them (Redis's `variable_flags`).
     pub(crate) variable: Option<fn(Arguments<'_>) -> KeyUse>,
-    /// Finds a key that only the command's options reveal, in place of `first` and `find`. Redis
-    /// calls such a specification `unknown`.
+    /// Finds the first key, in place of `first`, if only the command's options reveal it.
     pub(crate) locate: Option<fn(Arguments<'_>) -> Option<usize>>,
+    /// The keyword before the key that `locate` finds, and the position from which clients search
+    /// for it. Without a keyword, Redis calls a located key `unknown`.
+    pub(crate) keyword: Option<(&'static str, i8)>,
 }
 
 /// How the keys are found, from the first position on.
@@ -85,8 +93,10 @@ pub(crate) struct KeySpec {
 pub(crate) enum Find {
     /// Every `step`th argument up to position `last`. A negative position counts from the end.
     Range { last: i8, step: u8 },
-    /// The first argument is the number of keys that follow it.
-    Counted,
+    /// The first argument is the number of keys that follow it, at every `step`th position.
+    Counted { step: u8 },
+    /// The remaining arguments are `parts` lists of equal length, and the first list has the keys.
+    Rest { parts: u8 },
 }
 
 impl KeySpec {
@@ -97,12 +107,18 @@ impl KeySpec {
 
     /// Every `step`th argument from `first` to `last`; -1 is the last argument.
     pub(crate) const fn range(first: u8, last: i8, step: u8, usage: KeyUse) -> KeySpec {
-        KeySpec { first, find: Find::Range { last, step }, usage, variable: None, locate: None }
+        let find = Find::Range { last, step };
+        KeySpec { first, find, usage, variable: None, locate: None, keyword: None }
     }
 
     /// A number of keys at one position, followed by the keys.
     pub(crate) const fn counted(at: u8, usage: KeyUse) -> KeySpec {
-        KeySpec { first: at, find: Find::Counted, usage, variable: None, locate: None }
+        KeySpec { find: Find::Counted { step: 1 }, ..KeySpec::one(at, usage) }
+    }
+
+    /// A number of key-value pairs at one position, followed by the pairs.
+    pub(crate) const fn counted_pairs(at: u8, usage: KeyUse) -> KeySpec {
+        KeySpec { find: Find::Counted { step: 2 }, ..KeySpec::one(at, usage) }
     }
 
     /// The key, if any, whose position `locate` finds among the options.
@@ -113,6 +129,22 @@ impl KeySpec {
         KeySpec { locate: Some(locate), ..KeySpec::one(1, usage) }
     }
 
+    /// The key after an option such as `STORE`. Permissions use `locate`, because a plain search
+    /// would mistake an argument for the keyword, or miss the key of a repeated option.
+    pub(crate) const fn after(
+        keyword: &'static str,
+        from: i8,
+        locate: fn(Arguments<'_>) -> Option<usize>,
+        usage: KeyUse,
+    ) -> KeySpec {
+        KeySpec { keyword: Some((keyword, from)), ..KeySpec::located(locate, usage) }
+    }
+
+    /// Extends a located key to the first of `parts` equal parts of the remaining arguments.
+    pub(crate) const fn rest(self, parts: u8) -> KeySpec {
+        KeySpec { find: Find::Rest { parts }, ..self }
+    }
+
     /// Makes the use of the keys depend on the arguments.
     pub(crate) const fn variable(self, usage: fn(Arguments<'_>) -> KeyUse) -> KeySpec {
         KeySpec { variable: Some(usage), ..self }
@@ -120,19 +152,24 @@ impl KeySpec {
 
     /// Returns the positions of the keys, or `None` if the number of keys is invalid.
     pub(crate) fn positions(&self, args: Arguments<'_>) -> Option<StepBy<Range<usize>>> {
-        if let Some(locate) = self.locate {
-            return Some(locate(args).map_or(0..0, |at| at..at + 1).step_by(1));
-        }
-        let first = usize::from(self.first);
+        let Some(first) = self.locate.map_or(Some(self.first.into()), |locate| locate(args)) else {
+            return Some((0..0).step_by(1));
+        };
         match self.find {
+            Find::Range { .. } if self.locate.is_some() => Some((first..first + 1).step_by(1)),
             Find::Range { last, step } => {
                 let end = KeyRange { first: self.first, last, step }.end(args.len());
                 Some((first..end).step_by(usize::from(step)))
             }
-            Find::Counted => {
+            Find::Counted { step } => {
                 let following = args.len().checked_sub(first + 1)?;
                 let count = usize::try_from(integer(args.get(first)).ok()?).ok()?;
-                (count <= following).then(|| (first + 1..first + 1 + count).step_by(1))
+                let (first, step) = (first + 1, usize::from(step));
+                (count <= following / step).then(|| (first..first + count * step).step_by(step))
+            }
+            Find::Rest { parts } => {
+                let count = args.len().saturating_sub(first) / usize::from(parts);
+                Some((first..first + count).step_by(1))
             }
         }
     }
