@@ -47,7 +47,7 @@ impl Part {
         let expected = match kind {
             Kind::Hash => r#"["field","value"] or ["field","value",expires_at_ms]"#,
             Kind::SortedSet => r#"["member",score]"#,
-            Kind::Set | Kind::List => r#"a string or {"base64":"..."}"#,
+            Kind::Set | Kind::List | Kind::Stream => r#"a string or {"base64":"..."}"#,
         };
         let elements = elements.iter().zip(1..).map(|(element, number): (_, u64)| {
             Element::parse(kind, element)
@@ -107,6 +107,7 @@ impl Part {
             Kind::Set => b"SADD",
             Kind::SortedSet => b"ZADD",
             Kind::List => b"RPUSH",
+            Kind::Stream => b"XADD",
         };
         let mut words = vec![name, key];
         for element in &self.elements {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::stream::Stream;
 use crate::tree::{Iter, clamp};
 use crate::{
     Element, Hash, HashMut, Kind, Large, List, ListMut, Set, SetMut, SortedSet, SortedSetMut,
@@ -60,6 +61,12 @@ impl Collection {
         ListMut(self.expect_kind(Kind::List))
     }
 
+    /// Returns the collection as a mutable stream, which from then on is not
+    /// [empty](CollectionRef::is_empty). Panics if it has another kind.
+    pub fn stream_mut(&mut self) -> &mut Stream {
+        self.expect_kind(Kind::Stream).make_large().stream_mut()
+    }
+
     fn expect_kind(&mut self, kind: Kind) -> &mut Self {
         assert_eq!(self.as_ref().kind(), kind, "the caller checks the type of the key");
         self
@@ -100,6 +107,14 @@ impl Collection {
     }
 }
 
+impl From<Stream> for Collection {
+    fn from(stream: Stream) -> Self {
+        let mut collection = Self::new(Kind::Stream);
+        *collection.stream_mut() = stream;
+        collection
+    }
+}
+
 impl<'a> CollectionRef<'a> {
     /// Returns the type of the collection.
     pub fn kind(self) -> Kind {
@@ -109,7 +124,7 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
-    /// Returns the number of elements.
+    /// Returns the number of elements, or of the entries of a stream.
     pub fn len(self) -> usize {
         match self {
             Self::Packed(_, bytes) => packed::len(bytes),
@@ -117,9 +132,9 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
-    /// Returns whether there are no elements.
+    /// Returns whether there is nothing to store. A stream without entries still has its metadata.
     pub fn is_empty(self) -> bool {
-        self.len() == 0
+        self.len() == 0 && self.stream().is_none()
     }
 
     /// Copies packed bytes, or shares a large collection.
@@ -140,6 +155,7 @@ impl<'a> CollectionRef<'a> {
                 Kind::Hash | Kind::Set => "hashtable",
                 Kind::SortedSet => "skiplist",
                 Kind::List => "quicklist",
+                Kind::Stream => "stream",
             },
         }
     }
@@ -155,7 +171,7 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
-    /// Returns the elements in the order of the collection.
+    /// Returns the elements in the order of the collection. A stream has none.
     pub fn elements(self) -> impl DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator {
         self.range(0..self.len())
     }
@@ -178,6 +194,14 @@ impl<'a> CollectionRef<'a> {
     /// Returns the collection as a list, if it is one.
     pub fn list(self) -> Option<List<'a>> {
         (self.kind() == Kind::List).then_some(List(self))
+    }
+
+    /// Returns the collection as a stream, if it is one.
+    pub fn stream(self) -> Option<&'a Stream> {
+        match self {
+            Self::Packed(..) => None,
+            Self::Large(large) => large.stream(),
+        }
     }
 
     /// Decodes a record of the packed bytes or of [`Large::ordered`].

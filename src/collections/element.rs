@@ -48,7 +48,7 @@ pub(crate) fn decode_scored(mut record: &[u8]) -> (&[u8], f64) {
     (record, score)
 }
 
-/// An element of a collection of any kind.
+/// An element of a collection other than a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Element<'a> {
     /// A field of a hash.
@@ -71,7 +71,7 @@ impl<'a> Element<'a> {
                 let (member, score) = decode_scored(record);
                 Self::Scored(member, score)
             }
-            Kind::List => Self::Item(record),
+            Kind::List | Kind::Stream => Self::Item(record),
         }
     }
 
@@ -227,17 +227,28 @@ impl Head {
     }
 }
 
-/// Removes a varint of minimal length and at most 63 bits from the front of `bytes`.
+/// Removes a varint of minimal length from the front of `bytes`.
+#[inline]
 pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..63).step_by(7) {
+    let first = *bytes.split_off_first()?;
+    if first < 0x80 {
+        return Some(first.into());
+    }
+    let mut number = u64::from(first & 0x7f);
+    for shift in (7..64).step_by(7) {
         let byte = *bytes.split_off_first()?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return (byte != 0 || shift == 0).then_some(number);
+            return (byte != 0 && (shift < 63 || byte == 1)).then_some(number);
         }
     }
     None
+}
+
+/// Removes a varint length and that many bytes from the front of `bytes`.
+pub(crate) fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_varint(bytes)?).ok()?;
+    bytes.split_off(..length)
 }
 
 fn take_u64(bytes: &mut &[u8]) -> Option<u64> {

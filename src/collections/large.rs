@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::stream::Stream;
 use crate::tree::{Garbage, Tree, prefix};
 use crate::{Element, Invalid, Kind, Piece, Pieces, Summary};
 
@@ -25,6 +26,8 @@ struct Trees {
     /// The elements that have an [`Element::number`], which is a score or a deadline, as that
     /// big-endian number and the name. They are ordered by number and name.
     index: Tree,
+    /// The contents of a stream, which uses none of the above.
+    stream: Option<Box<Stream>>,
 }
 
 /// The position of a name in the main tree. It is valid until the next write.
@@ -38,8 +41,8 @@ pub(crate) struct Slot {
 impl Large {
     /// Returns an empty collection.
     pub fn new(kind: Kind) -> Self {
-        let (main, index) = Default::default();
-        Self(Arc::new(Trees { kind, summary: Summary::default(), main, index }))
+        let (main, index, stream) = Default::default();
+        Self(Arc::new(Trees { kind, summary: Summary::default(), main, index, stream }))
     }
 
     /// Returns the type of the collection.
@@ -49,20 +52,21 @@ impl Large {
 
     /// Returns the totals over all elements, in constant time.
     pub fn summary(&self) -> Summary {
-        self.0.summary
+        self.stream().map_or(self.0.summary, Stream::summary)
     }
 
     /// Estimates the allocated bytes in constant time. The estimate assumes typically filled
     /// leaves, so that it is the same on every node of a cluster.
     pub fn heap_bytes(&self) -> usize {
         const FIXED: u64 = 256;
-        let Summary { len, bytes, .. } = self.summary();
+        let Summary { len, bytes, .. } = self.0.summary;
         let payload = bytes - len * Summary::ELEMENT_OVERHEAD;
         let (records, overhead_percent) = match self.kind() {
             Kind::Hash => (payload + 6 * len + 25 * self.0.index.len() as u64, 18),
             Kind::Set => (payload + 5 * len, 18),
             Kind::SortedSet => (2 * payload + 6 * len, 18),
             Kind::List => (payload + len, 6),
+            Kind::Stream => (self.stream().map_or(0, Stream::heap_bytes), 0),
         };
         usize::try_from(FIXED + records + records * overhead_percent / 100).unwrap_or(usize::MAX)
     }
@@ -76,11 +80,15 @@ impl Large {
     ///
     /// # Errors
     ///
-    /// Fails if the piece has another kind or repeats a name. The elements before the duplicate
-    /// remain added.
+    /// Fails if the piece has another kind or contradicts the earlier elements, as by repeating a
+    /// name. The elements before the error remain added.
     pub fn extend(&mut self, piece: Piece<'_>) -> Result<(), Invalid> {
         if piece.kind() != self.kind() {
             return Err(Invalid::KIND);
+        }
+        if self.kind() == Kind::Stream {
+            let stream = &mut Arc::make_mut(&mut self.0).stream;
+            return piece.stream_records().try_for_each(|record| Stream::load(stream, record));
         }
         let is_unique = piece.elements().all(|element| self.add(element));
         if is_unique { Ok(()) } else { Err(Invalid::DUPLICATE) }
@@ -88,12 +96,23 @@ impl Large {
 
     /// Drops the collection without freeing its nodes yet.
     pub fn into_garbage(self) -> Garbage {
-        let trees = Arc::into_inner(self.0);
-        trees.map_or_else(Garbage::default, |trees| Garbage::new([trees.main, trees.index]))
+        match Arc::into_inner(self.0) {
+            Some(Trees { stream: Some(stream), .. }) => Garbage::new(stream.into_trees()),
+            Some(Trees { main, index, .. }) => Garbage::new([main, index]),
+            None => Garbage::default(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.main.len()
+        self.stream().map_or(self.0.main.len(), Stream::len)
+    }
+
+    pub(crate) fn stream(&self) -> Option<&Stream> {
+        self.0.stream.as_deref()
+    }
+
+    pub(crate) fn stream_mut(&mut self) -> &mut Stream {
+        Arc::make_mut(&mut self.0).stream.get_or_insert_default()
     }
 
     /// Returns the tree whose order is the order of the collection.
@@ -306,7 +325,7 @@ impl fmt::Debug for Large {
 impl Large {
     /// Asserts the invariants of both trees and of the summary, and returns the allocated bytes.
     pub(crate) fn verify(&self) -> usize {
-        let Trees { kind, summary, main, index } = &*self.0;
+        let Trees { kind, summary, main, index, .. } = &*self.0;
         let (mut total, mut indexed) = (Summary::default(), 0);
         for (rank, record) in main.range(0..main.len()).enumerate() {
             let element = decode_main(*kind, record);

@@ -1,4 +1,4 @@
-//! Hashes, sets, sorted sets and lists, as pure data structures.
+//! Hashes, sets, sorted sets, lists and [streams](stream), as pure data structures.
 //!
 //! A collection starts *packed*: one byte string that the store keeps inside the key's item. When
 //! it outgrows that format it becomes [`Large`], and stays so. A large collection is made of
@@ -34,7 +34,8 @@
 //! Snapshots contain the formats below, the name hash and the [`Summary`], so none may change.
 //! Fixed-width numbers are little-endian. A varint is an unsigned LEB128 number of minimal length.
 //!
-//! A *record* encodes one element. Its length is stored outside it.
+//! A *record* encodes one element. Its length is stored outside it. Streams have
+//! [their own records](stream#file-format), and are never packed.
 //!
 //! | kind | record |
 //! |---|---|
@@ -62,6 +63,7 @@ mod packed;
 mod piece;
 mod set;
 mod sorted_set;
+pub mod stream;
 mod tree;
 
 use std::fmt;
@@ -96,6 +98,8 @@ pub enum Kind {
     SortedSet,
     /// A sequence of elements.
     List,
+    /// Entries in the order of their ids, and consumer groups.
+    Stream,
 }
 
 impl Kind {
@@ -106,12 +110,13 @@ impl Kind {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::List => "list",
+            Self::Stream => "stream",
         }
     }
 
     /// Returns the kind whose discriminant is `code`.
     pub fn from_code(code: u8) -> Option<Self> {
-        [Self::Hash, Self::Set, Self::SortedSet, Self::List]
+        [Self::Hash, Self::Set, Self::SortedSet, Self::List, Self::Stream]
             .into_iter()
             .find(|&kind| kind as u8 == code)
     }
@@ -129,6 +134,7 @@ impl Invalid {
     const FLAG: Self = Self("its header does not match its elements");
     const ORDER: Self = Self("its elements are out of order");
     const DUPLICATE: Self = Self("an element occurs twice");
+    const REFERENCE: Self = Self("it refers to a group or consumer that does not exist");
     const KIND: Self = Self("its pieces have different types");
 }
 

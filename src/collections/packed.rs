@@ -130,6 +130,9 @@ pub fn check_packed(kind: Kind, bytes: &[u8]) -> Result<(), Invalid> {
     if len == 0 {
         return Err(Invalid::EMPTY);
     }
+    if kind == Kind::Stream {
+        return Err(Invalid::LIMIT);
+    }
     let (lengths, inline) = split(bytes).ok_or(Invalid::LENGTH)?;
     let total: usize = lengths.iter().copied().map(usize::from).sum();
     if total != inline.len() || records(bytes).count() != len {

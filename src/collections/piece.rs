@@ -1,6 +1,9 @@
 //! Pieces: the bounded chunks in which a snapshot stores a large collection.
 
-use crate::element::{Head, take_varint};
+use std::ops::ControlFlow;
+
+use crate::element::{Head, take_sized};
+use crate::stream::{Part, Record};
 use crate::tree::total_len;
 use crate::{Element, Invalid, Kind, Large, Summary};
 
@@ -21,18 +24,24 @@ impl Pieces {
     /// appends nothing and returns false. A piece exceeds `bytes_max` only if it has one element.
     pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        for element in self.large.elements(self.rank..self.large.len()) {
-            let head = element.head();
-            let record = [head.bytes(), element.name(), element.value()];
-            let length = Head::varint(total_len(&record) as u64);
+        let first = self.rank;
+        let mut put = |record: &[&[u8]]| {
+            let length = Head::varint(total_len(record) as u64);
             let written = out.len() - start;
-            if written > 0 && written + length.bytes().len() + total_len(&record) > bytes_max {
-                break;
+            if written > 0 && written + length.bytes().len() + total_len(record) > bytes_max {
+                return ControlFlow::Break(());
             }
             out.extend_from_slice(length.bytes());
             record.iter().for_each(|part| out.extend_from_slice(part));
             self.rank += 1;
-        }
+            ControlFlow::Continue(())
+        };
+        _ = match self.large.stream() {
+            Some(stream) => stream.visit_records(first, |tag, contents| put(&[&[tag], contents])),
+            None => self.large.elements(first..self.large.len()).try_for_each(|element| {
+                put(&[element.head().bytes(), element.name(), element.value()])
+            }),
+        };
         out.len() > start
     }
 }
@@ -56,20 +65,36 @@ impl<'a> Piece<'a> {
         }
         let mut rest = bytes;
         while !rest.is_empty() {
-            Element::check(kind, take_record(&mut rest).ok_or(Invalid::LENGTH)?)?;
+            let record = take_sized(&mut rest).ok_or(Invalid::LENGTH)?;
+            match kind {
+                Kind::Stream => Record::check(record)?,
+                _ => _ = Element::check(kind, record)?,
+            }
         }
         Ok(Self { kind, bytes })
     }
 
     /// Computes the totals over the elements.
     pub fn summary(self) -> Summary {
-        self.elements().fold(Summary::default(), |total, element| total + element.summary())
+        let elements = self.elements().map(Element::summary);
+        let summaries = elements.chain(self.stream_records().map(Record::summary));
+        summaries.fold(Summary::default(), |total, summary| total + summary)
     }
 
-    /// Returns the elements in order.
+    /// Returns the elements in order. The piece of a stream has none.
     pub fn elements(self) -> impl Iterator<Item = Element<'a>> {
-        let mut rest = self.bytes;
-        std::iter::from_fn(move || Some(Element::decode(self.kind, take_record(&mut rest)?)))
+        let bytes = if self.kind == Kind::Stream { &[] } else { self.bytes };
+        records(bytes).map(move |record| Element::decode(self.kind, record))
+    }
+
+    /// Returns the parts in the piece of a stream. Other pieces have none.
+    pub fn stream_parts(self) -> impl Iterator<Item = Part<'a>> {
+        self.stream_records().flat_map(Record::parts)
+    }
+
+    pub(crate) fn stream_records(self) -> impl Iterator<Item = Record<'a>> {
+        let bytes = if self.kind == Kind::Stream { self.bytes } else { &[] };
+        records(bytes).filter_map(Record::decode)
     }
 
     pub(crate) fn kind(self) -> Kind {
@@ -77,7 +102,6 @@ impl<'a> Piece<'a> {
     }
 }
 
-fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(take_varint(bytes)?).ok()?;
-    bytes.split_off(..length)
+fn records(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_sized(&mut bytes))
 }

@@ -59,7 +59,7 @@ pub struct Function {
 pub enum Value<'a> {
     /// A string.
     String(&'a [u8]),
-    /// A hash, set, sorted set or list. It is never empty.
+    /// A hash, set, sorted set, list or stream. Only a stream can have no elements.
     Collection(CollectionRef<'a>),
 }
 
@@ -111,7 +111,7 @@ impl<'a> Value<'a> {
 pub enum OwnedValue {
     /// A string.
     String(Vec<u8>),
-    /// A hash, set, sorted set or list.
+    /// A hash, set, sorted set, list or stream.
     Collection(Collection),
 }
 
@@ -299,7 +299,7 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Changes the collection at `key`, which must be absent or of this kind. An absent one starts
     /// empty. The key gets a new version, so call this only to change something. Keeps the expiry
-    /// time, and removes the key if the collection ends up empty.
+    /// time, and removes the key if the collection ends up [empty](CollectionRef::is_empty).
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection));
 
     /// Stores a collection, which must not be empty, in place of any value.

@@ -30,6 +30,7 @@ fn add(collection: &mut Collection, name: &[u8], number: u32) {
         Kind::Set => _ = collection.set_mut().insert(name),
         Kind::SortedSet => _ = collection.sorted_set_mut().insert(name, f64::from(number) / 2.0),
         Kind::List => collection.list_mut().insert(usize::MAX, name),
+        Kind::Stream => unreachable!("streams have their own tests"),
     }
 }
 

@@ -45,6 +45,14 @@ impl Leaf {
         Records { lengths, inline, spilled: &self.spilled }
     }
 
+    pub(super) fn record_mut(&mut self, index: usize) -> &mut [u8] {
+        let records = self.records();
+        match (records.lengths[index], records.offsets(index)) {
+            (SPILLED, (_, spilled_before)) => Arc::make_mut(&mut self.spilled[spilled_before]),
+            (length, (offset, _)) => &mut self.bytes[offset..][..length.into()],
+        }
+    }
+
     /// Inserts the concatenation of `parts` as the record at `index`.
     pub(super) fn insert(&mut self, index: usize, parts: &[&[u8]]) {
         let (mut offset, spilled_before) = self.records().offsets(index);

@@ -62,11 +62,11 @@ impl Tree {
     ///
     /// A record matches if `compare` returns `Less` for its [`prefix`], or if it returns `Equal`
     /// and `break_tie` accepts the record.
-    pub(crate) fn search(
-        &self,
+    pub(crate) fn search<'a>(
+        &'a self,
         compare: impl Fn(u64) -> Ordering,
-        mut break_tie: impl FnMut(&[u8]) -> bool,
-    ) -> (usize, Option<&[u8]>) {
+        mut break_tie: impl FnMut(&'a [u8]) -> bool,
+    ) -> (usize, Option<&'a [u8]>) {
         let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
         let mut rank = 0;
         loop {
@@ -94,6 +94,25 @@ impl Tree {
         let rank = rank.min(root.len);
         if let Some(right) = root.insert(rank, parts, rank == 0 || rank == root.len) {
             *root = Subtree::new(Node::Inner(vec![root.clone(), right]));
+        }
+    }
+
+    /// Overwrites the start of an existing record, whose [`prefix`] must stay the same. Returns the
+    /// whole record.
+    pub(crate) fn overwrite(&mut self, mut rank: usize, start: &[u8]) -> &[u8] {
+        let mut subtree = self.root.as_mut().expect("the record exists");
+        loop {
+            match Arc::make_mut(&mut subtree.node) {
+                Node::Leaf(leaf) => {
+                    let record = leaf.record_mut(rank);
+                    record[..start.len()].copy_from_slice(start);
+                    return record;
+                }
+                Node::Inner(children) => {
+                    let (at, rest) = locate(children, subtree.len, rank);
+                    (subtree, rank) = (&mut children[at], rest);
+                }
+            }
         }
     }
 
@@ -379,7 +398,7 @@ pub struct Garbage {
 }
 
 impl Garbage {
-    pub(crate) fn new(trees: [Tree; 2]) -> Self {
+    pub(crate) fn new(trees: impl IntoIterator<Item = Tree>) -> Self {
         let nodes = trees.into_iter().filter_map(|tree| Some(tree.root?.node)).collect();
         Self { nodes, spilled: Vec::new() }
     }

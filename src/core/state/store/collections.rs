@@ -1,4 +1,4 @@
-//! Writes hashes, sets, sorted sets and lists.
+//! Writes hashes, sets, sorted sets, lists and streams.
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_protocol::{LogIndex, LogTimeMs};

@@ -15,9 +15,10 @@
 //!
 //! From cluster version 5 on, bit 2 is also set for a collection, and the second byte of `database`
 //! is its [`Form`]: 0x10 if it is packed, 0x20 for the first piece of a large one and 0x30 for a
-//! continuation, plus the type (1 hash, 2 set, 3 sorted set, 4 list). A continuation repeats the
-//! key and the metadata, follows the earlier pieces in the file, and does not count as a key. The
-//! crate `kvorum-collections` specifies packed values and pieces.
+//! continuation, plus the type (1 hash, 2 set, 3 sorted set, 4 list, and from cluster version 6 on
+//! 5 stream). A continuation repeats the key and the metadata, follows the earlier pieces in the
+//! file, and does not count as a key. The crate `kvorum-collections` specifies packed values and
+//! pieces.
 
 use kvorum_collections::{Piece, Summary, check_packed};
 use kvorum_protocol::limits::{DATABASES, LEASES, SETTINGS, VALUE_BYTES_MAX};

@@ -1,0 +1,183 @@
+//! A stream as a sequence of records, which pieces contain and the summary adds up.
+
+use std::ops::ControlFlow;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::groups::{check_member, check_pending};
+use super::{Block, Consumer, Entry, Group, Metadata, Pending, Stream, StreamId};
+use crate::{Invalid, Summary};
+
+const METADATA_BYTES: usize = 48;
+
+/// Exclusive upper bound of the last serial number in a file, so that counting on cannot overflow.
+const SERIAL_END: u64 = 1 << 63;
+
+/// A part of a stream. Groups come before their consumers, and those before their pending entries.
+#[derive(Clone, Copy, Debug)]
+pub enum Part<'a> {
+    /// The metadata, which comes first.
+    Metadata(Metadata),
+    /// An entry.
+    Entry(Entry<'a>),
+    /// A consumer group.
+    Group(Group<'a>),
+    /// A consumer.
+    Consumer(Consumer<'a>),
+    /// A pending entry.
+    Pending(Pending),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Tag {
+    Metadata,
+    Block,
+    /// A group or a consumer.
+    Member,
+    Pending,
+}
+
+impl Tag {
+    /// Returns the share of a record in the summary.
+    pub(super) fn summary(self, contents: &[u8]) -> Summary {
+        let bytes = contents.len() as u64 + Summary::ELEMENT_OVERHEAD;
+        Summary { len: 1, bytes, digest: xxh3_64_with_seed(contents, self as u64) }
+    }
+}
+
+/// A well-formed record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record<'a> {
+    tag: Tag,
+    contents: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    /// Splits off the tag. Only a record that has passed [`Self::check`] may be used further.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let (&tag, contents) = bytes.split_first()?;
+        let tag = *[Tag::Metadata, Tag::Block, Tag::Member, Tag::Pending].get(usize::from(tag))?;
+        Some(Self { tag, contents })
+    }
+
+    /// Validates untrusted bytes. Their relation to other records is left to [`Stream::load`].
+    pub(crate) fn check(bytes: &'a [u8]) -> Result<(), Invalid> {
+        let Self { tag, contents } = Self::decode(bytes).ok_or(Invalid::RECORD)?;
+        match tag {
+            Tag::Metadata if contents.len() != METADATA_BYTES => Err(Invalid::LENGTH),
+            Tag::Metadata if number_at(contents, 5) >= SERIAL_END => Err(Invalid::LIMIT),
+            Tag::Metadata => Ok(()),
+            Tag::Block => Block::check(contents).map(drop),
+            Tag::Member => check_member(contents),
+            Tag::Pending => check_pending(contents),
+        }
+    }
+
+    pub(crate) fn summary(self) -> Summary {
+        self.tag.summary(self.contents)
+    }
+
+    pub(crate) fn parts(self) -> impl Iterator<Item = Part<'a>> {
+        let Self { tag, contents } = self;
+        let single = match tag {
+            Tag::Metadata => Some(Part::Metadata(decode_metadata(contents))),
+            Tag::Block => None,
+            Tag::Member if Group::is_record(contents) => Some(Part::Group(Group::decode(contents))),
+            Tag::Member => Some(Part::Consumer(Consumer::decode(contents))),
+            Tag::Pending => Some(Part::Pending(Pending::decode(contents))),
+        };
+        let entries = single.is_none().then(|| Block(contents).entries());
+        single.into_iter().chain(entries.into_iter().flatten().map(Part::Entry))
+    }
+}
+
+impl Stream {
+    /// Returns the totals over all records.
+    pub(crate) fn summary(&self) -> Summary {
+        self.summary + Tag::Metadata.summary(&self.metadata_record())
+    }
+
+    /// Calls `visit` with the tag and the contents of each record from `rank` on, until it breaks.
+    pub(crate) fn visit_records(
+        &self,
+        rank: usize,
+        mut visit: impl FnMut(u8, &[u8]) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        if rank == 0 {
+            visit(Tag::Metadata as u8, &self.metadata_record())?;
+        }
+        let mut rank = rank.saturating_sub(1);
+        for block in self.blocks_at(rank..=self.sealed.len()) {
+            visit(Tag::Block as u8, block.0)?;
+        }
+        rank = rank.saturating_sub(self.block_count());
+        for (tag, tree) in [(Tag::Member, &self.members), (Tag::Pending, &self.pending)] {
+            tree.range(rank..tree.len()).try_for_each(|record| visit(tag as u8, record))?;
+            rank = rank.saturating_sub(tree.len());
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Adds a record to a stream that is being loaded. The first record creates the stream.
+    pub(crate) fn load(stream: &mut Option<Box<Self>>, record: Record<'_>) -> Result<(), Invalid> {
+        let Record { tag, contents } = record;
+        match (tag, stream.as_mut()) {
+            (Tag::Metadata, None) => {
+                let (metadata, last_serial) = (decode_metadata(contents), number_at(contents, 5));
+                *stream = Some(Box::new(Self { metadata, last_serial, ..Self::default() }));
+                Ok(())
+            }
+            (Tag::Metadata, Some(_)) => Err(Invalid::DUPLICATE),
+            (_, None) => Err(Invalid::ORDER),
+            (Tag::Block, Some(stream)) => stream.load_block(Block(contents)),
+            (Tag::Member, Some(stream)) => stream.load_member(contents),
+            (Tag::Pending, Some(stream)) => stream.load_pending(Pending::decode(contents)),
+        }
+    }
+
+    fn load_block(&mut self, block: Block<'_>) -> Result<(), Invalid> {
+        let len = self.len + block.entry_count();
+        if self.last_block().is_some_and(|last| last.last_id() >= block.base_id()) {
+            return Err(Invalid::ORDER);
+        }
+        if block.last_id() > self.metadata.last_id || len as u64 > self.metadata.entries_added {
+            return Err(Invalid::FLAG);
+        }
+        self.len = len;
+        self.push_block(block.0.to_vec());
+        Ok(())
+    }
+
+    fn metadata_record(&self) -> [u8; METADATA_BYTES] {
+        let Metadata { last_id: last, max_deleted_id: deleted, entries_added } = self.metadata;
+        numbers(&[last.ms, last.seq, deleted.ms, deleted.seq, entries_added, self.last_serial])
+    }
+}
+
+fn decode_metadata(record: &[u8]) -> Metadata {
+    let (last_id, max_deleted_id) = (id_at(record, 0), id_at(record, 2));
+    Metadata { last_id, max_deleted_id, entries_added: number_at(record, 4) }
+}
+
+/// Encodes numbers that take `BYTES` bytes together.
+#[inline]
+pub(super) fn numbers<const BYTES: usize>(numbers: &[u64]) -> [u8; BYTES] {
+    let mut bytes = [0; BYTES];
+    for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+        chunk.copy_from_slice(&number.to_be_bytes());
+    }
+    bytes
+}
+
+/// Returns the number at `index`, counted in numbers.
+#[inline]
+pub(super) fn number_at(record: &[u8], index: usize) -> u64 {
+    crate::tree::prefix(&record[8 * index..])
+}
+
+/// Returns the id that starts with the number at `index`.
+#[inline]
+pub(super) fn id_at(record: &[u8], index: usize) -> StreamId {
+    StreamId { ms: number_at(record, index), seq: number_at(record, index + 1) }
+}
