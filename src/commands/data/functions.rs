@@ -10,6 +10,9 @@
 //! | `m` + library | the names of its functions, each preceded by a newline |
 //! | `f` + function | `w` if it may write or else `r`, followed by its library |
 
+use std::collections::BTreeSet;
+
+use kvorum_protocol::cluster_version::STREAMS;
 use kvorum_protocol::limits::FUNCTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
@@ -20,14 +23,13 @@ use crate::admin::command::help;
 use crate::command_error::CommandError;
 use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Script, within};
 use crate::memory::OOM;
-use crate::rdb::Dump;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, token,
 };
 use crate::table::traits::Role;
 use crate::words::{integer, is};
-use crate::{glob, rdb as function_dump};
+use crate::{glob, rdb};
 
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "7.0.0", group: "scripting", ..ABOUT };
@@ -458,8 +460,20 @@ fn stats<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> An
 
 fn dump<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let code = |name: &Vec<u8>| kept(keys, &key(b'c', name)).expect("a library has its code");
-    reply.bulk(&function_dump::written(names(keys).iter().map(code)));
+    reply.bulk(&rdb::libraries::encode(names(keys).iter().map(code)));
     Ok(())
+}
+
+/// Returns the error for the first name that two of the libraries share.
+fn first_duplicate(libraries: &[Library]) -> Option<String> {
+    let (mut names, mut function_names) = (BTreeSet::new(), BTreeSet::new());
+    libraries.iter().find_map(|Library { name, functions }| {
+        if !names.insert(name) {
+            return Some(format!("ERR Library '{name}' already exists"));
+        }
+        let repeated = functions.iter().find(|function| !function_names.insert(&function.name))?;
+        Some(format!("ERR Function {} already exists", repeated.name))
+    })
 }
 
 fn restore<'a>(
@@ -479,7 +493,7 @@ fn restore<'a>(
         }
         _ => return Err(CommandError::WrongArity("function|restore")),
     };
-    let Dump(codes) = Dump::read(args.get(2)).map_err(CommandError::Words)?;
+    let codes = rdb::libraries::decode(args.get(2), keys.cluster_version())?;
     // Validate all libraries against the state before storing any.
     let mut libraries = Vec::new();
     for code in &codes {
@@ -499,6 +513,12 @@ fn restore<'a>(
             }
         }
         libraries.push(library);
+    }
+    if keys.cluster_version() >= STREAMS
+        && let Some(words) = first_duplicate(&libraries)
+    {
+        reply.error(words.as_bytes());
+        return Ok(());
     }
     if flushes {
         keys.flush(FUNCTIONS);

@@ -1,0 +1,87 @@
+//! A listpack: its size (`u32`), the number of entries (`u16`), the entries, and the end marker.
+//!
+//! The first byte of an entry selects its encoding:
+//!
+//! | byte | entry |
+//! |---|---|
+//! | `0xxxxxxx` | an integer from 0 to 127 |
+//! | `110xxxxx` | a signed integer of 13 bits with the next byte, big-endian |
+//! | `0xf1` to `0xf4` | an integer of 2, 3, 4 or 8 bytes |
+//! | `10xxxxxx`, `1110xxxx` | a string with a big-endian length of 6 or 12 bits |
+//! | `0xf0` | a string with a `u32` length |
+//!
+//! An entry ends with its *back length*: its size so far in groups of seven bits, the highest
+//! first. Every byte but the first has its top bit set.
+
+use std::borrow::Cow;
+
+use super::{Container, END, check_end};
+use crate::rdb::cursor::Cursor;
+use crate::rdb::reader::digits;
+use crate::rdb::{Error, Result, ensure};
+
+/// Returns the shortest back length of an entry of `size` bytes.
+fn back_length(size: usize) -> impl Iterator<Item = u8> {
+    let highest = size.max(1).ilog2() / 7;
+    (0..=highest).rev().map(move |group| {
+        (size >> (7 * group)).to_le_bytes()[0] | if group < highest { 0x80 } else { 0 }
+    })
+}
+
+/// Returns whether servers disagree on the back length of an entry of `size` bytes. Redis 7.0 pads
+/// it with a leading group of zeros, and Redis 8.8 and Valkey 9 do not.
+fn is_disputed(size: usize) -> bool {
+    matches!(size, 0x3fff | 0x1f_ffff | 0xfff_ffff)
+}
+
+pub(in crate::rdb) struct Listpack<'a> {
+    rest: Cursor<'a>,
+    declared: u16,
+    count: usize,
+}
+
+impl<'a> Listpack<'a> {
+    pub(in crate::rdb) fn open(bytes: &'a [u8]) -> Result<Self> {
+        let mut rest = Cursor(bytes);
+        ensure(rest.size()? == bytes.len())?;
+        Ok(Listpack { declared: u16::from_le_bytes(rest.array()?), rest, count: 0 })
+    }
+
+    fn content(&mut self, first: u8) -> Result<Cow<'a, [u8]>> {
+        let rest = &mut self.rest;
+        let len = match first {
+            ..0x80 => return Ok(digits(first.into())),
+            0x80..0xc0 => (first & 0x3f).into(),
+            0xc0..0xe0 => {
+                let number = i16::from_be_bytes([first, rest.byte()?]) << 3 >> 3;
+                return Ok(digits(number.into()));
+            }
+            0xe0..0xf0 => u16::from_be_bytes([first & 0x0f, rest.byte()?]).into(),
+            0xf0 => rest.size()?,
+            0xf1..=0xf3 => return rest.signed(usize::from(first - 0xf1) + 2).map(digits),
+            0xf4 => return rest.signed(8).map(digits),
+            _ => return Err(Error::Malformed),
+        };
+        rest.take(len).map(Cow::Borrowed)
+    }
+
+    fn check_back_length(&mut self, size: usize) -> Result {
+        let is_padded = is_disputed(size) && self.rest.0.first() == Some(&0);
+        self.rest.take(is_padded.into())?;
+        let top_bit = if is_padded { 0x80 } else { 0 };
+        back_length(size).try_for_each(|byte| ensure(self.rest.byte()? == byte | top_bit))
+    }
+}
+
+impl<'a> Container<'a> for Listpack<'a> {
+    fn next(&mut self) -> Result<Option<Cow<'a, [u8]>>> {
+        let before = self.rest.0.len();
+        let entry = match self.rest.byte()? {
+            END => return check_end(&self.rest, self.declared, self.count).map(|()| None),
+            first => self.content(first)?,
+        };
+        self.check_back_length(before - self.rest.0.len())?;
+        self.count += 1;
+        Ok(Some(entry))
+    }
+}

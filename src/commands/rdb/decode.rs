@@ -1,0 +1,52 @@
+//! Decodes the payload of `RESTORE`.
+//!
+//! A collection is rebuilt element by element. Its representation therefore does not depend on the
+//! encoding in the payload, and no byte of the payload is stored unchecked.
+
+use kvorum_collections::{Collection, Element, Field};
+use kvorum_protocol::limits::VALUE_BYTES_MAX;
+
+use super::reader::{Budget, Reader};
+use super::types::Type;
+use super::{Result, check_limit, elements, ensure, payload};
+use crate::keyspace::OwnedValue;
+
+/// Returns the value in a payload. A hash still has the fields that have expired.
+pub(crate) fn decode(payload: &[u8], budget: &mut Budget) -> Result<OwnedValue> {
+    let (content, version) = payload::open(payload)?;
+    let mut reader = Reader::new(content, budget);
+    let value = match Type::of(reader.byte()?, version)? {
+        Type::String => {
+            let string = reader.string()?;
+            check_limit("value", string.len(), VALUE_BYTES_MAX)?;
+            OwnedValue::String(string.into_owned())
+        }
+        Type::Collection(kind, encoding) => {
+            let mut collection = Collection::new(kind);
+            let mut add = |element: Element<'_>| ensure(insert(&mut collection, element));
+            elements::read(&mut reader, kind, encoding, &mut add)?;
+            ensure(!collection.as_ref().is_empty())?;
+            OwnedValue::Collection(collection)
+        }
+    };
+    reader.finish()?;
+    Ok(value)
+}
+
+/// Adds an element of the collection's kind. Returns false for a duplicate.
+fn insert(collection: &mut Collection, element: Element<'_>) -> bool {
+    match element {
+        Element::Field(Field { name, value, deadline }) => {
+            collection.hash_mut().insert(name, value, deadline)
+        }
+        Element::Member(member) => collection.set_mut().insert(member),
+        Element::Scored(member, score) => {
+            collection.sorted_set_mut().insert(member, score).is_none()
+        }
+        Element::Item(item) => {
+            let end = collection.as_ref().len();
+            collection.list_mut().insert(end, item);
+            true
+        }
+    }
+}

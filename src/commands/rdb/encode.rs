@@ -1,0 +1,53 @@
+//! Encodes the payload of `DUMP`.
+//!
+//! A value gets the plain encoding of its type and the oldest version that has it, so that as many
+//! servers as possible accept it. They choose their own representation when they load it.
+
+use kvorum_collections::{CollectionRef, Element, Kind};
+
+use super::payload::Version;
+use super::writer::Writer;
+use super::{Result, types};
+use crate::keyspace::Value;
+
+/// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
+pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
+    let mut writer = Writer::new(bytes_max);
+    match value {
+        Value::String(string) => {
+            writer.raw(&[types::STRING]);
+            writer.string(string)?;
+        }
+        Value::Collection(collection) => write_collection(&mut writer, collection)?,
+    }
+    Ok(writer.finish())
+}
+
+fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Result {
+    let earliest = collection.first_deadline();
+    writer.raw(&[match collection.kind() {
+        Kind::Hash if earliest.is_some() => types::HASH_WITH_TTLS,
+        Kind::Hash => types::HASH,
+        Kind::Set => types::SET,
+        Kind::SortedSet => types::SORTED_SET,
+        Kind::List => types::LIST,
+    }]);
+    if let Some(earliest) = earliest {
+        writer.require(Version::REDIS_7_4);
+        writer.raw(&earliest.to_le_bytes());
+    }
+    writer.count(collection.len());
+    collection.elements().try_for_each(|element| match element {
+        Element::Field(field) => {
+            if let Some(earliest) = earliest {
+                writer.length(field.deadline.map_or(0, |deadline| deadline - earliest + 1));
+            }
+            writer.string(field.name)?;
+            writer.string(field.value)
+        }
+        Element::Scored(member, score) => {
+            writer.string(member).map(|()| writer.raw(&score.to_le_bytes()))
+        }
+        Element::Member(bytes) | Element::Item(bytes) => writer.string(bytes),
+    })
+}

@@ -1,0 +1,77 @@
+//! RDB, the serialization format of Redis and Valkey, as `DUMP` and `FUNCTION DUMP` use it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `payload` | the version and the checksum that end a payload |
+//! | `reader`, `writer` | lengths and strings, of which everything else is made |
+//! | `lzf` | compressed strings |
+//! | `containers` | the formats that pack many elements into one string |
+//! | `types` | the type byte that begins a value |
+//! | `elements` | the elements of a collection, one at a time, whatever its encoding |
+//! | `decode`, `encode` | whole values |
+//! | `libraries` | function libraries |
+//!
+//! The input is untrusted, and is decoded while a log entry is applied. The decoders therefore
+//! never panic, allocate nothing for a length or a count that the input merely claims, and stop at
+//! the limits of a [`Budget`]. They read forwards only, and hold one string at a time.
+//!
+//! What a decoder accepts and what the encoder writes may change only with a cluster version,
+//! because scripts and transactions run `DUMP` too.
+
+mod containers;
+mod cursor;
+mod decode;
+mod elements;
+mod encode;
+pub(crate) mod libraries;
+mod lzf;
+mod payload;
+mod reader;
+mod types;
+mod writer;
+
+use kvorum_protocol::DecodeError;
+
+pub(crate) use decode::decode;
+pub(crate) use encode::encode;
+pub(crate) use reader::Budget;
+
+use crate::command_error::CommandError;
+
+/// The reason why a payload is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Error {
+    /// The checksum is wrong, or the version is unknown.
+    Footer,
+    /// The content violates the format.
+    Malformed,
+    /// The content is valid in Redis, but kvorum cannot store it. Holds the error reply.
+    Unsupported(&'static str),
+    /// The content exceeds a limit.
+    TooLarge { what: &'static str, limit: usize },
+}
+
+type Result<T = ()> = std::result::Result<T, Error>;
+
+/// Fails as malformed unless the condition holds.
+fn ensure(condition: bool) -> Result {
+    if condition { Ok(()) } else { Err(Error::Malformed) }
+}
+
+/// Fails if `size` exceeds `limit`.
+fn check_limit(what: &'static str, size: usize, limit: usize) -> Result {
+    if size <= limit { Ok(()) } else { Err(Error::TooLarge { what, limit }) }
+}
+
+impl From<Error> for CommandError<'static> {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Footer => Self::Words("ERR DUMP payload version or checksum are wrong"),
+            Error::Malformed => Self::Words("ERR Bad data format"),
+            Error::Unsupported(reply) => Self::Words(reply),
+            Error::TooLarge { what, limit } => {
+                Self::OverLimit(DecodeError::TooLarge { what, limit })
+            }
+        }
+    }
+}

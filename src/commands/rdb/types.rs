@@ -1,0 +1,84 @@
+//! The type byte, which tells a value's type and its encoding.
+
+use kvorum_collections::Kind;
+
+use super::payload::Version;
+use super::{Error, Result};
+
+pub(super) const STRING: u8 = 0;
+pub(super) const LIST: u8 = 1;
+pub(super) const SET: u8 = 2;
+pub(super) const HASH: u8 = 4;
+pub(super) const SORTED_SET: u8 = 5;
+pub(super) const HASH_WITH_TTLS: u8 = 24;
+
+const MODULE: &str = "ERR the payload holds a module type, such as a vector set or a JSON \
+    document, which kvorum does not support";
+const ARRAY: &str = "ERR the payload holds an array, which kvorum does not support";
+const KEY_METADATA: &str =
+    "ERR the payload holds key metadata of a module, which kvorum does not support";
+
+/// What follows a type byte.
+#[derive(Clone, Copy)]
+pub(super) enum Type {
+    String,
+    Collection(Kind, Encoding),
+}
+
+/// How the elements of a collection are stored. All but the containers begin with a count.
+#[derive(Clone, Copy)]
+pub(super) enum Encoding {
+    /// Strings. A member of a sorted set is followed by its score as a little-endian `f64`.
+    Plain,
+    /// Members, each followed by its score as text.
+    TextScores,
+    /// One string, which is a container.
+    Zipmap,
+    Ziplist,
+    Intset,
+    Listpack,
+    /// Ziplists.
+    Quicklist,
+    /// Nodes, each a listpack or a single large element.
+    Quicklist2,
+    /// Redis: the earliest expiry time precedes the count. Each field begins with a length, which
+    /// is 0 without a TTL, and otherwise one more than the distance from that time.
+    RelativeTtls,
+    /// Redis: the earliest expiry time, then a listpack of names, values and expiry times or 0.
+    ListpackTtls,
+    /// Valkey: each field ends with its expiry time or -1.
+    AbsoluteTtls,
+}
+
+impl Type {
+    pub(super) fn of(byte: u8, version: Version) -> Result<Type> {
+        let is_valkey = version == Version::VALKEY_9;
+        let (kind, encoding) = match byte {
+            STRING => return Ok(Type::String),
+            LIST => (Kind::List, Encoding::Plain),
+            SET => (Kind::Set, Encoding::Plain),
+            3 => (Kind::SortedSet, Encoding::TextScores),
+            HASH => (Kind::Hash, Encoding::Plain),
+            SORTED_SET => (Kind::SortedSet, Encoding::Plain),
+            6 | 7 => return Err(Error::Unsupported(MODULE)),
+            9 => (Kind::Hash, Encoding::Zipmap),
+            10 => (Kind::List, Encoding::Ziplist),
+            11 => (Kind::Set, Encoding::Intset),
+            12 => (Kind::SortedSet, Encoding::Ziplist),
+            13 => (Kind::Hash, Encoding::Ziplist),
+            14 => (Kind::List, Encoding::Quicklist),
+            16 => (Kind::Hash, Encoding::Listpack),
+            17 => (Kind::SortedSet, Encoding::Listpack),
+            18 => (Kind::List, Encoding::Quicklist2),
+            20 => (Kind::Set, Encoding::Listpack),
+            22 if is_valkey => (Kind::Hash, Encoding::AbsoluteTtls),
+            _ if is_valkey => return Err(Error::Malformed),
+            HASH_WITH_TTLS => (Kind::Hash, Encoding::RelativeTtls),
+            25 => (Kind::Hash, Encoding::ListpackTtls),
+            28 => return Err(Error::Unsupported(ARRAY)),
+            243 => return Err(Error::Unsupported(KEY_METADATA)),
+            _ => return Err(Error::Malformed),
+        };
+        Ok(Type::Collection(kind, encoding))
+    }
+}

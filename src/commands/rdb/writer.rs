@@ -1,0 +1,55 @@
+//! Writes lengths and strings, in the formats that [`reader`](super::reader) describes. Strings are
+//! never compressed.
+
+use super::payload::{self, Version};
+use super::{Result, check_limit};
+
+/// Builds a payload.
+pub(super) struct Writer {
+    out: Vec<u8>,
+    bytes_max: usize,
+    /// The oldest version that can read the content so far.
+    version: Version,
+}
+
+impl Writer {
+    /// Returns a writer that fails once its strings take it past `bytes_max`.
+    pub(super) fn new(bytes_max: usize) -> Writer {
+        Writer { out: Vec::new(), bytes_max, version: Version::REDIS_5 }
+    }
+
+    /// Records that servers before `version` cannot read the content.
+    pub(super) fn require(&mut self, version: Version) {
+        self.version = self.version.max(version);
+    }
+
+    pub(super) fn raw(&mut self, bytes: &[u8]) {
+        self.out.extend_from_slice(bytes);
+    }
+
+    pub(super) fn length(&mut self, number: u64) {
+        let (first, width) = match number {
+            ..0x40 => (number, 0),
+            0x40..0x4000 => (0x40 | number >> 8, 1),
+            0x4000..=0xffff_ffff => (0x80, 4),
+            _ => (0x81, 8),
+        };
+        self.out.push(first.to_le_bytes()[0]);
+        self.raw(&number.to_be_bytes()[8 - width..]);
+    }
+
+    pub(super) fn count(&mut self, count: usize) {
+        self.length(count as u64);
+    }
+
+    pub(super) fn string(&mut self, bytes: &[u8]) -> Result {
+        check_limit("payload", self.out.len() + bytes.len(), self.bytes_max)?;
+        self.count(bytes.len());
+        self.raw(bytes);
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        payload::seal(self.out, self.version)
+    }
+}
