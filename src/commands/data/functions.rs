@@ -209,6 +209,11 @@ fn called(keys: &dyn Keyspace, args: Arguments<'_>) -> Result<Called, CommandErr
     Ok(Called { code, may_write: found[0] == b'w', keys })
 }
 
+/// Whether a function exists and has the flag `no-writes`.
+pub(crate) fn is_read_only(keys: &dyn Keyspace, name: &[u8]) -> bool {
+    kept(keys, &key(b'f', name)).is_some_and(|found| found[0] == b'r')
+}
+
 fn script<'a>(user: Option<&'a User>, args: Arguments<'a>, called: &'a Called) -> Script<'a> {
     let name = str::from_utf8(args.get(1)).expect("functions have names of letters and digits");
     let (source, arguments) = (&called.code[..], args.rest(3));

@@ -8,7 +8,7 @@ use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 use super::reader::{Budget, Reader};
 use super::types::Type;
-use super::{Result, check_limit, elements, ensure, payload};
+use super::{Result, check_limit, elements, ensure, payload, stream};
 use crate::keyspace::OwnedValue;
 
 /// Returns the value in a payload. A hash still has the fields that have expired.
@@ -28,6 +28,7 @@ pub(crate) fn decode(payload: &[u8], budget: &mut Budget) -> Result<OwnedValue> 
             ensure(!collection.as_ref().is_empty())?;
             OwnedValue::Collection(collection)
         }
+        Type::Stream(layout) => OwnedValue::Collection(stream::read(&mut reader, layout)?.into()),
     };
     reader.finish()?;
     Ok(value)

@@ -30,12 +30,12 @@ pub(super) fn read(
             _ => Err(Error::Malformed),
         }),
         Encoding::RelativeTtls => {
-            let earliest = elements.reader.time()?.cast_unsigned();
+            let earliest = u64::from_le_bytes(elements.reader.array()?);
             elements.counted(|it| it.relative_field(earliest))
         }
         Encoding::AbsoluteTtls => elements.counted(Elements::absolute_field),
         Encoding::ListpackTtls => {
-            elements.reader.time()?;
+            let _earliest: [u8; 8] = elements.reader.array()?;
             elements.container(encoding)
         }
         Encoding::Zipmap | Encoding::Ziplist | Encoding::Intset | Encoding::Listpack => {
@@ -86,8 +86,7 @@ impl Elements<'_, '_> {
     fn absolute_field(&mut self) -> Result {
         let (name, value) = (self.reader.string()?, self.reader.string()?);
         let deadline = self.reader.time()?;
-        ensure(deadline >= -1)?;
-        self.field(&name, &value, deadline.try_into().ok())
+        self.field(&name, &value, deadline)
     }
 
     fn container(&mut self, encoding: Encoding) -> Result {

@@ -7,7 +7,7 @@ use kvorum_collections::{CollectionRef, Element, Kind};
 
 use super::payload::Version;
 use super::writer::Writer;
-use super::{Result, types};
+use super::{Result, stream, types};
 use crate::keyspace::Value;
 
 /// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
@@ -15,7 +15,7 @@ pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
     let mut writer = Writer::new(bytes_max);
     match value {
         Value::String(string) => {
-            writer.raw(&[types::STRING]);
+            writer.raw(&[types::STRING])?;
             writer.string(string)?;
         }
         Value::Collection(collection) => write_collection(&mut writer, collection)?,
@@ -25,16 +25,18 @@ pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
 
 fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Result {
     let earliest = collection.first_deadline();
-    writer.raw(&[match collection.kind() {
+    let type_byte = match collection.kind() {
         Kind::Hash if earliest.is_some() => types::HASH_WITH_TTLS,
         Kind::Hash => types::HASH,
         Kind::Set => types::SET,
         Kind::SortedSet => types::SORTED_SET,
         Kind::List => types::LIST,
-    }]);
+        Kind::Stream => return collection.stream().map_or(Ok(()), |it| stream::write(writer, it)),
+    };
+    writer.raw(&[type_byte])?;
     if let Some(earliest) = earliest {
         writer.require(Version::REDIS_7_4);
-        writer.raw(&earliest.to_le_bytes());
+        writer.raw(&earliest.to_le_bytes())?;
     }
     writer.count(collection.len());
     collection.elements().try_for_each(|element| match element {
@@ -46,7 +48,8 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
             writer.string(field.value)
         }
         Element::Scored(member, score) => {
-            writer.string(member).map(|()| writer.raw(&score.to_le_bytes()))
+            writer.string(member)?;
+            writer.raw(&score.to_le_bytes())
         }
         Element::Member(bytes) | Element::Item(bytes) => writer.string(bytes),
     })

@@ -3,11 +3,13 @@
 //! | module | job |
 //! |---|---|
 //! | `payload` | the version and the checksum that end a payload |
+//! | `cursor` | bounds-checked bytes |
 //! | `reader`, `writer` | lengths and strings, of which everything else is made |
 //! | `lzf` | compressed strings |
 //! | `containers` | the formats that pack many elements into one string |
 //! | `types` | the type byte that begins a value |
 //! | `elements` | the elements of a collection, one at a time, whatever its encoding |
+//! | `stream` | streams and their consumer groups |
 //! | `decode`, `encode` | whole values |
 //! | `libraries` | function libraries |
 //!
@@ -27,9 +29,11 @@ pub(crate) mod libraries;
 mod lzf;
 mod payload;
 mod reader;
+mod stream;
 mod types;
 mod writer;
 
+use kvorum_collections::Invalid;
 use kvorum_protocol::DecodeError;
 
 pub(crate) use decode::decode;
@@ -61,6 +65,12 @@ fn ensure(condition: bool) -> Result {
 /// Fails if `size` exceeds `limit`.
 fn check_limit(what: &'static str, size: usize, limit: usize) -> Result {
     if size <= limit { Ok(()) } else { Err(Error::TooLarge { what, limit }) }
+}
+
+impl From<Invalid> for Error {
+    fn from(_: Invalid) -> Self {
+        Error::Malformed
+    }
 }
 
 impl From<Error> for CommandError<'static> {

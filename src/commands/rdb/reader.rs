@@ -86,9 +86,10 @@ impl<'a> Reader<'a> {
         self.length()?.try_into().map_err(|_| Error::Malformed)
     }
 
-    /// Reads a Unix time in milliseconds.
-    pub(super) fn time(&mut self) -> Result<i64> {
-        self.array().map(i64::from_le_bytes)
+    /// Reads a Unix time in milliseconds, where -1 means none.
+    pub(super) fn time(&mut self) -> Result<Option<u64>> {
+        let time = i64::from_le_bytes(self.array()?);
+        ensure(time >= -1).map(|()| time.try_into().ok())
     }
 
     pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>> {

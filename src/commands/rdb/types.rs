@@ -3,6 +3,7 @@
 use kvorum_collections::Kind;
 
 use super::payload::Version;
+use super::stream::Layout;
 use super::{Error, Result};
 
 pub(super) const STRING: u8 = 0;
@@ -10,6 +11,7 @@ pub(super) const LIST: u8 = 1;
 pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
+pub(super) const STREAM: u8 = 19;
 pub(super) const HASH_WITH_TTLS: u8 = 24;
 
 const MODULE: &str = "ERR the payload holds a module type, such as a vector set or a JSON \
@@ -23,6 +25,7 @@ const KEY_METADATA: &str =
 pub(super) enum Type {
     String,
     Collection(Kind, Encoding),
+    Stream(Layout),
 }
 
 /// How the elements of a collection are stored. All but the containers begin with a count.
@@ -67,14 +70,19 @@ impl Type {
             12 => (Kind::SortedSet, Encoding::Ziplist),
             13 => (Kind::Hash, Encoding::Ziplist),
             14 => (Kind::List, Encoding::Quicklist),
+            15 => return Ok(Type::Stream(Layout::Redis5)),
             16 => (Kind::Hash, Encoding::Listpack),
             17 => (Kind::SortedSet, Encoding::Listpack),
             18 => (Kind::List, Encoding::Quicklist2),
+            STREAM => return Ok(Type::Stream(Layout::Redis7_0)),
             20 => (Kind::Set, Encoding::Listpack),
+            21 => return Ok(Type::Stream(Layout::Redis7_2)),
             22 if is_valkey => (Kind::Hash, Encoding::AbsoluteTtls),
             _ if is_valkey => return Err(Error::Malformed),
             HASH_WITH_TTLS => (Kind::Hash, Encoding::RelativeTtls),
             25 => (Kind::Hash, Encoding::ListpackTtls),
+            26 => return Ok(Type::Stream(Layout::Redis8_6)),
+            27 => return Ok(Type::Stream(Layout::Redis8_8)),
             28 => return Err(Error::Unsupported(ARRAY)),
             243 => return Err(Error::Unsupported(KEY_METADATA)),
             _ => return Err(Error::Malformed),

@@ -13,7 +13,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Returns a writer that fails once its strings take it past `bytes_max`.
+    /// Returns a writer that fails once its output exceeds `bytes_max`.
     pub(super) fn new(bytes_max: usize) -> Writer {
         Writer { out: Vec::new(), bytes_max, version: Version::REDIS_5 }
     }
@@ -23,8 +23,10 @@ impl Writer {
         self.version = self.version.max(version);
     }
 
-    pub(super) fn raw(&mut self, bytes: &[u8]) {
+    pub(super) fn raw(&mut self, bytes: &[u8]) -> Result {
+        check_limit("payload", self.out.len() + bytes.len(), self.bytes_max)?;
         self.out.extend_from_slice(bytes);
+        Ok(())
     }
 
     pub(super) fn length(&mut self, number: u64) {
@@ -35,7 +37,7 @@ impl Writer {
             _ => (0x81, 8),
         };
         self.out.push(first.to_le_bytes()[0]);
-        self.raw(&number.to_be_bytes()[8 - width..]);
+        self.out.extend_from_slice(&number.to_be_bytes()[8 - width..]);
     }
 
     pub(super) fn count(&mut self, count: usize) {
@@ -43,10 +45,8 @@ impl Writer {
     }
 
     pub(super) fn string(&mut self, bytes: &[u8]) -> Result {
-        check_limit("payload", self.out.len() + bytes.len(), self.bytes_max)?;
         self.count(bytes.len());
-        self.raw(bytes);
-        Ok(())
+        self.raw(bytes)
     }
 
     pub(super) fn finish(self) -> Vec<u8> {

@@ -17,7 +17,9 @@ use std::borrow::Cow;
 
 use super::{Container, END, check_end};
 use crate::rdb::cursor::Cursor;
+use crate::rdb::payload::Version;
 use crate::rdb::reader::digits;
+use crate::rdb::writer::Writer;
 use crate::rdb::{Error, Result, ensure};
 
 /// Returns the shortest back length of an entry of `size` bytes.
@@ -83,5 +85,61 @@ impl<'a> Container<'a> for Listpack<'a> {
         self.check_back_length(before - self.rest.0.len())?;
         self.count += 1;
         Ok(Some(entry))
+    }
+}
+
+/// Builds a listpack.
+#[derive(Default)]
+pub(in crate::rdb) struct ListpackWriter {
+    entries: Vec<u8>,
+    count: usize,
+    has_disputed_entry: bool,
+}
+
+impl ListpackWriter {
+    pub(in crate::rdb) fn integer(&mut self, number: i64) {
+        let bytes = number.to_le_bytes();
+        match number {
+            0..0x80 => self.push(&bytes[..1], &[]),
+            -0x8000..0x8000 => self.push(&[0xf1], &bytes[..2]),
+            -0x8000_0000..0x8000_0000 => self.push(&[0xf3], &bytes[..4]),
+            _ => self.push(&[0xf4], &bytes),
+        }
+    }
+
+    pub(in crate::rdb) fn count(&mut self, count: usize) {
+        self.integer((count as u64).cast_signed());
+    }
+
+    /// Appends a string, which must be shorter than 4 GiB.
+    pub(in crate::rdb) fn string(&mut self, bytes: &[u8]) {
+        let [a, b, c, d, ..] = (bytes.len() as u64).to_le_bytes();
+        match bytes.len() {
+            ..0x40 => self.push(&[0x80 | a], bytes),
+            0x40..0x1000 => self.push(&[0xe0 | b, a], bytes),
+            _ => self.push(&[0xf0, a, b, c, d], bytes),
+        }
+    }
+
+    fn push(&mut self, head: &[u8], body: &[u8]) {
+        let size = head.len() + body.len();
+        self.entries.extend_from_slice(head);
+        self.entries.extend_from_slice(body);
+        self.entries.extend(back_length(size));
+        self.count += 1;
+        self.has_disputed_entry |= is_disputed(size);
+    }
+
+    /// Writes the listpack as a string.
+    pub(in crate::rdb) fn finish(self, writer: &mut Writer) -> Result {
+        if self.has_disputed_entry {
+            // A server that expects the other back length accepts the listpack, and crashes when
+            // it reads the entry. This version makes all of those reject the payload instead.
+            writer.require(Version::REDIS_8_8);
+        }
+        let size = u32::try_from(self.entries.len() + 7).map_err(|_| Error::Malformed)?;
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        let parts = [&size.to_le_bytes()[..], &count.to_le_bytes(), &self.entries, &[END]];
+        writer.string(&parts.concat())
     }
 }

@@ -9,7 +9,7 @@ mod zipmap;
 use std::borrow::Cow;
 
 pub(super) use intset::Intset;
-pub(super) use listpack::Listpack;
+pub(super) use listpack::{Listpack, ListpackWriter};
 pub(super) use ziplist::Ziplist;
 pub(super) use zipmap::Zipmap;
 

@@ -1,0 +1,113 @@
+//! The listpack of a stream's node.
+//!
+//! It begins with the numbers of live and of deleted entries, the number of *master fields*, their
+//! names, and a 0. Each entry then has:
+//!
+//! 1. its flags;
+//! 2. both parts of its id minus those of the master id, with wrapping;
+//! 3. its values if it has the master fields, or else a count, and names and values;
+//! 4. the number of listpack entries in 1 to 3.
+
+use std::borrow::Cow;
+
+use kvorum_collections::stream::{Block, ENTRY_BYTES_MAX, StreamId, entry_bytes};
+
+use crate::rdb::containers::{Container, Listpack, ListpackWriter};
+use crate::rdb::reader::{Budget, parse};
+use crate::rdb::writer::Writer;
+use crate::rdb::{Result, check_limit, ensure};
+
+const DELETED: usize = 1;
+const HAS_MASTER_FIELDS: usize = 2;
+
+/// The names and values of an entry.
+pub(super) type Fields<'a> = [(&'a [u8], &'a [u8])];
+
+/// Returns the number that ends an entry.
+fn footprint(fields: usize, has_master_fields: bool) -> usize {
+    3 + if has_master_fields { fields } else { 1 + 2 * fields }
+}
+
+/// Calls `visit` for each live entry of a node.
+pub(super) fn read(
+    master: StreamId,
+    listpack: &[u8],
+    budget: &mut Budget,
+    mut visit: impl FnMut(StreamId, &Fields<'_>) -> Result,
+) -> Result {
+    let node = &mut Listpack::open(listpack)?;
+    let declared: [usize; 2] = [number(node)?, number(node)?];
+    let master_names = strings(number(node)?, node, budget)?;
+    ensure(number::<u8>(node)? == 0)?;
+    let mut live_and_deleted = [0, 0];
+    while let Some(flags) = node.next()? {
+        let flags: usize = parse(&flags)?;
+        ensure(flags <= DELETED | HAS_MASTER_FIELDS)?;
+        let ms = master.ms.wrapping_add_signed(number(node)?);
+        let id = StreamId { ms, seq: master.seq.wrapping_add_signed(number(node)?) };
+        let has_master_fields = flags & HAS_MASTER_FIELDS != 0;
+        let own;
+        let fields: Vec<_> = if has_master_fields {
+            budget.inflate(master_names.iter().map(|name| name.len()).sum())?;
+            own = strings(master_names.len(), node, budget)?;
+            master_names.iter().zip(&own).map(|(name, value)| (&**name, &**value)).collect()
+        } else {
+            own = strings(number::<usize>(node)?.saturating_mul(2), node, budget)?;
+            own.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect()
+        };
+        ensure(number::<usize>(node)? == footprint(fields.len(), has_master_fields))?;
+        live_and_deleted[flags & DELETED] += 1;
+        if flags & DELETED == 0 {
+            check_limit("stream entry", entry_bytes(fields.iter().copied()), ENTRY_BYTES_MAX)?;
+            visit(id, &fields)?;
+        }
+    }
+    ensure(live_and_deleted == declared)
+}
+
+fn number<T: std::str::FromStr>(node: &mut Listpack<'_>) -> Result<T> {
+    parse(&node.entry()?)
+}
+
+/// Reads the names or values of one entry.
+fn strings<'a>(
+    count: usize,
+    node: &mut Listpack<'a>,
+    budget: &mut Budget,
+) -> Result<Vec<Cow<'a, [u8]>>> {
+    let next = |at: usize| {
+        // Each string counts as at least 4 bytes of an entry.
+        check_limit("stream entry", 4 * at, ENTRY_BYTES_MAX)?;
+        budget.count_element()?;
+        node.entry()
+    };
+    (0..count).map(next).collect()
+}
+
+/// Writes a block as a node, whose master id and fields are those of the first entry.
+pub(super) fn write(writer: &mut Writer, block: Block<'_>) -> Result {
+    let master = block.entries().next().expect("a block is never empty");
+    let master_names = master.fields().map(|(name, _)| name);
+    let mut node = ListpackWriter::default();
+    [block.entry_count(), 0, master.field_count()].into_iter().for_each(|it| node.count(it));
+    master_names.clone().for_each(|name| node.string(name));
+    node.count(0);
+    for entry in block.entries() {
+        let has_master_fields = entry.fields().map(|(name, _)| name).eq(master_names.clone());
+        node.count(if has_master_fields { HAS_MASTER_FIELDS } else { 0 });
+        node.integer(entry.id.ms.wrapping_sub(master.id.ms).cast_signed());
+        node.integer(entry.id.seq.wrapping_sub(master.id.seq).cast_signed());
+        if !has_master_fields {
+            node.count(entry.field_count());
+        }
+        for (name, value) in entry.fields() {
+            if !has_master_fields {
+                node.string(name);
+            }
+            node.string(&value);
+        }
+        node.count(footprint(entry.field_count(), has_master_fields));
+    }
+    writer.string(&master.id.to_bytes())?;
+    node.finish(writer)
+}
