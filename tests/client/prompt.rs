@@ -15,8 +15,10 @@ use kvorum_protocol::{ErrorCode, Response};
 
 use crate::support::cluster::Cluster;
 use crate::support::mock::{MARK, greet};
+use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
+use crate::support::until;
 
 /// The prompt, with its state in a place of its own.
 fn cli(servers: &str, state: &Path) -> Command {
@@ -466,4 +468,35 @@ fn a_dead_server_is_left_for_another_one() {
     terminal.press("QUIT\r");
     assert_eq!(terminal.end().0, Some(0));
     assert_eq!(cluster.text(cluster.leader()).ask("GET k"), "VALUE w");
+}
+
+#[test]
+fn a_blocking_command_waits_beyond_the_timeout_of_the_prompt() {
+    let server = Server::start(&[]);
+    let output = script_with(server.address(), &["--timeout-ms", "2000"], b"BLPOP k 2.2\n");
+    says(&output, 0, "NOT_FOUND\n");
+}
+
+#[test]
+fn ctrl_c_ends_a_blocking_command_and_returns_to_the_prompt() {
+    let server = Server::start(&[]);
+    let state = tempfile::tempdir().unwrap();
+    // Only a controlling terminal turns Ctrl-C into a signal.
+    let mut command = Command::new("setsid");
+    command.arg("--ctty").arg(kvorum().get_program()).args(["cli", "--servers", server.address()]);
+    let mut terminal = Terminal::start(command.env("XDG_STATE_HOME", state.path()));
+    let mut control = Resp::connect(server.address());
+    let mut await_blocked = |count: usize| {
+        let line = format!("blocked_clients:{count}\r");
+        until(&line, || control.ask(&["INFO", "clients"])[0].contains(&line).then_some(()));
+    };
+    terminal.expect("> ");
+    terminal.press("BLPOP k 0\r");
+    await_blocked(1);
+    terminal.press("\x03");
+    terminal.expect("INTERRUPTED");
+    await_blocked(0);
+    terminal.expect("> ");
+    terminal.press("PING\r");
+    terminal.expect("PONG");
 }

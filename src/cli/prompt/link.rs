@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
 
+use super::interrupt::Interrupt;
+use super::table::wait_of;
 use crate::cli::servers::{ClientError, ClientFlags, pause_until};
 use crate::client::greeting::Home;
 use crate::client::route::{Course, End, EndReason, Heard, Kind, NodeIndex, ReadFrom, Step};
@@ -23,8 +25,13 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// meanwhile, which would leave a write's outcome unknown.
 const IDLE_MAX: Duration = Duration::from_millis(500);
 
+/// How often a waiting command checks for Ctrl-C.
+const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A cluster, through one connection at a time.
 pub(super) struct Link {
+    /// Ends the wait of a blocking command.
+    pub(super) interrupt: Interrupt,
     router: Router,
     /// The identity of the first cluster that replied.
     home: Home,
@@ -55,13 +62,15 @@ enum Missed {
     Unreachable(client::Failure),
     /// The connection broke or timed out.
     Lost(ConnectionError),
+    /// The user has ended the wait. The connection is closed, which cancels the command.
+    Interrupted,
 }
 
 /// Why a request has no answer. Prints as an error line of the text protocol.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// A code of the protocol, or one of the prompt's own: `NO_SERVER`, `CONNECTION_LOST` and
-    /// `TIMEOUT`.
+    /// A code of the protocol, or one of the prompt's own: `NO_SERVER`, `CONNECTION_LOST`,
+    /// `TIMEOUT` and `INTERRUPTED`.
     code: &'static str,
     words: String,
 }
@@ -79,6 +88,7 @@ impl Link {
     /// The password is missing, or a TLS file is unusable.
     pub(super) fn new(flags: &ClientFlags) -> Result<Link, ClientError> {
         Ok(Link {
+            interrupt: Interrupt::default(),
             router: Router::new(flags.servers().iter().map(String::as_str), rand::random()),
             home: Home::new(&flags.options()?)?,
             timeout: Duration::from_millis(flags.timeout_ms),
@@ -108,7 +118,8 @@ impl Link {
         self.notice.take()
     }
 
-    /// Sends a request, failing over to other servers until the timeout.
+    /// Sends a request, failing over to other servers until the timeout. The time that a blocking
+    /// command waits at a server does not count.
     ///
     /// # Errors
     /// No server answered, or the request was rejected.
@@ -117,7 +128,7 @@ impl Link {
             let [user, password] = [user, password.0].map(String::from_utf8_lossy);
             return self.authenticate(Login::new(user, password));
         }
-        let deadline = Instant::now() + self.timeout;
+        let mut deadline = Instant::now() + self.timeout;
         let (kind, level) = match request {
             Request::Write(_) => (Kind::Write { may_repeat: false }, self.write_quorum),
             Request::Read(_) => (Kind::Read(ReadFrom::Leader), self.read_quorum),
@@ -142,7 +153,12 @@ impl Link {
                 }
                 Step::Fail(end) => return Err(self.failure(end)),
             };
+            let sent_at = Instant::now();
             let answer = self.send(node, head, request, deadline);
+            if let (Some(wait), Ok(_) | Err(Missed::Lost(_))) = (wait_of(request), &answer) {
+                deadline += sent_at.elapsed().min(wait);
+                course.extend_to(deadline);
+            }
             if let Some(result) = self.evaluate(&mut course, node, answer) {
                 if let (Ok(Reply::Ok), Request::Quorum { write, read }) = (&result, request) {
                     self.write_quorum = write.or(self.write_quorum);
@@ -195,6 +211,13 @@ impl Link {
             }
             Err(Missed::Lost(ConnectionError::WrongUsage(error))) => {
                 return Some(Err(Failure { code: error.code().word(), words: error.to_string() }));
+            }
+            Err(Missed::Interrupted) => {
+                let end = course.late(&mut self.router, node);
+                let open =
+                    if end.is_open { "; an element that was popped just then is lost" } else { "" };
+                let words = format!("the wait was cancelled{open}");
+                return Some(Err(Failure { code: "INTERRUPTED", words }));
             }
             Err(Missed::Lost(error)) => {
                 self.last_failure = error.to_string();
@@ -272,7 +295,15 @@ impl Link {
                 Open { node, connection, used_at: Instant::now() }
             }
         };
-        let reply = open.connection.call(head, request, deadline).map_err(Missed::Lost)?;
+        let reply = match wait_of(request) {
+            None => open.connection.call(head, request, deadline).map_err(Missed::Lost)?,
+            Some(wait) => {
+                self.interrupt.set_waiting(true);
+                let reply = open.wait(head, request, deadline + wait, &self.interrupt);
+                self.interrupt.set_waiting(false);
+                reply?
+            }
+        };
         open.used_at = Instant::now();
         self.open = Some(open);
         Ok(reply)
@@ -302,6 +333,26 @@ impl Link {
 }
 
 impl Open {
+    /// Sends a blocking command, and waits for its reply, the deadline or Ctrl-C.
+    fn wait(
+        &mut self,
+        head: RequestHead,
+        request: &Request<'_>,
+        deadline: Instant,
+        interrupt: &Interrupt,
+    ) -> Result<Reply, Missed> {
+        let id = self.connection.send(head, request, deadline).map_err(Missed::Lost)?;
+        while !interrupt.has_occurred() {
+            let check = deadline.min(Instant::now() + INTERRUPT_CHECK_INTERVAL);
+            match self.connection.receive_for(id, check) {
+                Err(ConnectionError::Lost { reason: Reason::Deadline, .. }) if check < deadline => {
+                }
+                reply => return reply.map_err(Missed::Lost),
+            }
+        }
+        Err(Missed::Interrupted)
+    }
+
     /// Whether the connection is alive. Pings the server only if the connection was idle.
     fn is_alive(&mut self, deadline: Instant) -> bool {
         let head = RequestHead::default();

@@ -5,10 +5,11 @@
 //! that every failure shows whether a write may have been applied.
 //!
 //! Reading order: `link` (the connection), `redis` and `quotes` (the two syntaxes), `table` (Redis
-//! commands), `words`, `help` and `style`, then `editor` (interactive input).
+//! commands), `words`, `help` and `style`, then `editor` and `interrupt` (interactive input).
 
 mod editor;
 mod help;
+mod interrupt;
 mod link;
 mod quotes;
 mod redis;
@@ -106,6 +107,7 @@ impl Prompt {
     /// Runs the interactive prompt until the user quits.
     fn run_interactive(&mut self) -> Result<(), Error> {
         let style = Style::of(true);
+        self.link.interrupt.install().map_err(Error::Terminal)?;
         let mut editor = LineEditor::new(style).map_err(terminal)?;
         if let Err(failure) = self.link.ask(&Request::Ping) {
             println!("{}", style.reply(&failure.to_string()));

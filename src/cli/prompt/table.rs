@@ -1,10 +1,12 @@
 //! Redis commands (`docs/redis.md`) at the prompt, with each reply printed on one line.
 
 use std::fmt::{self, Write as _};
+use std::time::Duration;
 
-use kvorum_commands::data_commands;
+use kvorum_commands::{blocking_of, data_commands};
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
@@ -33,6 +35,19 @@ pub(super) fn request<'s>(words: &[&[u8]], scratch: &'s mut Vec<u8>) -> Request<
         true => Request::Read(Read::Call(call)),
         false => Request::Write(Command::new(Op::Call(call))),
     }
+}
+
+/// Returns how long a blocking command may wait at the server, or `None` for another request.
+pub(super) fn wait_of(request: &Request<'_>) -> Option<Duration> {
+    /// Effectively unlimited, and safe to add to the current time.
+    const WAIT_MAX: Duration = Duration::from_secs(1 << 30);
+    let (Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. })) =
+        *request
+    else {
+        return None;
+    };
+    let timeout_ms = blocking_of(Args::new().load(call))?.ok()?.timeout_ms;
+    Some(timeout_ms.map_or(WAIT_MAX, Duration::from_millis).min(WAIT_MAX))
 }
 
 /// Appends a command's reply as one line.

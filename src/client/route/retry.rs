@@ -118,6 +118,12 @@ impl RetryState {
         self.deadline
     }
 
+    /// Moves the deadline, for a call that has waited at a server on purpose.
+    #[doc(hidden)]
+    pub fn extend_to(&mut self, deadline: Instant) {
+        self.deadline = deadline;
+    }
+
     /// Returns the next action. After [`Step::Send`] the router counts a request in flight.
     pub fn next(&mut self, router: &mut Router, now: Instant) -> Step {
         if now >= self.deadline {
