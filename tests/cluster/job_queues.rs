@@ -1,5 +1,5 @@
-//! Celery and Sidekiq, unmodified, on three nodes. Jobs that were enqueued before the leader is
-//! killed run after it. `tests/run` installs both.
+//! Job queues, unmodified, on three nodes. Jobs that were enqueued before the leader is killed run
+//! after it. `tests/run` installs the libraries.
 
 use std::process::{Child, Command, Stdio};
 
@@ -54,7 +54,7 @@ fn jobs_survive_their_leader(enqueue: &str, work: &str) {
         });
     };
     await_jobs(JOBS);
-    // The worker is blocked in BRPOP now, or is about to be.
+    // The worker is blocked in a pop now, or is about to be.
     enqueue(JOBS, address);
     await_jobs(2 * JOBS);
 }
@@ -68,4 +68,10 @@ fn celery_jobs_survive_their_leader() {
 #[test]
 fn sidekiq_jobs_survive_their_leader() {
     jobs_survive_their_leader("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
+}
+
+#[test]
+fn huey_jobs_survive_their_leader() {
+    let work = "python3 -m huey.bin.huey_consumer huey_jobs.huey --quiet";
+    jobs_survive_their_leader("python3 huey_jobs.py", work);
 }

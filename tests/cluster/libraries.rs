@@ -1,5 +1,5 @@
-//! Libraries for Redis in Python and Node.js, unmodified, while the leader is killed. `tests/run`
-//! installs them.
+//! Libraries for Redis in Python and Node.js, unmodified, most of them while the leader is killed.
+//! `tests/run` installs them.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
 use crate::support::resp::Resp;
+use crate::support::server::Server;
 
 /// Interpreters, and the endings of their scripts.
 const LANGUAGES: [(&str, &str); 2] = [("python3", "py"), ("node", "js")];
@@ -60,4 +61,13 @@ fn client_side_caches_stay_right_across_a_failover() {
         drop(input);
         assert!(reader.wait().unwrap().success());
     }
+}
+
+#[test]
+fn libraries_that_need_collections_work_as_documented() {
+    let server = Server::start(&[]);
+    let (_, port) = server.address().rsplit_once(':').unwrap();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/collection_libraries.py");
+    let output = Command::new("python3").args([script, port]).output_in_time().expect("python3");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

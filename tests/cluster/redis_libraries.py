@@ -59,8 +59,7 @@ def redlock():
 
 
 def flask_limiter():
-    # A moving window needs lists.
-    for strategy in ["fixed-window", "sliding-window-counter"]:
+    for strategy in ["fixed-window", "moving-window", "sliding-window-counter"]:
         app = flask.Flask("shop")
         limiter = Limiter(lambda: strategy, app=app, storage_uri=URL, strategy=strategy)
         app.add_url_rule("/", "buy", limiter.limit("5 per day")(lambda: "bought"))
