@@ -141,7 +141,8 @@ impl Calls<'_> {
         let deadline = now + self.timeout();
         let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         loop {
-            let open = || self.open_session(deadline).map_err(Error::before_sending);
+            let window = || self.cluster.session.window();
+            let open = || self.open_session(window(), deadline).map_err(Error::before_sending);
             let number = self.cluster.session.number(deadline, open)?;
             let command = Command { session: Some(number.sequence()), op };
             match self.cluster.run(&mut course, head, &Request::Write(command), now)? {
@@ -153,9 +154,8 @@ impl Calls<'_> {
     }
 
     /// Opens a session. Safe to retry: a duplicate only wastes a little server memory for a while.
-    fn open_session(&self, deadline: Instant) -> Result<u64, Error> {
+    pub(super) fn open_session(&self, window: u32, deadline: Instant) -> Result<u64, Error> {
         let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
-        let window = self.cluster.session.window();
         let request = Request::Write(Command::new(Op::OpenSession { window }));
         let run = self.cluster.run(&mut course, RequestHead::default(), &request, Instant::now());
         match run? {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{ErrorCode, MembersLine, Request};
 
+use super::collections::PopSessions;
 use super::error::{Cause, Error};
 use super::failure::Failure;
 use super::greeting::Home;
@@ -28,6 +29,7 @@ const HEAD_START_MAX: Duration = Duration::from_millis(100);
 pub(super) struct Cluster {
     pub(super) options: Options,
     pub(super) session: Session,
+    pub(super) pop_sessions: PopSessions,
     pub(super) home: Home,
     pub(super) keeper: Keeper,
     state: Mutex<State>,
@@ -77,7 +79,8 @@ impl Cluster {
         let router = Router::new(servers.iter().map(String::as_str), seed);
         let state = Mutex::new(State { router, pools: Vec::new() });
         let (home, keeper) = (Home::new(&options)?, Keeper::default());
-        Ok(Cluster { options, session: Session::new(), home, keeper, state })
+        let (session, pop_sessions) = (Session::new(), PopSessions::default());
+        Ok(Cluster { options, session, pop_sessions, home, keeper, state })
     }
 
     /// Executes a request with redirects and retries, starting at `now`.

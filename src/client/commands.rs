@@ -300,7 +300,7 @@ impl<'a> Calls<'a> {
 const UNKNOWN: ErrorKind = ErrorKind::OutcomeUnknown;
 
 /// Decodes a command's log index and reply. `kind` is the error kind for a malformed reply.
-fn answer(reply: Reply, kind: ErrorKind) -> Result<(LogIndex, Value), Error> {
+pub(super) fn answer(reply: Reply, kind: ErrorKind) -> Result<(LogIndex, Value), Error> {
     let wrong = || wrong_answer(kind);
     let Reply::Value { version, value } = reply else { return Err(wrong()) };
     match Value::decode(&value).ok_or_else(wrong)? {

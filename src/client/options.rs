@@ -8,7 +8,7 @@ use super::access::{Login, Tls};
 use super::route::ReadFrom;
 
 /// Longer timeouts are clamped to this, which is effectively unlimited.
-const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(1 << 30);
 
 /// Options for all calls of a client. Override the defaults as needed:
 ///

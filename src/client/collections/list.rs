@@ -1,14 +1,9 @@
 //! Lists.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Key;
-use crate::error::{Error, ErrorKind};
-
-/// A blocking pop checks an empty list at intervals that double from the minimum to the maximum.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
+use crate::error::Error;
 
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,26 +40,28 @@ impl ListKey<'_> {
     /// Removes and returns an element (`LPOP`, `RPOP`).
     ///
     /// If the reply is lost, as in a failover, the client's retry returns the same element and pops
-    /// no other. After [`ErrorKind::OutcomeUnknown`], an element may have been popped and lost. Use
-    /// [`move_to`](ListKey::move_to) if that is not acceptable.
+    /// no other. After [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown), an element may have
+    /// been popped and lost. Use [`move_to`](ListKey::move_to) if that is not acceptable.
     pub fn pop(&self, end: ListEnd) -> Result<Option<Vec<u8>>, Error> {
-        self.0.run(end.choose("LPOP", "RPOP"), &[])
+        self.0.pop(end.choose("LPOP", "RPOP"), &[])
     }
 
-    /// Like [`pop`](ListKey::pop), but waits up to `timeout` for an element. Pass [`Duration::MAX`]
-    /// to wait without limit.
+    /// Like [`pop`](ListKey::pop), but waits up to `timeout` for an element (`BLPOP`, `BRPOP`).
+    /// Pass [`Duration::MAX`] to wait without limit.
     ///
-    /// The client polls an empty list with reads, at least every 50 ms, and writes nothing to the
-    /// log. Waiting clients are served in no particular order. The wait continues while the cluster
-    /// is unavailable, and returns the error only if that is still so after `timeout`.
+    /// The call waits at the leader, which serves clients in order of arrival, and does not delay
+    /// other threads. The wait continues while the cluster is unavailable, and returns the error
+    /// only if that is still so after `timeout`.
     pub fn blocking_pop(&self, end: ListEnd, timeout: Duration) -> Result<Option<Vec<u8>>, Error> {
-        self.wait(timeout, || self.pop(end))
+        let popped: Option<(Vec<u8>, _)> =
+            self.0.blocking_pop(end.choose("BLPOP", "BRPOP"), &[], timeout)?;
+        Ok(popped.map(|(_key, element)| element))
     }
 
     /// Atomically moves the front element to the back of the list `destination`, and returns the
     /// element (`LMOVE`).
     pub fn move_to(&self, destination: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
-        self.0.run("LMOVE", &[destination.as_ref(), b"LEFT", b"RIGHT"])
+        self.0.pop("LMOVE", &[destination.as_ref(), b"LEFT", b"RIGHT"])
     }
 
     /// Like [`move_to`](ListKey::move_to), but waits like [`blocking_pop`](ListKey::blocking_pop).
@@ -73,7 +70,7 @@ impl ListKey<'_> {
         destination: impl AsRef<[u8]>,
         timeout: Duration,
     ) -> Result<Option<Vec<u8>>, Error> {
-        self.wait(timeout, || self.move_to(&destination))
+        self.0.blocking_pop("BLMOVE", &[destination.as_ref(), b"LEFT", b"RIGHT"], timeout)
     }
 
     /// Returns the element at an index (`LINDEX`).
@@ -99,31 +96,5 @@ impl ListKey<'_> {
     /// Returns the number of elements (`LLEN`).
     pub fn count(&self) -> Result<u64, Error> {
         self.0.run("LLEN", &[])
-    }
-
-    /// Calls `take` whenever the list has elements, until it returns one or the timeout passes.
-    ///
-    /// A write that waited at the server would hold its sequence number, and so stall the other
-    /// threads of the client once they had used up the session's window.
-    fn wait(
-        &self,
-        timeout: Duration,
-        take: impl Fn() -> Result<Option<Vec<u8>>, Error>,
-    ) -> Result<Option<Vec<u8>>, Error> {
-        let (start, mut interval) = (Instant::now(), POLL_INTERVAL_MIN);
-        loop {
-            let result = self.count().and_then(|count| if count > 0 { take() } else { Ok(None) });
-            let may_retry = match &result {
-                // The list is empty, or another client was faster.
-                Ok(element) => element.is_none(),
-                Err(error) => error.kind() == ErrorKind::NotApplied && !error.is_lasting(),
-            };
-            let left = timeout.saturating_sub(start.elapsed());
-            if !may_retry || left.is_zero() {
-                return result;
-            }
-            thread::sleep(interval.min(left));
-            interval = POLL_INTERVAL_MAX.min(2 * interval);
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 mod hash;
 mod list;
+mod pop;
 mod set;
 mod sorted_set;
 
@@ -15,6 +16,7 @@ use super::value::Value;
 
 pub use hash::HashKey;
 pub use list::{ListEnd, ListKey};
+pub(super) use pop::PopSessions;
 pub use set::SetKey;
 pub use sorted_set::SortedSetKey;
 
@@ -106,6 +108,14 @@ impl<A: FromValue, B: FromValue> FromValue for (A, B) {
         let Value::Array(values) = value else { return None };
         let [first, second] = values.try_into().ok()?;
         A::from_value(first).zip(B::from_value(second))
+    }
+}
+
+impl<A: FromValue, B: FromValue, C: FromValue> FromValue for (A, B, C) {
+    fn from_value(value: Value) -> Option<(A, B, C)> {
+        let Value::Array(values) = value else { return None };
+        let [first, second, third] = values.try_into().ok()?;
+        Some((A::from_value(first)?, B::from_value(second)?, C::from_value(third)?))
     }
 }
 

@@ -36,7 +36,7 @@ impl SetKey<'_> {
 
     /// Removes and returns a random member (`SPOP`).
     pub fn pop(&self) -> Result<Option<Vec<u8>>, Error> {
-        self.0.run("SPOP", &[])
+        self.0.pop("SPOP", &[])
     }
 
     /// Returns the number of members (`SCARD`).

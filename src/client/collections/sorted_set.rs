@@ -1,6 +1,7 @@
 //! Sorted sets.
 
 use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
 
 use super::Key;
 use crate::error::Error;
@@ -73,6 +74,18 @@ impl SortedSetKey<'_> {
         self.pop("ZPOPMAX")
     }
 
+    /// Like [`pop_min`](SortedSetKey::pop_min), but waits for a member like
+    /// [`ListKey::blocking_pop`](super::ListKey::blocking_pop) (`BZPOPMIN`).
+    pub fn blocking_pop_min(&self, timeout: Duration) -> Result<Option<Scored>, Error> {
+        self.blocking_pop("BZPOPMIN", timeout)
+    }
+
+    /// Like [`blocking_pop_min`](SortedSetKey::blocking_pop_min), for the highest score
+    /// (`BZPOPMAX`).
+    pub fn blocking_pop_max(&self, timeout: Duration) -> Result<Option<Scored>, Error> {
+        self.blocking_pop("BZPOPMAX", timeout)
+    }
+
     /// Returns the number of members (`ZCARD`).
     pub fn count(&self) -> Result<u64, Error> {
         self.0.run("ZCARD", &[])
@@ -80,7 +93,12 @@ impl SortedSetKey<'_> {
 
     fn pop(&self, command: &str) -> Result<Option<Scored>, Error> {
         // With a count, the reply is an array of pairs.
-        Ok(self.0.run::<Vec<Scored>>(command, &[b"1"])?.pop())
+        Ok(self.0.pop::<Vec<Scored>>(command, &[b"1"])?.pop())
+    }
+
+    fn blocking_pop(&self, command: &str, timeout: Duration) -> Result<Option<Scored>, Error> {
+        let popped: Option<(Vec<u8>, _, _)> = self.0.blocking_pop(command, &[], timeout)?;
+        Ok(popped.map(|(_key, member, score)| (member, score)))
     }
 }
 
