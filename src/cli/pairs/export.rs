@@ -36,8 +36,11 @@ pub(in crate::cli) struct ExportFlags {
 }
 
 pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
-    let options =
-        ExportOptions { includes_leased: flags.include_leased, omits_expiry: flags.no_expiry };
+    let options = ExportOptions {
+        includes_leased: flags.include_leased,
+        omits_expiry: flags.no_expiry,
+        includes_totals: false,
+    };
     let mut output = Output::create(&flags.file)?;
     if let Some(from) = &flags.from {
         convert(from, None, options, &mut output)?;

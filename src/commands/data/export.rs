@@ -72,6 +72,8 @@ pub struct ExportOptions {
     pub includes_leased: bool,
     /// `NOEXPIRY`: write no expiry times.
     pub omits_expiry: bool,
+    /// `TOTALS`: write the number of elements on each line of a large collection.
+    pub includes_totals: bool,
 }
 
 /// An `EXPORT` command. The node executes it outside the state machine, on a snapshot.
@@ -104,6 +106,7 @@ impl ExportCommand {
             match word {
                 _ if is(word, "LEASED") => options.includes_leased = true,
                 _ if is(word, "NOEXPIRY") => options.omits_expiry = true,
+                _ if is(word, "TOTALS") => options.includes_totals = true,
                 _ => return None,
             }
         }
@@ -118,6 +121,7 @@ impl ExportCommand {
                 words.push(b"BEGIN");
                 words.extend(options.includes_leased.then_some(&b"LEASED"[..]));
                 words.extend(options.omits_expiry.then_some(&b"NOEXPIRY"[..]));
+                words.extend(options.includes_totals.then_some(&b"TOTALS"[..]));
             }
             ExportCommand::Next => words.push(b"NEXT"),
         }
