@@ -27,6 +27,16 @@ pub(crate) enum CommandError<'a> {
     OutOfSteps,
     /// An unknown or misplaced option.
     Syntax,
+    /// A longitude and a latitude that a geospatial index cannot store.
+    Coordinates(f64, f64),
+    /// A stream has no consumer group of this name.
+    NoGroup { key: &'a [u8], group: &'a [u8] },
+    /// A stream or its consumer group does not exist. `context` ends the message.
+    NoKeyOrGroup { key: &'a [u8], group: &'a [u8], context: &'static str },
+    /// `XREADGROUP` with the id `$` or `+`.
+    MeaninglessId(char),
+    /// An unknown or incomplete `XCLAIM` option.
+    ClaimOption(&'a [u8]),
     /// A key, value or request is over its limit.
     OverLimit(DecodeError),
     /// An argument is not an integer.
@@ -147,6 +157,26 @@ impl CommandError<'_> {
             }
             CommandError::OutOfSteps => b"ERR the script has no steps left".into(),
             CommandError::Syntax => b"ERR syntax error".into(),
+            CommandError::Coordinates(longitude, latitude) => {
+                format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}").into()
+            }
+            CommandError::NoGroup { key, group } => [
+                quote("NOGROUP No such consumer group '", group, "'"),
+                quote(" for key name '", key, "'"),
+            ]
+            .concat(),
+            CommandError::NoKeyOrGroup { key, group, context } => [
+                quote("NOGROUP No such key '", key, "'"),
+                quote(" or consumer group '", group, &format!("'{context}")),
+            ]
+            .concat(),
+            CommandError::MeaninglessId(id) => format!(
+                "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read \
+                 the history of this consumer by specifying a proper ID, or use the > ID to get \
+                 new messages. The {id} ID would just return an empty result set."
+            )
+            .into(),
+            CommandError::ClaimOption(word) => quote("ERR Unrecognized XCLAIM option '", word, "'"),
             CommandError::OverLimit(error) => format!("ERR {error}").into(),
             CommandError::NotAnInteger => b"ERR value is not an integer or out of range".into(),
             CommandError::NotZeroOrOne => {
