@@ -189,6 +189,15 @@ pub enum LeaseOwner<'a> {
     Unknown,
 }
 
+/// The use of a key, as this node estimates it for eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyUsage {
+    /// The key has not been used for at least this many seconds.
+    IdleSeconds(u64),
+    /// The number of uses, which decays.
+    Frequency(u8),
+}
+
 /// The key counts of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
@@ -247,6 +256,13 @@ pub trait Keyspace {
 
     /// Returns the next random number. In a log entry it is the same on all nodes.
     fn random(&self) -> u64;
+
+    /// Returns the use of a key that exists, if eviction tracks it, without counting a use. The
+    /// result differs between nodes, so it is always `None` in a log entry.
+    fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
+        let _ = key;
+        None
+    }
 
     /// Returns a lease, if it is live.
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {

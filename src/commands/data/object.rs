@@ -1,11 +1,12 @@
 //! `OBJECT`: reports how Redis would store a value.
 
+use kvorum_protocol::cluster_version::STREAMS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::keys::READ;
 use crate::admin::command::help;
 use crate::command_error::CommandError;
-use crate::keyspace::{Keyspace, Value};
+use crate::keyspace::{KeyUsage, Keyspace, Value};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY};
@@ -48,14 +49,14 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "object|freq",
         arity: 3,
         run: Handler::Read(freq),
-        summary: "Always an error for a key that exists: access counts are not reported.",
+        summary: "Returns this node's use count of a key, if it evicts by LFU.",
         about: About { since: "4.0.0", ..ABOUT_KEY },
     },
     CommandSpec {
         name: "object|idletime",
         arity: 3,
         run: Handler::Read(idletime),
-        summary: "Returns an error for a key that exists: access times are not reported.",
+        summary: "Returns the seconds since a key was used, if this node evicts by LRU.",
         about: ABOUT_KEY,
     },
     CommandSpec {
@@ -113,6 +114,10 @@ fn encoding<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
 }
 
 fn freq<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    if let Some(KeyUsage::Frequency(count)) = keys.usage(args.get(2)) {
+        reply.unsigned(count.into());
+        return Ok(());
+    }
     about(args, keys, reply, |_, _| {
         Err(CommandError::Words(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
@@ -123,10 +128,17 @@ fn freq<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 }
 
 fn idletime<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    about(args, keys, reply, |_, _| {
-        Err(CommandError::Words(
-            "ERR idle time is not tracked: no node remembers when a key was read",
-        ))
+    if let Some(KeyUsage::IdleSeconds(seconds)) = keys.usage(args.get(2)) {
+        reply.unsigned(seconds);
+        return Ok(());
+    }
+    about(args, keys, reply, |_, reply| {
+        Err(CommandError::Words(if reply.cluster_version < STREAMS {
+            "ERR idle time is not tracked: no node remembers when a key was read"
+        } else {
+            "ERR idle time is not tracked: it needs --evict lru with --memory-max, and is not \
+             available in a transaction or script that may write"
+        }))
     })
 }
 

@@ -7,7 +7,8 @@ use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::keyspace::{
-    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, Value,
+    Found, KeyCount, KeyUsage, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
+    Value,
 };
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::hash::mix;
@@ -121,6 +122,12 @@ impl Keyspace for KeyspaceReader<'_> {
 
     fn random(&self) -> u64 {
         self.random.map_or(0, next_random)
+    }
+
+    fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
+        // The views of a log entry have no random number generator.
+        self.random?;
+        self.store.usage_of(self.store.item(self.db_index(), key)?)
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {

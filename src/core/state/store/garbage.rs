@@ -2,6 +2,8 @@
 
 use kvorum_collections::{Garbage, Large};
 
+use super::Store;
+
 /// The number of tree nodes that one step of maintenance frees.
 const NODES_PER_SLICE: usize = 1024;
 
@@ -15,6 +17,17 @@ pub(super) struct Discarded {
     /// The latest one. Its item may still be alive and refer to it.
     last: Option<Large>,
     earlier: Vec<Garbage>,
+    /// The number of collections freed so far.
+    freed: u64,
+}
+
+impl Store {
+    /// Returns how many large collections wait to be freed, and how many have been freed.
+    #[must_use]
+    pub fn lazy_free_counts(&self) -> [u64; 2] {
+        let Discarded { last, earlier, freed } = &self.discarded;
+        [(earlier.len() + usize::from(last.is_some())) as u64, *freed]
+    }
 }
 
 impl Discarded {
@@ -51,6 +64,6 @@ impl Discarded {
 
     fn free(&mut self, nodes: usize) {
         self.earlier.extend(self.last.take().map(Large::into_garbage));
-        self.earlier.pop_if(|garbage| garbage.free(nodes));
+        self.freed += u64::from(self.earlier.pop_if(|garbage| garbage.free(nodes)).is_some());
     }
 }

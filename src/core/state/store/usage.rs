@@ -1,10 +1,12 @@
 //! How recently or how often keys are used, for `--evict lru` and `lfu`.
 //!
-//! This is local to a node, approximate, and costs about a byte per key. No reply and no change of
-//! the state depends on it: the leader only uses it to choose the keys that it evicts.
+//! This is local to a node, approximate, and costs about a byte per key. No log entry can see it:
+//! the leader uses it to choose the keys that it evicts, and `OBJECT` reports it in reads.
 
 use std::cell::{Cell, RefCell};
 
+use kvorum_commands::keyspace::KeyUsage;
+use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::{DATABASES, REPORTED_READS_MAX};
 
 use super::{Item, KeyHash, Store};
@@ -36,6 +38,10 @@ pub(super) struct Usage {
     /// The LRU clock. It wraps when every key could have been used 16 times.
     tick: Cell<u8>,
     uses_per_tick: Cell<usize>,
+    /// The time that new uses get.
+    now: LogTimeMs,
+    /// The time of the last use in each tick.
+    used_at: [Cell<LogTimeMs>; 256],
     /// The low 32 bits of the hashes of keys that were read and are not reported yet,
     /// little-endian. `None` while this node does not report.
     reads: Option<RefCell<Vec<u8>>>,
@@ -44,7 +50,9 @@ pub(super) struct Usage {
 impl Usage {
     fn new(measure: Measure, slots: usize) -> Usage {
         let (slots, uses_per_tick) = (vec![Cell::new(0); slots].into(), USES_PER_TICK_MIN.into());
-        Usage { measure, slots, uses: 0.into(), tick: 0.into(), uses_per_tick, reads: None }
+        let (uses, tick, now) = (0.into(), 0.into(), LogTimeMs(0));
+        let used_at = std::array::from_fn(|_| now.into());
+        Usage { measure, slots, uses, tick, uses_per_tick, now, used_at, reads: None }
     }
 
     fn slot(&self, number: usize) -> &Cell<u8> {
@@ -61,6 +69,7 @@ impl Usage {
                 self.uses_per_tick.set((store.len() / KEYS_PER_TICK_PART).max(USES_PER_TICK_MIN));
                 self.tick.update(|tick| tick.wrapping_add(1));
             }
+            self.used_at[usize::from(self.tick.get())].set(self.now);
             return slot.set(self.tick.get());
         }
         slot.update(|count| count.saturating_add(1));
@@ -101,6 +110,28 @@ impl Store {
         if usage.reads.is_some() != reports {
             usage.reads = reports.then(RefCell::default);
         }
+    }
+
+    /// Sets the time of the following uses. No key is idle for longer than since the first call.
+    pub fn set_usage_time(&mut self, now: LogTimeMs) {
+        let Some(usage) = &mut self.usage else { return };
+        if std::mem::replace(&mut usage.now, now) == LogTimeMs(0) {
+            usage.used_at.fill(now.into());
+        }
+    }
+
+    /// Returns the use of an item, if it is tracked.
+    #[must_use]
+    pub fn usage_of(&self, item: &Item) -> Option<KeyUsage> {
+        let usage = self.usage.as_ref()?;
+        let counter = usage.slot(low_bits(self.hash_of(item)) as usize).get();
+        Some(match usage.measure {
+            Measure::Recency => {
+                let used_at = usage.used_at[usize::from(counter)].get();
+                KeyUsage::IdleSeconds(usage.now.0.saturating_sub(used_at.0) / 1000)
+            }
+            Measure::Frequency => KeyUsage::Frequency(counter),
+        })
     }
 
     /// Counts a use of a key by a log entry. Every node applies the entry, so it is not reported.
@@ -176,6 +207,17 @@ mod tests {
         (0..5).for_each(|_| (500..1000).for_each(|key| read(&store, key)));
         let sum = |keys: std::ops::Range<u32>| keys.map(|key| idleness(&store, key)).sum::<u32>();
         assert!(sum(0..500) > 2 * sum(500..1000));
+    }
+
+    #[test]
+    fn the_idle_time_starts_at_the_last_use() {
+        let mut store = store_of_1000_keys(Measure::Recency, false);
+        store.set_usage_time(LogTimeMs(1_000));
+        store.set_usage_time(LogTimeMs(5_000));
+        (0..100).for_each(|_| read(&store, 1));
+        store.set_usage_time(LogTimeMs(8_000));
+        let usage = |key: u32| store.usage_of(store.item(0, &key.to_le_bytes()).unwrap());
+        assert_eq!([0, 1].map(usage), [7, 3].map(|idle| Some(KeyUsage::IdleSeconds(idle))));
     }
 
     #[test]
