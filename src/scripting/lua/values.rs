@@ -232,6 +232,14 @@ pub fn push(lua: Lua, reply: &[u8], is_resp3: bool) -> &[u8] {
                 pairs => push_list(lua, rest, pairs.unwrap_or_else(|| count(word)), is_resp3),
             };
         }
+        b'%' if pair_count(word).is_some() => {
+            let pairs = count(&word[1..]);
+            return if is_resp3 {
+                push_members(lua, rest, pairs, true)
+            } else {
+                push_pairs(lua, rest, pairs)
+            };
+        }
         b'~' if !is_resp3 => return push_list(lua, rest, count(word), is_resp3),
         b'%' if !is_resp3 => return push_list(lua, rest, 2 * count(word), is_resp3),
         b'%' | b'~' => return push_members(lua, rest, count(word), reply[0] == b'%'),
@@ -279,6 +287,16 @@ fn push_flattened(lua: Lua, mut rest: &[u8], pairs: usize) -> &[u8] {
     for (number, at) in (1..).zip(0..2 * pairs) {
         let header = if at % 2 == 0 { b"*2\r\n".len() } else { 0 };
         rest = push(lua, &rest[header..], false);
+        lua.set_at(-2, number);
+    }
+    rest
+}
+
+/// Pushes the keys and values of a map as a list of pairs, as RESP2 has the reply of `XREAD`.
+fn push_pairs(lua: Lua, mut rest: &[u8], pairs: usize) -> &[u8] {
+    lua.push_table(pairs, 0);
+    for (number, _) in (1..).zip(0..pairs) {
+        rest = push_list(lua, rest, 2, false);
         lua.set_at(-2, number);
     }
     rest

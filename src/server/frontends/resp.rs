@@ -294,7 +294,9 @@ impl RespFrontend {
                 let count = turn.pubsub.subscribers.receivers(args.get(1), is_sharded);
                 self.request(client, turn, &request, None, Shape::Receivers(count), out)
             }
-            Action::Request { request, shape: Shape::Written } if self.state.command().blocks() => {
+            Action::Request { request, shape: Shape::Written | Shape::Read }
+                if self.state.command().blocks() =>
+            {
                 self.block(client, turn, &request, out)
             }
             Action::Request { request, shape } => {
