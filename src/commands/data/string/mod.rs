@@ -248,11 +248,13 @@ fn key_use_of_set(args: Arguments<'_>) -> KeyUse {
     if returns_value { KeyUse::ReadUpdate } else { KeyUse::Overwrite }
 }
 
+const PAIRS: Argument = many(argument("data", Kind::Block(&[KEY, VALUE])));
+
 const MSET: About = About {
     keys: &[KeySpec::range(1, -1, 2, KeyUse::Overwrite)],
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys",
-    arguments: &[many(argument("data", Kind::Block(&[KEY, VALUE])))],
+    arguments: &[PAIRS],
     ..WRITE
 };
 

@@ -24,6 +24,9 @@ pub(crate) const EXAT: Argument = token("EXAT", "unix-time-seconds", Kind::Integ
 pub(crate) const PXAT: Argument = token("PXAT", "unix-time-milliseconds", Kind::Integer);
 pub(crate) const KEEPTTL: Argument = word("keepttl", "KEEPTTL");
 
+pub(crate) const NX_OR_XX: Argument =
+    optional(argument("condition", Kind::OneOf(&[word("nx", "NX"), word("xx", "XX")])));
+
 /// The conditions that compare a value or its digest.
 pub(crate) const IFEQ: Argument = token("IFEQ", "comparison-value", Kind::String);
 pub(crate) const IFNE: Argument = token("IFNE", "comparison-value", Kind::String);
@@ -137,6 +140,8 @@ pub(crate) enum Known {
     Getex,
     /// `KEEPTTL`.
     Cas,
+    /// `KEEPTTL`, `NX` and `XX`.
+    Msetex,
 }
 
 impl<'a> Options<'a> {
@@ -159,14 +164,16 @@ impl<'a> Options<'a> {
                     other => other,
                 };
                 options.take_lifetime(lifetime)?;
-            } else if known != Known::Set {
+            } else if !matches!(known, Known::Set | Known::Msetex) {
                 return Err(CommandError::Syntax);
-            } else if is(word, "GET") {
-                options.gets = true;
             } else if is(word, "NX") {
                 options.take_condition(Condition::Absent)?;
             } else if is(word, "XX") {
                 options.take_condition(Condition::Exists)?;
+            } else if known != Known::Set {
+                return Err(CommandError::Syntax);
+            } else if is(word, "GET") {
+                options.gets = true;
             } else {
                 let condition = Condition::comparison(word, &mut words)?;
                 options.take_condition(condition.ok_or(CommandError::Syntax)?)?;
