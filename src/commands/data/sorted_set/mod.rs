@@ -11,7 +11,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::collection::{Checked, check_elements, put_element, sorted_set, update};
 use super::list::ranks::End::{Back, Front};
 use super::list::ranks::{self, End};
-use super::string::options::word;
+use super::string::options::{NX_OR_XX, word};
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
@@ -21,7 +21,7 @@ use crate::table::spec::{
 };
 use crate::words::is;
 
-const MEMBER: Argument = argument("member", spec::Kind::String);
+pub(super) const MEMBER: Argument = argument("member", spec::Kind::String);
 const SCORE: Argument = argument("score", spec::Kind::Double);
 const WITHSCORES: Argument = optional(word("withscores", "WITHSCORES"));
 
@@ -67,10 +67,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             keys: &[KeySpec::one(1, KeyUse::Update)],
             arguments: &[
                 KEY,
-                optional(argument(
-                    "condition",
-                    spec::Kind::OneOf(&[word("nx", "NX"), word("xx", "XX")]),
-                )),
+                NX_OR_XX,
                 optional(argument(
                     "comparison",
                     spec::Kind::OneOf(&[word("gt", "GT"), word("lt", "LT")]),
@@ -207,7 +204,7 @@ fn stored(score: f64) -> f64 {
 }
 
 /// Builds a sorted set for a command that stores its result.
-fn collect<'m>(members: impl Iterator<Item = (&'m [u8], f64)>) -> Collection {
+pub(super) fn collect<'m>(members: impl Iterator<Item = (&'m [u8], f64)>) -> Collection {
     let mut collection = Collection::new(Kind::SortedSet);
     for (member, score) in members {
         collection.sorted_set_mut().insert(member, stored(score));
@@ -218,12 +215,12 @@ fn collect<'m>(members: impl Iterator<Item = (&'m [u8], f64)>) -> Collection {
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is one option")]
-struct AddOptions {
-    nx: bool,
-    xx: bool,
+pub(super) struct AddOptions {
+    pub(super) nx: bool,
+    pub(super) xx: bool,
     gt: bool,
     lt: bool,
-    ch: bool,
+    pub(super) ch: bool,
     incr: bool,
 }
 
@@ -281,17 +278,18 @@ fn add<'a>(
 ) -> Answered<'a> {
     let (key, (options, first)) = (args.get(1), AddOptions::parse(args, incr)?);
     // Parsing each score again costs less than allocating space for them.
-    let pairs = |from| {
-        let pairs = args.pairs_from(from);
+    let pairs = || {
+        let pairs = args.pairs_from(first);
         pairs.map_while(|(score, member)| Some((member, stored(score::parse(score)?))))
     };
-    if pairs(first).count() < args.pairs_from(first).len() {
+    if pairs().count() < args.pairs_from(first).len() {
         return Err(CommandError::Words("ERR value is not a valid float"));
     }
-    let set = sorted_set(keys, key)?;
-    check_elements(args.pairs_from(first).map(|(_, member)| member))?;
-    if let Some((member, amount)) = options.incr.then(|| pairs(first).next()).flatten() {
-        let former = set.score(member);
+    // A wrong type is reported before a member that is too long.
+    check_elements(args.pairs_from(first).map(|(_, member)| member))
+        .map_err(|error| sorted_set(keys, key).err().unwrap_or(error))?;
+    if let Some((member, amount)) = options.incr.then(|| pairs().next()).flatten() {
+        let former = sorted_set(keys, key)?.score(member);
         let score = former.unwrap_or(0.0) + amount;
         if score.is_nan() && !options.nx {
             return Err(CommandError::Words("ERR resulting score is not a number (NaN)"));
@@ -304,23 +302,32 @@ fn add<'a>(
         put_score(reply, options.allow(former, score).then_some(score));
         return Ok(());
     }
-    let mut count = 0;
-    let unchanged =
-        pairs(first).position(|(member, score)| options.change(set.score(member), score));
-    if let Some(unchanged) = unchanged {
-        let is_conditional = options.nx || options.xx || options.gt || options.lt;
-        update(keys, key, Kind::SortedSet, "zadd", |set| {
-            let mut set = set.sorted_set_mut();
-            for (member, score) in pairs(first + 2 * unchanged) {
-                if !is_conditional || options.change(set.view().score(member), score) {
-                    let former = set.insert(member, score);
-                    count += u64::from(former.is_none() || options.ch && former != Some(score));
-                }
-            }
-        });
-    }
-    reply.unsigned(count);
+    reply.unsigned(add_members(keys, key, options, pairs())?);
     Ok(())
+}
+
+/// Adds members as `ZADD` does without `INCR`, and returns its count. The key keeps its version if
+/// nothing changes.
+pub(super) fn add_members<'m>(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    options: AddOptions,
+    mut members: impl Iterator<Item = (&'m [u8], f64)>,
+) -> Checked<u64> {
+    let set = sorted_set(keys, key)?;
+    let first_change = members.find(|(member, score)| options.change(set.score(member), *score));
+    let Some(first_change) = first_change else { return Ok(0) };
+    let is_conditional = options.nx || options.xx || options.gt || options.lt;
+    Ok(update(keys, key, Kind::SortedSet, "zadd", |set| {
+        let (mut set, mut count) = (set.sorted_set_mut(), 0);
+        for (member, score) in std::iter::once(first_change).chain(members) {
+            if !is_conditional || options.change(set.view().score(member), score) {
+                let former = set.insert(member, score);
+                count += u64::from(former.is_none() || options.ch && former != Some(score));
+            }
+        }
+        count
+    }))
 }
 
 fn zrem<'a>(

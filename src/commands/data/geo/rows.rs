@@ -1,0 +1,212 @@
+//! The table rows of the geospatial commands.
+
+use kvorum_protocol::cluster_version::STREAMS;
+
+use super::search::Form::{Radius, RadiusByMember, Search, SearchStore};
+use super::search::{read, write};
+use super::{geoadd, geodist, geohash, geopos};
+use crate::data::sorted_set::MEMBER;
+use crate::data::string::options::{NX_OR_XX, word};
+use crate::table::flag::Flag;
+use crate::table::key_spec::KeySpec;
+use crate::table::key_spec::KeyUse::{Overwrite, Read, Update};
+use crate::table::spec::{
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+};
+
+const LONGITUDE: Argument = argument("longitude", Kind::Double);
+const LATITUDE: Argument = argument("latitude", Kind::Double);
+const RADIUS: Argument = argument("radius", Kind::Double);
+const UNIT: Argument = argument(
+    "unit",
+    Kind::OneOf(&[word("m", "M"), word("km", "KM"), word("ft", "FT"), word("mi", "MI")]),
+);
+const FROM: Argument = argument(
+    "from",
+    Kind::OneOf(&[
+        token("FROMMEMBER", "member", Kind::String),
+        token("FROMLONLAT", "fromlonlat", Kind::Block(&[LONGITUDE, LATITUDE])),
+    ]),
+);
+const CIRCLE: &[Argument] = &[token("BYRADIUS", "radius", Kind::Double), UNIT];
+const BOX: &[Argument] =
+    &[token("BYBOX", "width", Kind::Double), argument("height", Kind::Double), UNIT];
+const BY: Argument = argument(
+    "by",
+    Kind::OneOf(&[argument("circle", Kind::Block(CIRCLE)), argument("box", Kind::Block(BOX))]),
+);
+const ORDER: Argument =
+    optional(argument("order", Kind::OneOf(&[word("asc", "ASC"), word("desc", "DESC")])));
+const COUNT: Argument = optional(argument(
+    "count",
+    Kind::Block(&[token("COUNT", "count", Kind::Integer), optional(word("any", "ANY"))]),
+));
+const WITHCOORD: Argument = optional(word("withcoord", "WITHCOORD"));
+const WITHDIST: Argument = optional(word("withdist", "WITHDIST"));
+const WITHHASH: Argument = optional(word("withhash", "WITHHASH"));
+const STORE: Argument = optional(token("STORE", "key", Kind::Key));
+const STOREDIST: Argument = optional(token("STOREDIST", "key", Kind::Key));
+
+#[rustfmt::skip]
+const RADIUS_ARGUMENTS: &[Argument] = &[
+    KEY, LONGITUDE, LATITUDE, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT, ORDER, STORE,
+    STOREDIST,
+];
+const BY_MEMBER_ARGUMENTS: &[Argument] =
+    &[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT, ORDER, STORE, STOREDIST];
+
+const fn without_store(arguments: &[Argument]) -> &[Argument] {
+    arguments.split_at(arguments.len() - 2).0
+}
+
+const SOURCE: KeySpec = KeySpec::one(1, Read);
+
+/// The key specification of `STORE` or `STOREDIST`.
+macro_rules! destination {
+    ($form:ident, $word:literal) => {
+        KeySpec::after($word, $form.first_option(), |args| $form.key_after($word, args), Overwrite)
+    };
+}
+
+const READ: About = About {
+    flags: &[Flag::ReadOnly],
+    categories: &["@read", "@geo", "@slow"],
+    keys: &[SOURCE],
+    since: "3.2.0",
+    group: "geo",
+    complexity: "O(log N) for each member, where N is the size of the index",
+    arguments: &[KEY, many(MEMBER)],
+    cluster_version: STREAMS,
+    ..ABOUT
+};
+
+const SEARCH: About =
+    About { complexity: "O(log N + M log M) where M of N members are in or near the area", ..READ };
+
+const WRITE: About = About {
+    flags: &[Flag::Write, Flag::DenyOom],
+    categories: &["@write", "@geo", "@slow"],
+    ..SEARCH
+};
+
+const STORING: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys], ..WRITE };
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "geoadd",
+        arity: -5,
+        run: Handler::Write(geoadd),
+        summary: "Adds members to a geospatial index, or changes their positions.",
+        about: About {
+            keys: &[KeySpec::one(1, Update)],
+            complexity: READ.complexity,
+            arguments: &[
+                KEY,
+                NX_OR_XX,
+                optional(word("change", "CH")),
+                many(argument("data", Kind::Block(&[LONGITUDE, LATITUDE, MEMBER]))),
+            ],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "geodist",
+        arity: -4,
+        run: Handler::Read(geodist),
+        summary: "Returns how far apart two members are.",
+        about: About {
+            arguments: &[
+                KEY,
+                argument("member1", Kind::String),
+                argument("member2", Kind::String),
+                optional(UNIT),
+            ],
+            ..READ
+        },
+    },
+    CommandSpec {
+        name: "geohash",
+        arity: -2,
+        run: Handler::Read(geohash),
+        summary: "Returns the standard geohash of each member.",
+        about: READ,
+    },
+    CommandSpec {
+        name: "geopos",
+        arity: -2,
+        run: Handler::Read(geopos),
+        summary: "Returns the longitude and the latitude of each member.",
+        about: READ,
+    },
+    CommandSpec {
+        name: "geosearch",
+        arity: -7,
+        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Search)),
+        summary: "Returns the members within a circle or a box.",
+        about: About {
+            since: "6.2.0",
+            arguments: &[KEY, FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH],
+            ..SEARCH
+        },
+    },
+    CommandSpec {
+        name: "geosearchstore",
+        arity: -8,
+        run: Handler::Write(|args, keys, reply| write(args, keys, reply, SearchStore)),
+        summary: "Stores the members within a circle or a box under another key.",
+        about: About {
+            keys: &[KeySpec::one(1, Overwrite), KeySpec::one(2, Read)],
+            since: "6.2.0",
+            arguments: &[
+                argument("destination", Kind::Key),
+                argument("source", Kind::Key),
+                FROM,
+                BY,
+                ORDER,
+                COUNT,
+                optional(word("storedist", "STOREDIST")),
+            ],
+            ..WRITE
+        },
+    },
+    CommandSpec {
+        name: "georadius",
+        arity: -6,
+        run: Handler::Write(|args, keys, reply| write(args, keys, reply, Radius)),
+        summary: "Returns or stores the members within a radius of a position.",
+        about: About {
+            keys: &[SOURCE, destination!(Radius, "STORE"), destination!(Radius, "STOREDIST")],
+            arguments: RADIUS_ARGUMENTS,
+            ..STORING
+        },
+    },
+    CommandSpec {
+        name: "georadius_ro",
+        arity: -6,
+        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Radius)),
+        summary: "Returns the members within a radius of a position.",
+        about: About { since: "3.2.10", arguments: without_store(RADIUS_ARGUMENTS), ..SEARCH },
+    },
+    CommandSpec {
+        name: "georadiusbymember",
+        arity: -5,
+        run: Handler::Write(|args, keys, reply| write(args, keys, reply, RadiusByMember)),
+        summary: "Returns or stores the members within a radius of a member.",
+        about: About {
+            keys: &[
+                SOURCE,
+                destination!(RadiusByMember, "STORE"),
+                destination!(RadiusByMember, "STOREDIST"),
+            ],
+            arguments: BY_MEMBER_ARGUMENTS,
+            ..STORING
+        },
+    },
+    CommandSpec {
+        name: "georadiusbymember_ro",
+        arity: -5,
+        run: Handler::Read(|args, keys, reply| read(args, keys, reply, RadiusByMember)),
+        summary: "Returns the members within a radius of a member.",
+        about: About { since: "3.2.10", arguments: without_store(BY_MEMBER_ARGUMENTS), ..SEARCH },
+    },
+];
