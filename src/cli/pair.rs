@@ -62,6 +62,14 @@ pub(super) enum Expiry {
 }
 
 impl Expiry {
+    /// Calls `take` with the command that gives a key this expiry time.
+    pub(super) fn set(self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
+        match self {
+            Expiry::After(ms) => take(&[b"PEXPIRE", key, ms.to_string().as_bytes()]),
+            Expiry::At(ms) => take(&[b"PEXPIREAT", key, ms.to_string().as_bytes()]),
+        }
+    }
+
     /// Parses the field `name`. Null and -1, which is Redis's TTL of a persistent key, give `None`.
     fn parse(name: &str, value: &Value) -> Result<Option<Expiry>, String> {
         if value.is_null() || value.as_f64() == Some(-1.0) {
@@ -110,7 +118,7 @@ impl<'de> Visitor<'de> for PairVisitor {
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Pair, M::Error> {
         let (mut key, mut value, mut database, mut expiry) = (None, None, None, None);
-        let (mut part, mut offset) = (None, None);
+        let (mut part, mut offset, mut total) = (None, None, None);
         while let Some(name) = map.next_key::<String>()? {
             let (place, is_encoded) = match name.as_str() {
                 "key" => (&mut key, false),
@@ -138,9 +146,10 @@ impl<'de> Visitor<'de> for PairVisitor {
                     }
                     continue;
                 }
-                "offset" => {
-                    if offset.replace(map.next_value()?).is_some() {
-                        return Err(M::Error::custom("duplicate offset"));
+                "offset" | "total" => {
+                    let number = if name == "offset" { &mut offset } else { &mut total };
+                    if number.replace(map.next_value()?).is_some() {
+                        return Err(M::Error::custom(format_args!("duplicate {name}")));
                     }
                     continue;
                 }
@@ -176,13 +185,19 @@ impl<'de> Visitor<'de> for PairVisitor {
         }
         let missing = |what| M::Error::custom(format_args!("missing {what}"));
         let key = key.ok_or_else(|| missing("key"))?;
+        if total.is_some() && offset.is_none() {
+            return Err(missing("offset"));
+        }
         let value = match (value, part) {
             (Some(value), None) if offset.is_none() => Content::String(value),
             (Some(_), None) => return Err(M::Error::custom("a string cannot have an offset")),
             (Some(_), Some(_)) => return Err(M::Error::custom("duplicate value")),
             (None, None) => return Err(missing("value")),
             (None, Some(mut part)) => {
-                part.offset = offset;
+                (part.offset, part.total) = (offset, total);
+                if total.is_some_and(|total| total < part.end()) {
+                    return Err(M::Error::custom("more elements than total"));
+                }
                 Content::Collection(part)
             }
         };
@@ -264,6 +279,10 @@ mod tests {
             (br#"{"key":"k"}"#, "missing value"),
             (br#"{"value":"v"}"#, "missing key"),
             (br#"{"key":"k","value":"v","offset":0}"#, "a string cannot have an offset"),
+            (br#"{"key":"k","set":[],"total":0}"#, "missing offset"),
+            (br#"{"key":"k","stream":[{"id":"*","fields":[["a","b"]]}]}"#, "element 1 of stream"),
+            (br#"{"key":"k","stream":[{"id":"1-0","fields":[]}]}"#, "element 1 of stream"),
+            (br#"{"key":"k","stream":[{"last_id":"1-0","length":1}]}"#, "element 1 of stream"),
             (br#"{"key":"k","value":"v","set":[]}"#, "duplicate value"),
             (br#"{"key":"k","list":[],"set":[]}"#, "duplicate value"),
             (br#"{"key":"k","list":["a",1]}"#, "element 2 of list must be a string"),

@@ -1,12 +1,17 @@
 //! The elements of a collection in an import, and the commands that store them.
 
+mod stream;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvorum_collections::{FIELD_DEADLINE_MAX, Kind};
 use serde_json::Value;
 
+pub(super) use stream::DeferredMetadata;
+use stream::StreamElement;
+
 /// The size at which [`Part::split`] starts another part.
-const PART_BYTES: usize = 64 << 10;
+const PART_BYTES: usize = 256 << 10;
 
 /// The bytes that an element adds to a command, beyond its content.
 const ELEMENT_OVERHEAD_BYTES: usize = 64;
@@ -17,6 +22,8 @@ pub(super) struct Part {
     kind: Kind,
     /// The number of elements in the earlier parts. `None` if the collection has no other parts.
     pub(super) offset: Option<u64>,
+    /// The number of elements in all parts, if the input states it.
+    pub(super) total: Option<u64>,
     elements: Vec<Element>,
 }
 
@@ -33,12 +40,13 @@ enum Element {
     },
     /// A member of a set or an element of a list.
     Plain(Vec<u8>),
+    Stream(StreamElement),
 }
 
 impl Part {
     /// Returns the type whose elements a JSON field of this name holds.
     pub(super) fn kind_named(name: &str) -> Option<Kind> {
-        let kinds = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
+        let kinds = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
         kinds.into_iter().find(|kind| kind.name() == name)
     }
 
@@ -47,22 +55,29 @@ impl Part {
         let expected = match kind {
             Kind::Hash => r#"["field","value"] or ["field","value",expires_at_ms]"#,
             Kind::SortedSet => r#"["member",score]"#,
-            Kind::Set | Kind::List | Kind::Stream => r#"a string or {"base64":"..."}"#,
+            Kind::Set | Kind::List => r#"a string or {"base64":"..."}"#,
+            Kind::Stream => stream::EXPECTED,
         };
         let elements = elements.iter().zip(1..).map(|(element, number): (_, u64)| {
             Element::parse(kind, element)
                 .ok_or_else(|| format!("element {number} of {} must be {expected}", kind.name()))
         });
-        Ok(Part { kind, offset: None, elements: elements.collect::<Result<_, _>>()? })
+        Ok(Part { kind, offset: None, total: None, elements: elements.collect::<Result<_, _>>()? })
     }
 
     pub(super) fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Whether this part replaces the key, rather than adding to it.
-    pub(super) fn is_first(&self) -> bool {
-        self.offset.unwrap_or(0) == 0
+    /// Returns whether `next` has the following elements of the same collection.
+    pub(super) fn is_continued_by(&self, next: &Part) -> bool {
+        (self.kind, Some(self.end()), self.total) == (next.kind, next.offset, next.total)
+    }
+
+    /// Returns whether the part keeps its key alive, which hash fields with a TTL do not.
+    pub(super) fn is_lasting(&self) -> bool {
+        let expires = |element| matches!(element, &Element::Field { expires_at_ms: Some(_), .. });
+        self.kind == Kind::Stream || !self.elements.iter().all(expires)
     }
 
     /// Returns the offset of the next part.
@@ -77,7 +92,7 @@ impl Part {
 
     /// Splits the part so that each result fits in a request.
     pub(super) fn split(self, key: &[u8]) -> Vec<Part> {
-        let starting_at = |offset| Part { kind: self.kind, offset, elements: Vec::new() };
+        let starting_at = |offset| Part { offset, elements: Vec::new(), ..self };
         let (mut parts, mut last, mut bytes) = (Vec::new(), starting_at(self.offset), 0);
         for element in self.elements {
             bytes += element.bytes(key);
@@ -92,31 +107,38 @@ impl Part {
         parts
     }
 
-    /// Calls `take` with each command that stores the part. Repeating them changes nothing.
-    pub(super) fn commands(&self, key: &[u8], mut take: impl FnMut(&[&[u8]])) {
-        match self.offset {
-            None | Some(0) => take(&[b"DEL", key]),
-            // Drops the elements that an earlier attempt pushed.
-            Some(offset) if self.kind == Kind::List => {
-                take(&[b"LTRIM", key, b"0", (offset - 1).to_string().as_bytes()]);
-            }
-            Some(_) => {}
+    /// Calls `take` with the commands that prepare a key for the first part.
+    pub(super) fn reset(&self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
+        take(&[b"DEL", key]);
+        if self.kind == Kind::Stream {
+            stream::create(key, take);
         }
-        let name: &[u8] = match self.kind {
-            Kind::Hash => b"HSET",
-            Kind::Set => b"SADD",
-            Kind::SortedSet => b"ZADD",
-            Kind::List => b"RPUSH",
-            Kind::Stream => b"XADD",
-        };
-        let mut words = vec![name, key];
+    }
+
+    /// Calls `take` with the commands that add the elements.
+    pub(super) fn commands(
+        &self,
+        key: &[u8],
+        metadata: &mut DeferredMetadata,
+        take: &mut impl FnMut(&[&[u8]]),
+    ) {
+        let mut words: Vec<&[u8]> = vec![b"", key];
         for element in &self.elements {
             match element {
                 Element::Field { name, value, .. } => words.extend([&name[..], value]),
                 Element::Scored { member, score } => words.extend([score.as_bytes(), member]),
                 Element::Plain(bytes) => words.push(bytes),
+                Element::Stream(element) => metadata.store(element, key, take),
             }
         }
+        words[0] = match self.kind {
+            Kind::Hash => b"HSET",
+            Kind::Set => b"SADD",
+            Kind::SortedSet => b"ZADD",
+            Kind::List => b"RPUSH",
+            // Each element had its own command.
+            Kind::Stream => return,
+        };
         if !self.elements.is_empty() {
             take(&words);
         }
@@ -135,6 +157,7 @@ impl Element {
         };
         match (kind, element.as_array().map(Vec::as_slice)) {
             (Kind::Set | Kind::List, None) => bytes(element).map(Element::Plain),
+            (Kind::Stream, _) => StreamElement::parse(element).map(Element::Stream),
             (Kind::Hash, Some([name, value])) => field(name, value, None),
             (Kind::Hash, Some([name, value, ms])) => {
                 field(name, value, Some(ms.as_u64().filter(|ms| *ms <= FIELD_DEADLINE_MAX)?))
@@ -154,6 +177,7 @@ impl Element {
             // A second command sets the expiry time.
             Element::Field { name, value, .. } => 2 * name.len() + value.len() + key.len(),
             Element::Scored { member: bytes, .. } | Element::Plain(bytes) => bytes.len(),
+            Element::Stream(element) => element.bytes() + key.len(),
         };
         content + ELEMENT_OVERHEAD_BYTES
     }
@@ -167,24 +191,5 @@ fn bytes(value: &Value) -> Option<Vec<u8>> {
             BASE64_STANDARD.decode(fields.get("base64")?.as_str()?).ok()
         }
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_part_of_a_list_first_drops_what_an_earlier_attempt_pushed() {
-        let elements = vec![Value::from("x".repeat(PART_BYTES / 3)); 5];
-        let mut commands = Vec::new();
-        for part in Part::parse(Kind::List, &elements).unwrap().split(b"k") {
-            part.commands(b"k", |words| {
-                let starts: Vec<_> = words.iter().map(|word| &word[..word.len().min(5)]).collect();
-                commands.push(String::from_utf8(starts.join(&b' ')).unwrap());
-            });
-        }
-        let (two, one) = ("RPUSH k xxxxx xxxxx", "RPUSH k xxxxx");
-        assert_eq!(commands, ["DEL k", two, "LTRIM k 0 1", two, "LTRIM k 0 3", one]);
     }
 }

@@ -1,6 +1,7 @@
 //! The contents and permissions of an export, and what an import restores.
 
 use std::fs;
+use std::io::Write as _;
 use std::process::{Output, Stdio};
 
 use kvorum::client::{Client, Options, Reply};
@@ -229,4 +230,126 @@ fn an_export_includes_the_earlier_writes_of_its_pipeline() {
     let [export, version] =
         [(); 2].map(|()| client.line().unwrap()[1..].trim_end().parse::<u64>().unwrap());
     assert!(export >= version, "the export of index {export} lacks version {version}");
+}
+
+/// Imports `text`, and returns the output and the error messages without progress reports.
+fn import(server: &Server, flags: &str, text: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let path = file(&directory, "input");
+    fs::write(&path, text).unwrap();
+    let output = run(server, &format!("import{flags} {path}"));
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.success(), text.starts_with("imported "), "{text}");
+    text.split_inclusive('\n').filter(|line| !line.starts_with("import: ")).collect()
+}
+
+#[test]
+fn a_failed_import_of_a_large_collection_leaves_the_key_as_it_was() {
+    let server = Server::start(&["--value-bytes-max", "4096"]);
+    ask(&mut Resp::connect(server.address()), "RPUSH k former");
+    let before = lines(&server, "export -");
+    let start = r#"{"key":"k","offset":0,"list":["a"]} {"key":"k","offset":1,"list":["b"]}"#;
+    let entry = r#"{"id":"1-0","fields":[["a","b"]]}"#;
+    let (many, too_long) = (r#""a","#.repeat(5000), "x".repeat(5000));
+    for (text, error) in [
+        (format!(r#"{start} {{"key":"k","offset":2,"li"#), "input:3: expected an object"),
+        (format!(r#"{start} {{"key":"k","offset":3,"list":["d"]}}"#), "input:3: offset 3"),
+        (format!(r#"{start} {{"key":"k","offset":2,"list":["{too_long}"]}}"#), "input:3: "),
+        (format!(r#"{{"key":"k","list":[{many}"{too_long}"]}}"#), "input:1: "),
+        (format!(r#"{{"key":"k","stream":[{entry},{entry}]}}"#), "input:1: "),
+    ] {
+        let output = import(&server, "", &text.replace("} {", "}\n{"));
+        assert!(output.contains(error) && output.contains("; 0 pairs are stored"), "{output}");
+        assert_eq!(lines(&server, "export -"), before, "{output}");
+    }
+}
+
+#[test]
+fn a_collection_with_fewer_or_more_elements_than_its_total_is_rejected() {
+    let server = Server::start(&[]);
+    let start = r#"{"key":"k","offset":0,"total":3,"set":["a"]}
+        {"key":"k","offset":1,"total":3,"set":["b"]}"#;
+    for (rest, error) in [
+        ("", "input:2: the collection ends after 2 of 3 elements"),
+        (r#"{"key":"k","value":"v"}"#, "input:2: the collection ends after 2 of 3"),
+        (r#"{"key":"l","offset":0,"set":["a"]}"#, "input:2: the collection ends after 2 of 3"),
+        (r#"{"key":"k","offset":2,"total":3,"set":["c","d"]}"#, "more elements than total"),
+        (r#"{"key":"k","offset":2,"total":4,"set":["c","d"]}"#, "does not continue"),
+    ] {
+        let output = import(&server, "", &format!("{start}\n{rest}"));
+        assert!(output.contains(error), "{output}");
+        assert_eq!(lines(&server, "export -"), [""; 0]);
+    }
+}
+
+/// Released exports have no `total`.
+#[test]
+fn collections_without_a_total_are_imported_in_the_order_of_their_lines() {
+    let server = Server::start(&[]);
+    ask(&mut Resp::connect(server.address()), "MSET expired 1 lapsed 1; SET list 1 EX 1000");
+    let text = r#"{"key":"list","offset":0,"list":["a"]}
+        {"key":"between","value":"v"}
+        {"key":"list","offset":1,"list":["b"]}
+        {"key":"expired","offset":0,"set":["a"],"expires_at_ms":1}
+        {"key":"expired","offset":1,"set":["b"],"expires_at_ms":1}
+        {"key":"lapsed","offset":0,"hash":[["a","1",1]]}
+        {"key":"lapsed","offset":1,"hash":[["b","1",1]]}
+        {"key":"replaced","offset":0,"set":["a"]}
+        {"key":"replaced","offset":1,"set":["b"]}
+        {"key":"replaced","value":"v"}
+        {"key":"hash","offset":0,"hash":[["a","1",1]],"database":2,"expires_at_ms":4102444800000}
+        {"key":"hash","offset":1,"hash":[["b","2"]],"database":2,"expires_at_ms":4102444800000}"#;
+    assert_eq!(import(&server, "", text), "imported 7 pairs\n");
+    let expected = [
+        r#"{"key":"between","value":"v"}"#,
+        r#"{"key":"hash","hash":[["b","2"]],"database":2,"expires_at_ms":4102444800000}"#,
+        r#"{"key":"list","list":["a","b"]}"#,
+        r#"{"key":"replaced","value":"v"}"#,
+    ];
+    assert_eq!(lines(&server, "export -"), expected);
+}
+
+#[test]
+fn a_user_who_may_not_rename_imports_in_place_and_leaves_no_part() {
+    let server = Server::start(&[]);
+    let mut redis = Resp::connect(server.address());
+    let start = r#"{"key":"k","offset":0,"total":3,"list":["a"]}
+        {"key":"k","offset":1,"total":3,"list":["b"]}"#;
+    let whole = format!("{start}\n{}", r#"{"key":"k","offset":2,"total":3,"list":["c"]}"#);
+    for rules in ["%W~* +del +rpush", "~k +@all"] {
+        ask(&mut redis, &format!("ACL SETUSER ada reset on nopass {rules}"));
+        let output = import(&server, " --user ada", &whole);
+        assert!(
+            output.starts_with("imported 1 pairs\n") && output.contains("in place"),
+            "{output}"
+        );
+        assert_eq!(lines(&server, "export -"), [r#"{"key":"k","list":["a","b","c"]}"#]);
+        assert!(import(&server, " --user ada", start).contains("2 of 3"));
+        assert_eq!(lines(&server, "export -"), [""; 0]);
+    }
+    // An import that may write nothing deletes nothing.
+    ask(&mut redis, "SET k kept; ACL SETUSER ada reset on nopass ~* +del");
+    assert!(import(&server, " --user ada", &whole).contains("0 pairs are stored"));
+    assert_eq!(lines(&server, "export -"), [r#"{"key":"k","value":"kept"}"#]);
+}
+
+#[test]
+fn an_import_fails_if_its_temporary_key_disappears() {
+    let server = Server::start(&[]);
+    let mut redis = Resp::connect(server.address());
+    let line = |n| format!("{{\"key\":\"k\",\"offset\":{n},\"total\":3,\"list\":[\"a\"]}}\n");
+    let mut command = kvorum();
+    command.args(["import", "--servers", server.address(), "-"]);
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all((line(0) + &line(1)).as_bytes()).unwrap();
+    until("a part is stored", || (ask(&mut redis, "DBSIZE") == ":1 ").then_some(()));
+    assert_eq!(ask(&mut redis, "EXISTS k"), ":0 ");
+    assert!(lines(&server, "export -")[0].contains("expires_at_ms"));
+    ask(&mut redis, "FLUSHALL");
+    input.write_all(line(2).as_bytes()).unwrap();
+    drop(input);
+    let error = String::from_utf8(child.output_in_time().unwrap().stderr).unwrap();
+    assert!(error.contains("temporary key"), "{error}");
+    assert_eq!(ask(&mut redis, "DBSIZE"), ":0 ");
 }

@@ -6,14 +6,15 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
-use kvorum_collections::Kind;
 use kvorum_protocol::command::TransactionBuilder;
 
+use super::collections::{Held, Open};
 use super::documents::{self, Stop};
 use super::encoding::utf8;
 use super::{STANDARD, forms};
 use crate::cli::Error;
 use crate::cli::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
+use crate::cli::part::DeferredMetadata;
 use crate::cli::progress::Progress;
 use crate::cli::servers::{ClientError, ClientFlags};
 use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
@@ -94,7 +95,7 @@ pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
         lines: HashMap::new(),
         batch: Vec::new(),
         batch_bytes: 0,
-        next_part: None,
+        open: None,
         stored: 0,
         progress,
     };
@@ -128,39 +129,30 @@ fn plain_value(pair: &Pair) -> Option<&[u8]> {
     }
 }
 
-/// Whether the pair counts as a key, which only the first part of a collection does.
-fn is_key(pair: &Pair) -> bool {
-    match &pair.value {
-        Content::String(_) => true,
-        Content::Collection(part) => part.is_first(),
-    }
-}
-
-/// Adds the commands that store a pair.
+/// Adds the commands that store a pair. Repeating them changes nothing.
 fn add_commands(pair: &Pair, writes: &mut TransactionBuilder) {
     let mut add = |words: &[&[u8]]| writes.call(pair.database, words.iter().copied());
-    let expiry = pair.expiry.map(|expiry| match expiry {
-        Expiry::After(ms) => ("PX", "PEXPIRE", ms.to_string()),
-        Expiry::At(ms) => ("PXAT", "PEXPIREAT", ms.to_string()),
-    });
-    match (&pair.value, expiry) {
+    match (&pair.value, pair.expiry) {
         (Content::String(value), None) => add(&[b"SET", &pair.key, value]),
-        (Content::String(value), Some((option, _, ms))) => {
-            add(&[b"SET", &pair.key, value, option.as_bytes(), ms.as_bytes()]);
+        (Content::String(value), Some(Expiry::After(ms))) => {
+            add(&[b"SET", &pair.key, value, b"PX", ms.to_string().as_bytes()]);
+        }
+        (Content::String(value), Some(Expiry::At(ms))) => {
+            add(&[b"SET", &pair.key, value, b"PXAT", ms.to_string().as_bytes()]);
         }
         (Content::Collection(part), expiry) => {
-            part.commands(&pair.key, &mut add);
-            // Every part sets the expiry time, because the key may have expired since the last one.
-            if let Some((_, command, ms)) = expiry {
-                add(&[command.as_bytes(), &pair.key, ms.as_bytes()]);
+            part.reset(&pair.key, &mut add);
+            part.commands(&pair.key, &mut DeferredMetadata::default(), &mut add);
+            if let Some(expiry) = expiry {
+                expiry.set(&pair.key, &mut add);
             }
         }
     }
 }
 
-struct Import<'a> {
+pub(super) struct Import<'a> {
     path: &'a Path,
-    client: &'a Client,
+    pub(super) client: &'a Client,
     pipeline: Pipeline,
     /// The line number of each pair in flight.
     lines: HashMap<Ticket, u64>,
@@ -168,8 +160,8 @@ struct Import<'a> {
     /// pipeline supports only strings in database 0 without an expiry time.
     batch: Vec<(u64, Pair)>,
     batch_bytes: usize,
-    /// The database, key, type and offset of a line that continues the last line with an offset.
-    next_part: Option<(u8, Vec<u8>, Kind, u64)>,
+    /// The collection of the last line with an offset, unless it is complete.
+    pub(super) open: Option<Open<'a>>,
     stored: u64,
     progress: Progress,
 }
@@ -209,14 +201,14 @@ impl Import<'_> {
                 Err(what) => return Err(self.stop_at(number, what)),
             }
         }
-        self.flush()
+        self.finish()
     }
 
     /// Like `run`, for arrays and multi-line objects.
     fn run_documents(&mut self, input: impl io::Read, line: u64) -> Result<(), ImportError> {
         let read = documents::read(input, line, |line, pair| self.store(line, pair));
         match read {
-            Ok(()) => self.flush(),
+            Ok(()) => self.finish(),
             Err(Stop::Input(error)) => Err(self.unreadable(None, error)),
             Err(Stop::NoPair { line, what }) => Err(self.stop_at(line, what)),
             Err(Stop::Taker(error)) => Err(error),
@@ -224,27 +216,27 @@ impl Import<'_> {
     }
 
     fn store(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
-        let Pair { database, key, value: Content::Collection(part), expiry } = pair else {
-            return self.send(line, pair);
-        };
-        if let Some(offset) = part.offset {
-            let expected = self.next_part.replace((database, key.clone(), part.kind(), part.end()));
-            if offset > 0 && expected != Some((database, key.clone(), part.kind(), offset)) {
-                let what = format!(
-                    "offset {offset} does not continue the previous line with an offset; keep the \
-                     lines of a collection complete and in order"
-                );
-                return Err(self.stop_at(line, what));
-            }
+        let has_offset = matches!(&pair.value, Content::Collection(part) if part.offset.is_some());
+        let is_replaced = |open: &mut Open<'_>| !has_offset && open.is_at(pair.database, &pair.key);
+        if let Some(open) = self.open.take_if(is_replaced) {
+            self.close(open)?;
         }
-        part.split(&key).into_iter().try_for_each(|part| {
-            let value = Content::Collection(part);
-            self.send(line, Pair { database, key: key.clone(), value, expiry })
-        })
+        match pair {
+            Pair { database, key, value: Content::Collection(part), expiry } => {
+                self.store_elements(Held { line, database, key, part, expiry })
+            }
+            pair => self.send(line, pair),
+        }
     }
 
-    /// Stores a string, or a part that fits in a request.
-    fn send(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
+    /// Stores all that remains at the end of the input.
+    fn finish(&mut self) -> Result<(), ImportError> {
+        self.open.take().map_or(Ok(()), |open| self.close(open))?;
+        self.flush()
+    }
+
+    /// Stores a string, or a whole collection that fits in a request.
+    pub(super) fn send(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
         let bytes = match &pair.value {
             Content::String(value) => value.len(),
             Content::Collection(part) => part.bytes(&pair.key),
@@ -269,15 +261,15 @@ impl Import<'_> {
         if is_full { self.flush() } else { Ok(()) }
     }
 
-    /// Stores all pairs that were read so far.
-    fn flush(&mut self) -> Result<(), ImportError> {
+    /// Stores all pairs that were passed to `send`.
+    pub(super) fn flush(&mut self) -> Result<(), ImportError> {
         self.take_answers(0)?;
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let mut writes = TransactionBuilder::default();
         batch.iter().for_each(|(_, pair)| add_commands(pair, &mut writes));
         if batch.len() > 1 && self.client.with(CallOptions::default()).write_all(&writes).is_ok() {
-            self.count(batch.iter().filter(|(_, pair)| is_key(pair)).count());
+            self.count(batch.len());
             return Ok(());
         }
         // After a failure this finds the line to report. Storing a pair again is harmless.
@@ -295,11 +287,11 @@ impl Import<'_> {
             }
         };
         stored.map_err(|error| self.stop(Some(line), error.to_string()))?;
-        self.count(usize::from(is_key(pair)));
+        self.count(1);
         Ok(())
     }
 
-    fn count(&mut self, stored: usize) {
+    pub(super) fn count(&mut self, stored: usize) {
         self.stored += stored as u64;
         self.progress.at(self.stored, None);
     }
@@ -338,7 +330,7 @@ impl Import<'_> {
     }
 
     /// Stores all earlier pairs, then returns the error for this line.
-    fn stop_at(&mut self, line: u64, what: String) -> ImportError {
+    pub(super) fn stop_at(&mut self, line: u64, what: String) -> ImportError {
         match self.flush() {
             Ok(()) => self.stop(Some(line), what),
             Err(earlier) => earlier,
