@@ -137,6 +137,10 @@ pub const BATCH_BYTES_MAX: usize = BATCH_BYTES_SOFT + COMMAND_BYTES_MAX + 4096;
 /// The most bytes that one reply may carry; a GET_MANY beyond it is refused.
 pub const REPLY_BYTES_MAX: usize = 128 << 20;
 
+/// A range of a collection with this many bytes is encoded in parts while the client reads it, and
+/// is then not subject to [`REPLY_BYTES_MAX`]. Encoding this much takes about a millisecond.
+pub const LONG_REPLY_BYTES_MIN: usize = 1 << 20;
+
 /// The most sessions in a cluster. Opening another evicts the least recently used one.
 pub const SESSIONS_MAX: usize = 65_536;
 

@@ -213,7 +213,8 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
-    pub(crate) fn range(
+    /// Returns the elements at `ranks`, in the order of the collection.
+    pub fn range(
         self,
         ranks: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator + Clone {

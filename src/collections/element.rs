@@ -111,7 +111,8 @@ impl<'a> Element<'a> {
     }
 
     /// Returns the field name, the member or the list element.
-    pub(crate) fn name(self) -> &'a [u8] {
+    #[inline]
+    pub fn name(self) -> &'a [u8] {
         match self {
             Self::Field(Field { name, .. })
             | Self::Member(name)
@@ -121,7 +122,8 @@ impl<'a> Element<'a> {
     }
 
     /// Returns the value of a field. Other elements have an empty value.
-    pub(crate) fn value(self) -> &'a [u8] {
+    #[inline]
+    pub fn value(self) -> &'a [u8] {
         self.field().map_or(&[], |field| field.value)
     }
 
@@ -129,7 +131,9 @@ impl<'a> Element<'a> {
         if let Self::Field(field) = self { Some(field) } else { None }
     }
 
-    pub(crate) fn score(self) -> Option<f64> {
+    /// Returns the score of a member of a sorted set.
+    #[inline]
+    pub fn score(self) -> Option<f64> {
         if let Self::Scored(_, score) = self { Some(score) } else { None }
     }
 

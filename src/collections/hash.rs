@@ -12,6 +12,12 @@ impl Default for Hash<'_> {
     }
 }
 
+impl<'a> From<Hash<'a>> for CollectionRef<'a> {
+    fn from(view: Hash<'a>) -> Self {
+        view.0
+    }
+}
+
 impl<'a> Hash<'a> {
     /// Returns the number of fields.
     pub fn len(self) -> usize {

@@ -14,6 +14,12 @@ impl Default for List<'_> {
     }
 }
 
+impl<'a> From<List<'a>> for CollectionRef<'a> {
+    fn from(view: List<'a>) -> Self {
+        view.0
+    }
+}
+
 impl<'a> List<'a> {
     /// Returns the number of elements.
     pub fn len(self) -> usize {

@@ -13,6 +13,12 @@ impl Default for Set<'_> {
     }
 }
 
+impl<'a> From<Set<'a>> for CollectionRef<'a> {
+    fn from(view: Set<'a>) -> Self {
+        view.0
+    }
+}
+
 impl<'a> Set<'a> {
     /// Returns the number of members.
     pub fn len(self) -> usize {

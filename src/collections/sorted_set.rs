@@ -16,6 +16,12 @@ impl Default for SortedSet<'_> {
     }
 }
 
+impl<'a> From<SortedSet<'a>> for CollectionRef<'a> {
+    fn from(view: SortedSet<'a>) -> Self {
+        view.0
+    }
+}
+
 impl<'a> SortedSet<'a> {
     /// Returns the number of members.
     pub fn len(self) -> usize {

@@ -60,7 +60,8 @@ pub use effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffe
 pub use glob::matches;
 pub use memory::MemoryNeed;
 pub use run::{
-    is_forwardable, is_message, run, run_read, run_read_transaction, run_slice, run_transaction,
+    is_forwardable, is_message, run, run_long_read, run_read, run_read_transaction, run_slice,
+    run_transaction,
 };
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};
 pub use stats::facts::{

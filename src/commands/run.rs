@@ -6,7 +6,7 @@
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{Args, Arguments, Reply, Slice};
+use kvorum_protocol::resp::{Args, Arguments, Reply, SharedLongReply, Slice};
 use kvorum_protocol::types::LogIndex;
 
 use crate::command_error::CommandError;
@@ -36,13 +36,38 @@ pub fn run_read(keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut 
     read_up_to(end, keys, call, args, out);
 }
 
+/// Like [`run_read`], but returns a long reply instead of appending it.
+pub fn run_long_read(
+    keys: &dyn Keyspace,
+    call: Call<'_>,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) -> Option<SharedLongReply> {
+    let (arguments, end, mut long) = (args.load(call), out.len() + REPLY_BYTES_MAX, None);
+    answer(out, end, |reply| {
+        let mut reply = Reply::neutral(reply.out, end);
+        reply.long = Some(&mut long);
+        read_row(keys, arguments, &mut reply)
+    });
+    long
+}
+
 fn read_up_to(end: usize, keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let arguments = args.load(call);
-    answer(out, end, |reply| match resolve(arguments)?.run.state() {
+    answer(out, end, |reply| read_row(keys, arguments, reply));
+}
+
+#[inline]
+fn read_row<'a>(
+    keys: &dyn Keyspace,
+    arguments: Arguments<'a>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
+    match resolve(arguments)?.run.state() {
         Some(StateHandler::Read(run)) => run(arguments, keys, reply),
         Some(StateHandler::Answer(run)) => run(arguments, reply),
         Some(StateHandler::Write(_)) | None => Err(CommandError::NotHere(arguments.get(0))),
-    });
+    }
 }
 
 /// Runs any call on the state, and appends its neutral reply. A command that fails changes nothing.

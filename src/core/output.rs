@@ -180,6 +180,13 @@ pub enum Answer {
         /// End in `values`.
         end: usize,
     },
+    /// The reply to a read of many elements, which the shell encodes; see [`Values::long_reply`].
+    LongReply {
+        /// The last index that the read observed.
+        version: LogIndex,
+        /// Index of the reply in `values`.
+        number: usize,
+    },
     /// A command reply that the core holds until the write reaches its write quorum.
     KeptReply {
         /// Index of the write's entry.
@@ -328,7 +335,7 @@ impl Output {
     /// Converts `answer` to a protocol-independent response. `members` is the node's member list.
     ///
     /// # Panics
-    /// When `answer` belongs to another output.
+    /// When `answer` belongs to another output, or is an [`Answer::LongReply`].
     #[inline]
     #[must_use]
     pub fn response<'a>(&'a self, answer: &Answer, members: &'a MemberList) -> Response<'a> {
@@ -343,6 +350,7 @@ impl Output {
             }
             Answer::Item { .. } => value_response(self.values.item(answer)),
             Answer::KeptReply { .. } => unreachable!("the core gives the reply itself"),
+            Answer::LongReply { .. } => unreachable!("a long reply is not a response"),
             Answer::NotFound => Response::NotFound,
             Answer::Values { start, end } => {
                 let list = ValueList::decode(&self.values.bytes[start..end]);

@@ -1,6 +1,8 @@
 //! Buffers for reply values that are read from the state now and delivered later.
 
-use kvorum_protocol::Response;
+use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
+use kvorum_protocol::resp::SharedLongReply;
+use kvorum_protocol::{LogIndex, Response};
 
 use crate::output::Answer;
 use crate::state::store::{Item, SharedItem};
@@ -12,7 +14,8 @@ pub struct Values {
     pub bytes: Vec<u8>,
     /// Large values, which are not copied.
     items: Vec<SharedItem>,
-    /// Total size of the values in `items`.
+    long_replies: Vec<SharedLongReply>,
+    /// Total size of the values in `items`, and the minimum size of `long_replies`.
     item_bytes: usize,
 }
 
@@ -38,6 +41,20 @@ impl Values {
         Some(&self.items[number])
     }
 
+    /// Keeps a long reply that was read at `version`.
+    #[cold]
+    pub(super) fn keep_long_reply(&mut self, version: LogIndex, reply: SharedLongReply) -> Answer {
+        self.item_bytes += LONG_REPLY_BYTES_MIN;
+        self.long_replies.push(reply);
+        Answer::LongReply { version, number: self.long_replies.len() - 1 }
+    }
+
+    /// Returns the reply of an [`Answer::LongReply`].
+    #[must_use]
+    pub fn long_reply(&self, number: usize) -> &SharedLongReply {
+        &self.long_replies[number]
+    }
+
     /// Returns the total size of copied and shared values.
     #[inline]
     pub(super) fn total_bytes(&self) -> usize {
@@ -47,6 +64,8 @@ impl Values {
     /// Moves all values out of `other`. Returns a function that rebases its answers onto `self`.
     pub(super) fn append(&mut self, other: &mut Values) -> impl Fn(Answer) -> Answer + use<> {
         let (offset, items) = (self.bytes.len(), self.items.len());
+        let long_replies = self.long_replies.len();
+        self.long_replies.append(&mut other.long_replies);
         self.bytes.append(&mut other.bytes);
         self.items.append(&mut other.items);
         self.item_bytes += std::mem::take(&mut other.item_bytes);
@@ -58,6 +77,7 @@ impl Values {
                     (*start, *end) = (*start + offset, *end + offset)
                 }
                 Answer::Item { number } => *number += items,
+                Answer::LongReply { number, .. } => *number += long_replies,
                 _ => {}
             }
             answer
@@ -70,6 +90,7 @@ impl Values {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
         self.items.clear();
+        self.long_replies.clear();
         self.item_bytes = 0;
     }
 }

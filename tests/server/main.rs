@@ -11,6 +11,7 @@ mod http;
 mod large_values;
 mod lease_owners;
 mod logins;
+mod long_replies;
 mod memory;
 mod messages;
 mod operators;

@@ -1,6 +1,7 @@
 //! Replies: the types of RESP2 and RESP3, and how a [`Response`] is printed.
 
 use super::decimal::encode_number;
+use super::long::SharedLongReply;
 use super::neutral;
 use super::shape::Shape;
 use super::slice::Slice;
@@ -124,6 +125,9 @@ pub struct Reply<'o> {
     /// The cluster version whose command table the reply describes. It is the version in force
     /// while an entry or a script runs, because the reply can then become part of the state.
     pub cluster_version: u16,
+    /// Where a read may leave a long reply instead of appending it. `None` in entries, scripts and
+    /// transactions.
+    pub long: Option<&'o mut Option<SharedLongReply>>,
 }
 
 /// The most digits of a `u64`.
@@ -140,7 +144,8 @@ impl<'o> Reply<'o> {
     #[inline]
     pub fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
         let (version, cluster_version) = (Version::Resp3, crate::cluster_version::NEWEST);
-        Reply { out, version, end, work_left: usize::MAX, slice: Slice::WHOLE, cluster_version }
+        let (work_left, slice) = (usize::MAX, Slice::WHOLE);
+        Reply { out, version, end, work_left, slice, cluster_version, long: None }
     }
 
     /// Charges upcoming work to the budget. Returns false if the budget is exhausted.

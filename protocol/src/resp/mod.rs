@@ -10,6 +10,7 @@ mod decimal;
 mod decode;
 mod encode;
 mod inline;
+mod long;
 mod neutral;
 mod shape;
 mod slice;
@@ -20,6 +21,7 @@ pub use decode::{Decoded, Decoder, ProtocolError};
 pub use encode::{
     BULK_END, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
 };
+pub use long::{LongReply, SharedLongReply};
 pub use neutral::pair_count;
 pub use shape::Shape;
 pub use slice::Slice;

@@ -33,16 +33,13 @@ fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
     let last = memchr::memrchr(b'*', reply).unwrap_or(0);
     let (mut copied, mut at) = (0, 0);
     while at <= last && at < reply.len() {
-        let length = reply[at..].iter().position(|byte| *byte == b'\n');
-        let end = at + length.expect("a reply has whole lines") + 1;
+        let (line, next) = element_at(reply, at);
         let mut replace = |old: usize, new: &[u8]| {
             out.extend_from_slice(&reply[copied..at]);
             out.extend_from_slice(new);
             copied = at + old;
         };
-        let mut next = end;
-        match &reply[at..end - 2] {
-            [b'$' | b'=', length @ ..] => next += count(length) + 2,
+        match line {
             b"*-1" => replace(3, b"_"),
             [b'*', b'0', _, ..] => replace(2, b"*"),
             _ => {}
@@ -52,48 +49,61 @@ fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
     out.extend_from_slice(&reply[copied..]);
 }
 
-/// Converts each RESP3-only type to the RESP2 type that Redis sends instead.
-fn print_resp2(out: &mut Vec<u8>, mut reply: &[u8]) {
-    let mut pairs_left = 0;
-    while let Some((&kind, behind)) = reply.split_first() {
-        let end =
-            behind.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines") + 1;
-        let (line, mut rest) = behind.split_at(end);
-        let word = line.strip_suffix(b"\r\n").expect("a line ends with CRLF");
-        match kind {
-            b'$' | b'=' => {
-                let length = count(word);
+/// Converts each RESP3-only type to the RESP2 type that Redis sends instead, and copies the bytes
+/// between them.
+fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
+    let (mut copied, mut at, mut pairs_left) = (0, 0, 0);
+    while at < reply.len() {
+        let (line, next) = element_at(reply, at);
+        let (kind, word) = (line[0], &line[1..]);
+        let is_unchanged = match kind {
+            b'$' | b':' | b'+' | b'-' => true,
+            b'*' => pairs_left == 0 && !matches!(word, [b'0', _, ..]),
+            _ => false,
+        };
+        if !is_unchanged {
+            out.extend_from_slice(&reply[copied..at]);
+            copied = next;
+            match kind {
                 // A verbatim string begins with `txt:`.
-                let skipped = if kind == b'=' { 4 } else { 0 };
-                encode_bulk(out, &rest[skipped..length]);
-                rest = &rest[length + 2..];
-            }
-            b'_' => out.extend_from_slice(b"$-1\r\n"),
-            b',' | b'(' => encode_bulk(out, word),
-            b'#' => out.extend_from_slice(if word == b"t" { b":1\r\n" } else { b":0\r\n" }),
-            b'%' => {
-                encode_number(out, b'*', 2 * count(word));
-            }
-            b'*' if pairs_left > 0 => pairs_left -= 1,
-            b'*' if pair_count(word).is_some() => {
-                pairs_left = count(&word[1..]);
-                encode_number(out, b'*', 2 * pairs_left);
-            }
-            b'~' => {
-                out.push(b'*');
-                out.extend_from_slice(line);
-            }
-            _ => {
-                out.push(kind);
-                out.extend_from_slice(line);
+                b'=' => encode_bulk(out, &reply[at + line.len() + 6..next - 2]),
+                b'_' => out.extend_from_slice(b"$-1\r\n"),
+                b',' | b'(' => encode_bulk(out, word),
+                b'#' => encode_number(out, b':', u8::from(word == b"t")),
+                b'%' => encode_number(out, b'*', 2 * count(word)),
+                b'~' => encode_number(out, b'*', count(word)),
+                b'*' if pairs_left > 0 => pairs_left -= 1,
+                b'*' => {
+                    pairs_left = count(word);
+                    encode_number(out, b'*', 2 * pairs_left);
+                }
+                _ => copied = at,
             }
         }
-        reply = rest;
+        at = next;
     }
+    out.extend_from_slice(&reply[copied..]);
+}
+
+/// Returns the first line of the element at `at`, without its line end, and the offset of the next
+/// element. The elements of an aggregate follow its line.
+#[inline]
+fn element_at(reply: &[u8], at: usize) -> (&[u8], usize) {
+    let rest = &reply[at..];
+    if let [b'$' | b'=', digits @ ..] = rest {
+        let (mut length, mut end) = (0_usize, 0);
+        while digits[end] != b'\r' {
+            length = length.wrapping_mul(10).wrapping_add(usize::from(digits[end] & 0xf));
+            end += 1;
+        }
+        return (&rest[..=end], at + end + length + 5);
+    }
+    let end = rest.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines");
+    (&rest[..end - 1], at + end + 1)
 }
 
 fn count(word: &[u8]) -> usize {
-    parse_integer(word).and_then(|count| count.try_into().ok()).expect("a reply has a length here")
+    word.iter().fold(0, |count, digit| 10 * count + usize::from(digit - b'0'))
 }
 
 #[cfg(test)]

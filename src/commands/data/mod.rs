@@ -14,6 +14,7 @@ pub(crate) mod hyperloglog;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod list;
+pub(crate) mod listing;
 pub(crate) mod object;
 pub(crate) mod pop;
 pub(crate) mod range;

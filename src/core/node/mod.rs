@@ -299,6 +299,7 @@ impl Node {
         if self.state.store.needs_maintenance()
             || self.applying.is_paused()
             || self.is_eviction_due()
+            || self.has_answerable_read()
         {
             return self.now;
         }

@@ -1,9 +1,9 @@
 //! Executes reads against the state.
 
 use kvorum_commands::keyspace::Keyspace;
-use kvorum_commands::{run_read, run_read_transaction};
+use kvorum_commands::{run_long_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::Args;
+use kvorum_protocol::resp::{Args, SharedLongReply};
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
 
 use crate::output::{Answer, Refusal};
@@ -65,47 +65,54 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
     }
 }
 
-/// Executes a read other than a GET. Replies are built in `scratch`, which must be empty.
+/// Executes a read other than a GET. Replies are built in `scratch`, which must be empty. Returns
+/// `None` for a long reply, which only [`look_up_into`] can hold.
 pub fn look_up<'a>(
-    state: &'a State,
+    state: &State,
     read: &Read<'_>,
     scratch: &'a mut Vec<u8>,
-) -> Result<Response<'a>, Refusal> {
+) -> Result<Option<Response<'a>>, Refusal> {
     let store = &state.store;
-    match read {
+    Ok(Some(match read {
         Read::Get(_) => unreachable!("the node answers it itself, with the item"),
         Read::GetMany(keys) => {
             get_many(state, keys, scratch)?;
-            Ok(Response::Values(ValueList::decode(scratch).expect("just written")))
+            Response::Values(ValueList::decode(scratch).expect("just written"))
         }
-        Read::Exists(keys) => Ok(Response::Number(count_existing(state, keys))),
-        Read::Length(key) => length(state, key).map(Response::Number),
+        Read::Exists(keys) => Response::Number(count_existing(state, keys)),
+        Read::Length(key) => Response::Number(length(state, key)?),
         Read::Call(_) | Read::Transaction(_) => {
-            let start = scratch.len();
-            run_into(state, read, scratch)?;
-            Ok(Response::Reply { version: store.applied(), reply: &scratch[start..] })
+            if run_into(state, read, scratch)?.is_some() {
+                return Ok(None);
+            }
+            Response::Reply { version: store.applied(), reply: scratch }
         }
-    }
+    }))
 }
 
-/// Executes read-only commands and appends their protocol-neutral reply.
-fn run_into(state: &State, read: &Read<'_>, out: &mut Vec<u8>) -> Result<(), Refusal> {
+/// Executes read-only commands and appends their protocol-neutral reply, unless it is long.
+fn run_into(
+    state: &State,
+    read: &Read<'_>,
+    out: &mut Vec<u8>,
+) -> Result<Option<SharedLongReply>, Refusal> {
     let start = out.len();
     let mut args = Args::new();
-    match read {
-        Read::Call(call) => run_read(&state.view(call.database()), *call, &mut args, out),
+    let long = match read {
+        Read::Call(call) => run_long_read(&state.view(call.database()), *call, &mut args, out),
         Read::Transaction(transaction) => {
             run_read_transaction(&state.view(0), *transaction, &mut args, out);
+            None
         }
         Read::Get(_) | Read::GetMany(_) | Read::Exists(_) | Read::Length(_) => {
             unreachable!("no command")
         }
-    }
+    };
     if out.len() - start > REPLY_BYTES_MAX {
         out.truncate(start);
         return Err(Refusal::ReplyTooLarge);
     }
-    Ok(())
+    Ok(long)
 }
 
 /// Executes a read now for delivery later, keeping the reply's bytes in `values`. `hash` is the
@@ -129,10 +136,9 @@ pub fn look_up_into(
         Read::Length(key) => length(state, key).map(Answer::Number),
         Read::Call(_) | Read::Transaction(_) => {
             let version = state.store.applied();
-            run_into(state, read, &mut values.bytes).map(|()| Answer::Reply {
-                version,
-                start,
-                end: values.bytes.len(),
+            run_into(state, read, &mut values.bytes).map(|long| match long {
+                Some(long) => values.keep_long_reply(version, long),
+                None => Answer::Reply { version, start, end: values.bytes.len() },
             })
         }
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kvorum_commands::lists_keys;
 use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
 
@@ -56,7 +57,33 @@ impl Node {
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
-        look_up(&self.state, read, scratch).map(|response| ReadOutcome::Ready(response, None))
+        match look_up(&self.state, read, scratch)? {
+            Some(response) => Ok(ReadOutcome::Ready(response, None)),
+            None => Ok(self.defer_long_reply(now, asker, read)),
+        }
+    }
+
+    /// Repeats a read in the next poll, before any further entry, because only an [`Output`] can
+    /// carry its long reply.
+    #[cold]
+    fn defer_long_reply(
+        &mut self,
+        now: &Now,
+        asker: &ReadContext,
+        read: &Read<'_>,
+    ) -> ReadOutcome<'static> {
+        let deadline = now.monotonic.after(self.config.quorum_timeout);
+        let read =
+            PendingRead { to: asker.to, read: OwnedRead::new(read), condition: None, deadline };
+        self.pending.reads.push(self.log.applied(), read);
+        ReadOutcome::Waiting { value_bytes: LONG_REPLY_BYTES_MIN }
+    }
+
+    /// Whether the next poll can answer a pending read.
+    #[inline]
+    pub(crate) fn has_answerable_read(&self) -> bool {
+        self.pending.reads.first_index().is_some_and(|index| index <= self.log.applied())
+            && !self.is_loading()
     }
 
     /// Whether a read is a GET that need not wait. The fast path around [`defer`](Node::defer).

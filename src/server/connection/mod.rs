@@ -10,6 +10,7 @@ mod backpressure;
 mod handshake;
 mod input_queue;
 mod limits;
+mod long_reply;
 mod outbox;
 mod pipe;
 mod push;

@@ -5,9 +5,11 @@ use std::io::{self, ErrorKind, Write};
 
 use mio::net::TcpStream;
 
+use super::long_reply::UnsentReply;
 use super::pipe::Pipe;
 use super::replies::Replies;
 use crate::server::pubsub::Frames;
+use crate::server::request::OUTBOX_BYTES_SOFT;
 
 /// An outbox larger than this is freed when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
@@ -25,11 +27,15 @@ const FULL_BYTES: usize = 1 << 20;
 /// Shorter parts are copied together before they are sent, to save system calls.
 const GATHERED_BYTES: usize = 16 << 10;
 
+/// The size that the rest of a long reply counts as. It pauses the connection's requests.
+const LONG_REPLY_BYTES: usize = 2 * OUTBOX_BYTES_SOFT;
+
 /// Whole replies or messages that wait in an outbox; never empty.
 #[derive(Debug)]
 enum Part {
     Own(Vec<u8>),
     Shared(Frames),
+    Long(UnsentReply),
 }
 
 impl Part {
@@ -37,11 +43,12 @@ impl Part {
         match self {
             Part::Own(bytes) => read(bytes),
             Part::Shared(frames) => read(&frames.bytes()),
+            Part::Long(_) => unreachable!("a long reply is encoded before it is sent"),
         }
     }
 
     fn len(&self) -> usize {
-        self.with(<[u8]>::len)
+        if matches!(self, Part::Long(_)) { LONG_REPLY_BYTES } else { self.with(<[u8]>::len) }
     }
 }
 
@@ -64,6 +71,8 @@ pub struct Outbox {
     bytes: Vec<u8>,
     /// How much of the first buffer is sent.
     sent: usize,
+    /// The bytes that [`send`](Outbox::send) has written since they were last taken.
+    written: usize,
 }
 
 /// The result of sending.
@@ -124,6 +133,33 @@ impl Outbox {
         self.full.push_back(Part::Shared(frames.clone()));
     }
 
+    /// Appends a reply that is encoded while it is sent.
+    pub(super) fn push_long(&mut self, reply: UnsentReply) {
+        if !self.bytes.is_empty() {
+            self.seal_buffer();
+        }
+        self.full_bytes += LONG_REPLY_BYTES;
+        self.full.push_back(Part::Long(reply));
+    }
+
+    /// Encodes the next part of a long reply at the front.
+    fn encode_long(&mut self) {
+        let Some(Part::Long(reply)) = self.full.front_mut() else { return };
+        let (part, is_last) = reply.next_part();
+        if is_last {
+            self.full.pop_front();
+            self.full_bytes -= LONG_REPLY_BYTES;
+        }
+        self.full_bytes += part.len();
+        self.full.push_front(Part::Own(part));
+    }
+
+    /// Returns the bytes that [`send`](Outbox::send) has written since the last call.
+    #[inline]
+    pub fn take_written(&mut self) -> usize {
+        std::mem::take(&mut self.written)
+    }
+
     /// Joins short parts at the front into one.
     fn gather(&mut self) {
         let is_short = |part: &Part| part.len() < GATHERED_BYTES;
@@ -160,6 +196,7 @@ impl Outbox {
         match self.full.pop_front() {
             Some(Part::Own(first)) => self.bytes = first,
             Some(Part::Shared(first)) => self.bytes = first.bytes().to_vec(),
+            Some(Part::Long(_)) => self.bytes.clear(),
             None => {}
         }
         self.full = VecDeque::new();
@@ -174,7 +211,10 @@ impl Outbox {
     pub fn send(&mut self, socket: &mut impl Write, budget: usize) -> io::Result<Sent> {
         let mut left = budget;
         loop {
-            self.gather();
+            if !self.full.is_empty() {
+                self.encode_long();
+                self.gather();
+            }
             let length = self.full.front().map_or(self.bytes.len(), Part::len);
             if self.sent == length {
                 let Some(done) = self.full.pop_front() else { return Ok(Sent::All) };
@@ -194,6 +234,7 @@ impl Outbox {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     self.sent += count;
+                    self.written += count;
                     left -= count;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {

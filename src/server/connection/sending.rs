@@ -16,16 +16,16 @@ impl Connection {
     /// the socket has failed.
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
         if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
-            let unsent = self.unsent_bytes();
-            let encoded = self.outbox.len();
+            let buffered = self.stream.unsent_bytes();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
-            self.usage.sent += encoded - self.outbox.len();
+            let written = self.outbox.take_written();
+            self.usage.sent += written;
             // TLS may still buffer encrypted output.
             let sent = match self.stream.flush() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(Sent::Blocked),
                 flushed => flushed.and(sent),
             };
-            if self.unsent_bytes() < unsent {
+            if self.stream.unsent_bytes() < buffered + written {
                 self.stall_checks = 0;
             }
             match sent {

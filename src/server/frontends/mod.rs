@@ -12,7 +12,7 @@ mod text;
 use std::net::SocketAddr;
 
 use kvorum_commands::Push;
-use kvorum_protocol::resp::Args;
+use kvorum_protocol::resp::{Args, Version};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use mio::net::TcpStream;
 
@@ -77,6 +77,12 @@ pub trait Protocol {
         applied: LogIndex,
         out: &mut Replies<'_>,
     );
+
+    /// Returns the RESP version if the reply under `tag` is the next output, and may be sent in
+    /// parts. It is then completed with an empty reply.
+    fn accepts_parts(&self, _tag: u32) -> Option<Version> {
+        None
+    }
 
     /// Whether every request is answered.
     fn is_settled(&self) -> bool;
@@ -159,6 +165,10 @@ impl Protocol for Frontend {
         out: &mut Replies<'_>,
     ) {
         dispatch!(self, it => it.complete(tag, response, item, applied, out), ());
+    }
+
+    fn accepts_parts(&self, tag: u32) -> Option<Version> {
+        dispatch!(self, it => it.accepts_parts(tag), None)
     }
 
     #[inline]

@@ -160,6 +160,10 @@ impl Protocol for RespFrontend {
         });
     }
 
+    fn accepts_parts(&self, tag: u32) -> Option<Version> {
+        self.replies.oldest().filter(|_| self.replies.is_oldest(tag))?.0
+    }
+
     fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
         encode(out, self.state.version(), Shape::Done, error);
     }

@@ -16,7 +16,7 @@ use mio::net::TcpStream;
 
 use super::group::RaftGroup;
 use super::poller::Poller;
-use crate::core::{Instant, Node, Now, Output, Reply, ReplyTo};
+use crate::core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo};
 use crate::server::auth::HashThread;
 use crate::server::clock;
 use crate::server::connection::{Connection, Connections, Next, OutboxPool};
@@ -396,8 +396,13 @@ impl Clients {
                 unclaimed(reply);
                 continue;
             };
-            let response = out.response(&reply.answer, node.members());
             self.server.latencies.complete(reply.to.stamp);
+            if let Answer::LongReply { version, number } = reply.answer {
+                let long = out.values.long_reply(number);
+                connection.complete_long(reply.to.tag, long, version, &mut self.pool);
+                continue;
+            }
+            let response = out.response(&reply.answer, node.members());
             self.server.latencies.refuse(reason_of(&response));
             let item = out.values.item(&reply.answer);
             connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);

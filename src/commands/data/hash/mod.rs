@@ -8,6 +8,7 @@ use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::collection::{Checked, charge, check_elements, hash, put_element, update};
+use super::listing::{Form, put_all};
 use super::string::VALUE;
 use super::string::extended::Extended;
 use super::string::numbers::{NOT_A_FLOAT, NOT_FINITE, OVERFLOW};
@@ -101,21 +102,21 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
         name: "hgetall",
         arity: 2,
-        run: Handler::Read(hgetall),
+        run: Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Map)),
         summary: "Returns all fields of a hash with their values.",
         about: READ_ALL,
     },
     CommandSpec {
         name: "hkeys",
         arity: 2,
-        run: Handler::Read(hkeys),
+        run: Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Names)),
         summary: "Returns all field names of a hash.",
         about: READ_ALL,
     },
     CommandSpec {
         name: "hvals",
         arity: 2,
-        run: Handler::Read(hvals),
+        run: Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Values)),
         summary: "Returns all values of a hash.",
         about: READ_ALL,
     },
@@ -260,25 +261,14 @@ fn hmget<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
     args.from(2).try_for_each(|name| put_value(reply, hash.get(name)))
 }
 
-fn hgetall<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let hash = hash(keys, args.get(1))?;
-    reply.map(hash.len());
-    hash.iter().try_for_each(|field| {
-        put_element(reply, field.name)?;
-        put_element(reply, field.value)
-    })
-}
-
-fn hkeys<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let hash = hash(keys, args.get(1))?;
-    reply.array(hash.len());
-    hash.iter().try_for_each(|field| put_element(reply, field.name))
-}
-
-fn hvals<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let hash = hash(keys, args.get(1))?;
-    reply.array(hash.len());
-    hash.iter().try_for_each(|field| put_element(reply, field.value))
+/// `HGETALL`, `HKEYS` and `HVALS`.
+fn list_all<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+    form: Form,
+) -> Answered<'a> {
+    put_all(reply, hash(keys, args.get(1))?, form)
 }
 
 fn hdel<'a>(

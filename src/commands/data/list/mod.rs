@@ -10,6 +10,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use self::ranks::{End, limit};
 pub(crate) use self::rows::{DESTINATION, FROM, MOVE, POP, ROWS, SIDES, SOURCE, TO};
 use super::collection::{Checked, charge, check_elements, list, put_element, update};
+use super::listing::{Form, Listing};
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::spec::Answered;
@@ -149,9 +150,8 @@ fn llen<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 fn lrange<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let (start, stop) = (integer(args.get(2))?, integer(args.get(3))?);
     let list = list(keys, args.get(1))?;
-    let mut elements = list.range(ranks::between(start, stop, list.len()));
-    reply.array(elements.len());
-    elements.try_for_each(|element| put_element(reply, element))
+    let ranks = ranks::between(start, stop, list.len());
+    Listing { ranks, from: End::Front, form: Form::Names }.put(reply, list.into())
 }
 
 fn lindex<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {

@@ -10,6 +10,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use self::algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use super::collection::{Checked, check_elements, put_element, set, update};
 use super::keys::delete_one;
+use super::listing::{Form, put_all};
 use super::sample::distinct_ranks;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -263,7 +264,7 @@ fn put_members<'m>(
 }
 
 fn smembers<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    put_members(reply, set(keys, args.get(1))?.iter())
+    put_all(reply, set(keys, args.get(1))?, Form::Set)
 }
 
 fn scard<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {

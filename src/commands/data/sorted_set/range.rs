@@ -5,12 +5,13 @@ use std::ops::Range;
 use kvorum_collections::SortedSet;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{Layout, READ, WITHSCORES, collect, put_members, score};
+use super::{READ, WITHSCORES, collect, score};
 use crate::command_error::CommandError;
 use crate::data::budget::SEARCH_VISITS;
 use crate::data::collection::{Checked, charge, sorted_set, store, update};
 use crate::data::list::ranks::End::{Back, Front};
 use crate::data::list::ranks::{self, End};
+use crate::data::listing::{Form, Listing};
 use crate::data::string::options::word;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
@@ -247,18 +248,18 @@ struct Options {
     offset: i64,
     /// A negative count means no limit.
     count: i64,
-    layout: Layout,
+    form: Form,
 }
 
 impl Options {
     /// Parses the options after `key start stop`. The name of an older command determines `fixed`.
     fn parse(args: Arguments<'_>, fixed: Option<(By, End)>, is_stored: bool) -> Checked<Options> {
         let (mut by, mut from) = fixed.unzip();
-        let (mut offset, mut count, mut layout) = (0, -1, Layout::Members);
+        let (mut offset, mut count, mut form) = (0, -1, Form::Names);
         let mut words = args.from(3);
         while let Some(word) = words.next() {
             match word {
-                _ if !is_stored && is(word, "WITHSCORES") => layout = Layout::Pairs,
+                _ if !is_stored && is(word, "WITHSCORES") => form = Form::Scored,
                 _ if is(word, "LIMIT") => (offset, count) = parse_limit(&mut words)?,
                 _ if from.is_none() && is(word, "REV") => from = Some(Back),
                 _ if by.is_none() && is(word, "BYSCORE") => by = Some(By::Score),
@@ -272,12 +273,12 @@ impl Options {
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
                  BYLEX",
             )),
-            By::Lex if layout == Layout::Pairs => Err(CommandError::Words(
+            By::Lex if form == Form::Scored => Err(CommandError::Words(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             )),
             // Redis ignores the offset of a range of ranks.
-            By::Rank => Ok(Options { by, from, offset: 0, count, layout }),
-            By::Score | By::Lex => Ok(Options { by, from, offset, count, layout }),
+            By::Rank => Ok(Options { by, from, offset: 0, count, form }),
+            By::Score | By::Lex => Ok(Options { by, from, offset, count, form }),
         }
     }
 
@@ -309,7 +310,7 @@ fn range<'a>(
 ) -> Answered<'a> {
     let options = Options::parse(args.rest(1), fixed, false)?;
     let (set, ranks) = options.select(args.rest(1), keys)?;
-    put_members(reply, options.layout, ranks.len(), options.from.walk(set.range(ranks)))
+    Listing { ranks, from: options.from, form: options.form }.put(reply, set.into())
 }
 
 fn zrangestore<'a>(

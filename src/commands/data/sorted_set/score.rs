@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use kvorum_protocol::resp::Reply;
+use kvorum_protocol::resp::{Reply, Version};
 use rustc_apfloat::ieee::Double;
 use rustc_apfloat::{Float, Round};
 
@@ -76,6 +76,11 @@ fn hexadecimal(word: &str) -> Option<f64> {
 /// Appends a score to a neutral reply as a double, which is a bulk string in RESP2.
 #[inline]
 pub(crate) fn put(reply: &mut Reply<'_>, score: f64) {
+    if reply.version == Version::Resp2 {
+        let mut digits = Vec::new();
+        print(&mut digits, score);
+        return reply.bulk(&digits);
+    }
     reply.out.push(b',');
     print(reply.out, score);
     reply.out.extend_from_slice(b"\r\n");
