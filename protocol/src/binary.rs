@@ -36,8 +36,8 @@ use crate::error::{DecodeError, ErrorCode};
 
 pub use request::{RequestFrame, RequestHead, decode_request, encode_request, opcode};
 pub use response::{
-    ResponseFrame, decode_response, encode_response, encode_response_at, encode_value_head, kind,
-    status,
+    ResponseFrame, decode_response, encode_collection_change, encode_response, encode_response_at,
+    encode_value_head, kind, status,
 };
 
 /// The version of the frames that this crate reads and writes.

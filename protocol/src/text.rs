@@ -32,7 +32,9 @@ use crate::request::Request;
 
 pub use calls::Call;
 pub use escape::Escaped;
-pub use reply::{Shape, encode, encode_help, encode_line_error, encode_stream_error};
+pub use reply::{
+    Shape, encode, encode_collection_change, encode_help, encode_line_error, encode_stream_error,
+};
 use verbs::parse_line;
 
 /// A parsed line.

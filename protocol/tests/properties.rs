@@ -43,7 +43,7 @@ proptest! {
     ) {
         let limits = Limits::default();
         let min_version = LogIndex(if request.is_read() { version } else { 0 });
-        let head = RequestHead { id, level, timeout_ms, min_version };
+        let head = RequestHead { id, level, timeout_ms, min_version, with_collections: false };
         let mut scratch = Vec::new();
         let request = request.borrow(session, &mut scratch);
         let mut wire = Vec::new();

@@ -30,6 +30,9 @@ pub(super) struct WatchFlags {
     /// Start with the changes after this version; 0 starts with all existing keys
     #[arg(long, value_name = "N")]
     from: Option<u64>,
+    /// Also report hashes, sets, sorted sets, lists and streams, with their type instead of a value
+    #[arg(long)]
+    all_types: bool,
     /// Print each change as one line of JSON
     #[arg(long, conflicts_with = "command")]
     json: bool,
@@ -50,7 +53,11 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
     };
     warn_if_pattern("watch", &flags.prefix);
     let client = flags.client.client()?;
-    let mut watch = client.watch_from(flags.prefix.as_bytes(), from).map_err(ClientError::Call)?;
+    let watch = match flags.all_types {
+        true => client.watch_all_types(flags.prefix.as_bytes(), from),
+        false => client.watch_from(flags.prefix.as_bytes(), from),
+    };
+    let mut watch = watch.map_err(ClientError::Call)?;
     let handler = (!flags.command.is_empty()).then(|| Handler::start(flags)).transpose()?;
     let mut out = BufWriter::new(io::stdout().lock());
     loop {
@@ -75,6 +82,8 @@ pub(super) fn run(flags: &WatchFlags) -> Result<(), Error> {
 /// An event that is printed or passed to the command.
 enum Change<'a> {
     Key(KeyChange<'a>),
+    /// A collection was written. The value is the name of its type.
+    Collection(KeyChange<'a>),
     /// All existing keys follow.
     Reset,
 }
@@ -83,29 +92,41 @@ impl<'a> Change<'a> {
     fn of(event: &'a WatchEvent) -> Option<Change<'a>> {
         let (kind, key, value, version) = match event {
             WatchEvent::Set { key, value, version } => (ChangeKind::Set, key, &value[..], version),
+            WatchEvent::CollectionChanged { key, type_name, version } => {
+                (ChangeKind::Set, key, type_name.as_bytes(), version)
+            }
             WatchEvent::Deleted { key, version } => (ChangeKind::Deleted, key, &[][..], version),
             WatchEvent::Expired { key, version } => (ChangeKind::Expired, key, &[][..], version),
             WatchEvent::Evicted { key, version } => (ChangeKind::Evicted, key, &[][..], version),
             WatchEvent::Reset => return Some(Change::Reset),
             _ => return None,
         };
-        Some(Change::Key(KeyChange { version: *version, kind, key, value, is_last: true }))
+        let change = KeyChange { version: *version, kind, key, value, is_last: true };
+        let is_collection = matches!(event, WatchEvent::CollectionChanged { .. });
+        Some(if is_collection { Change::Collection(change) } else { Change::Key(change) })
     }
 
     fn kind(&self) -> &'static str {
-        let Change::Key(change) = self else { return "reset" };
-        match change.kind {
-            ChangeKind::Set => "set",
-            ChangeKind::Deleted => "deleted",
-            ChangeKind::Expired => "expired",
-            ChangeKind::Evicted => "evicted",
+        match self {
+            Change::Key(change) => match change.kind {
+                ChangeKind::Set => "set",
+                ChangeKind::Deleted => "deleted",
+                ChangeKind::Expired => "expired",
+                ChangeKind::Evicted => "evicted",
+            },
+            Change::Collection(_) => "changed",
+            Change::Reset => "reset",
         }
     }
 
     fn json(&self) -> serde_json::Value {
-        let Change::Key(change) = self else { return json!({ "kind": self.kind() }) };
+        let (change, name) = match self {
+            Change::Key(change) => (change, "value"),
+            Change::Collection(change) => (change, "type"),
+            Change::Reset => return json!({ "kind": self.kind() }),
+        };
         let mut fields = vec![("key", change.key)];
-        fields.extend((change.kind == ChangeKind::Set).then_some(("value", change.value)));
+        fields.extend((change.kind == ChangeKind::Set).then_some((name, change.value)));
         with_bytes(json!({ "kind": self.kind(), "version": change.version.0 }), &fields)
     }
 
@@ -116,6 +137,7 @@ impl<'a> Change<'a> {
             Change::Key(change) => {
                 text::encode(&mut line, Shape::Done, &Response::Changed(*change))
             }
+            Change::Collection(change) => text::encode_collection_change(&mut line, change),
             Change::Reset => line.extend_from_slice(b"RESET\n"),
         }
         out.write_all(&line)
@@ -135,7 +157,7 @@ impl<'a> Handler<'a> {
         let failed = |source| Error::Start { program: flags.command[0].clone(), source };
         let supervisor = Supervisor::start(&flags.grace, |command| {
             flags.client.hand_on(command);
-            for name in ["WATCH_KEY", "WATCH_VALUE", "WATCH_VERSION"] {
+            for name in ["WATCH_KEY", "WATCH_VALUE", "WATCH_TYPE", "WATCH_VERSION"] {
                 command.env_remove(name);
             }
         });
@@ -160,15 +182,19 @@ impl<'a> Handler<'a> {
         let mut variables = Vec::new();
         let value: &[u8] = match change {
             Change::Reset => &[],
-            Change::Key(change) => {
-                version = change.version.to_string();
+            Change::Key(key) | Change::Collection(key) => {
+                let (name, input) = match change {
+                    Change::Collection(_) => ("WATCH_TYPE", &[][..]),
+                    _ => ("WATCH_VALUE", key.value),
+                };
+                version = key.version.to_string();
                 variables.push(("WATCH_VERSION", version.as_bytes()));
-                for (name, bytes) in [("WATCH_KEY", change.key), ("WATCH_VALUE", change.value)] {
+                for (name, bytes) in [("WATCH_KEY", key.key), (name, key.value)] {
                     if bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0) {
                         variables.push((name, bytes));
                     }
                 }
-                change.value
+                input
             }
         };
         variables.push(("WATCH_KIND", change.kind().as_bytes()));

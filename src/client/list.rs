@@ -81,6 +81,14 @@ impl Page {
             _ => Err(wrong()),
         }
     }
+
+    /// The type of the key that [`next`](Page::next) has returned, in a listing `WITHTYPES`.
+    pub(super) fn next_type(&mut self) -> Result<String, Error> {
+        match self.words.next() {
+            Some(Value::Bytes(name)) => String::from_utf8(name).map_err(|_| wrong()),
+            _ => Err(wrong()),
+        }
+    }
 }
 
 impl<'a> Pages<'a> {

@@ -4,14 +4,15 @@
 //! all live watches. An [`Index`] finds the watches that match a key, and `progress` schedules
 //! periodic progress notifications.
 
+mod change;
 mod index;
 mod progress;
 mod watchers;
 
-use kvorum_protocol::Response;
+use kvorum_protocol::{KeyChange, Response};
 
 pub use index::{Index, Target};
-pub use watchers::{TooMany, Watchers};
+pub use watchers::{TooMany, WatchRequest, Watchers};
 
 /// The backpressure state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,4 +35,7 @@ pub trait Listeners {
 
     /// Sends another response to the request `tag` of a connection.
     fn answer(&mut self, connection: u64, tag: u32, response: &Response<'_>);
+
+    /// Reports a collection that was written. The value of `change` is the name of its type.
+    fn report_collection(&mut self, connection: u64, tag: u32, change: &KeyChange<'_>);
 }

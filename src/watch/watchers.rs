@@ -9,11 +9,12 @@ use std::collections::{BTreeSet, HashMap};
 
 use foldhash::fast::RandomState;
 use kvorum_protocol::limits::{WATCH_BYTES_MAX, WATCHES_PER_CONNECTION_MAX};
-use kvorum_protocol::{Event, KeyChange, LogIndex, Response, What};
+use kvorum_protocol::{LogIndex, Response, What};
 use slab::Slab;
 
 use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{Instant, Node};
+use crate::watch::change::Change;
 use crate::watch::index::{Index, Target};
 use crate::watch::progress::Progress;
 use crate::watch::{Backpressure, Listeners};
@@ -37,12 +38,26 @@ pub enum TooMany {
     OfNode,
 }
 
-/// One watch request.
+/// A client's request for a watch.
+#[derive(Debug)]
+pub struct WatchRequest {
+    /// The id of the client's connection.
+    pub connection: u64,
+    /// The request tag, which all responses carry.
+    pub tag: u32,
+    /// The keys to watch.
+    pub target: Target,
+    /// Whether the watch reports collections in addition to strings.
+    pub with_collections: bool,
+}
+
+/// An active watch.
 struct Watch {
     connection: u64,
     /// The request tag, which all its responses carry.
     tag: u32,
     target: Target,
+    with_collections: bool,
     state: State,
     /// The last entry delivered while the watch was live.
     delivered: LogIndex,
@@ -53,6 +68,11 @@ struct Watch {
 }
 
 impl Watch {
+    /// Whether the watch reports the type of key that has changed.
+    fn reports(&self, change: &Change<'_>) -> bool {
+        self.with_collections || !change.is_collection
+    }
+
     /// Sends another response to the watch request.
     fn answer(&self, response: &Response<'_>, listeners: &mut impl Listeners) {
         listeners.answer(self.connection, self.tag, response);
@@ -133,13 +153,12 @@ impl Watchers {
     /// A watch limit is reached.
     pub fn begin(
         &mut self,
-        connection: u64,
-        tag: u32,
-        target: Target,
+        request: WatchRequest,
         from: LogIndex,
         is_chosen: bool,
         live: LogIndex,
     ) -> Result<(), TooMany> {
+        let WatchRequest { connection, tag, target, with_collections } = request;
         let bytes = WATCH_BYTES + 2 * target.prefix.len();
         if self.bytes + bytes > WATCH_BYTES_MAX {
             return Err(TooMany::OfNode);
@@ -151,8 +170,16 @@ impl Watchers {
         self.bytes += bytes;
         let state = State::Lagging { at: ResumeAt::Entry(from), is_paused: false };
         let confirmed = if is_chosen { LogIndex(0) } else { from };
-        let watch =
-            Watch { connection, tag, target, state, delivered: from, confirmed, last_event: 0 };
+        let watch = Watch {
+            connection,
+            tag,
+            target,
+            with_collections,
+            state,
+            delivered: from,
+            confirmed,
+            last_event: 0,
+        };
         let id = self.watches.insert(watch);
         own.push(id);
         if from > live || !is_chosen {
@@ -276,13 +303,10 @@ impl Watchers {
             let before = live;
             events.clear();
             let step = node.read_whole_history(&mut live, |item| match *item {
-                Notification::Event(event) => events.push(event),
                 Notification::Skipped { version, database, key } => {
                     gaps.push((version, database, key))
                 }
-                Notification::Collection(..)
-                | Notification::Named { .. }
-                | Notification::Published { .. } => {}
+                _ => events.extend(Change::of(item)),
             });
             for (version, database, key) in gaps.drain(..) {
                 self.skip(version, database, key, &before);
@@ -306,45 +330,52 @@ impl Watchers {
     #[inline]
     fn send_entry(
         &mut self,
-        events: &[Event<'_>],
+        events: &[Change<'_>],
         before: &Position,
         listeners: &mut impl Listeners,
     ) {
         match events {
             [] => return,
-            [event] if event.what != What::Replaced => {
-                return self.send_event(event, |_| true, before, listeners);
+            [change] if change.event.what != What::Replaced => {
+                return self.send_event(change, |_| true, before, listeners);
             }
             _ => {}
         }
-        for event in events.iter().filter(|event| event.what == What::Replaced) {
+        for event in events.iter().map(|it| it.event).filter(|event| event.what == What::Replaced) {
             // These watches find the replacement in the history and end, a slice per turn.
             let matches = |target: &Target| target.database == event.database;
             self.set_all_lagging(event.version, ResumeAt::At(*before), matches);
         }
-        for (number, event) in events.iter().enumerate() {
-            let Some(key) = event.what.key() else { continue };
-            self.index.each(event.database, key, |id| self.watches[id].last_event = number);
+        for (number, change) in events.iter().enumerate() {
+            let Some(key) = change.event.what.key() else { continue };
+            self.index.each(change.event.database, key, |id| {
+                if self.watches[id].reports(change) {
+                    self.watches[id].last_event = number;
+                }
+            });
         }
-        for (number, event) in events.iter().enumerate() {
-            self.send_event(event, |watch| watch.last_event == number, before, listeners);
+        for (number, change) in events.iter().enumerate() {
+            self.send_event(change, |watch| watch.last_event == number, before, listeners);
         }
     }
 
     /// Sends one event. `is_last` returns whether it is a watch's last event of the entry.
     fn send_event(
         &mut self,
-        event: &Event<'_>,
+        change: &Change<'_>,
         is_last: impl Fn(&Watch) -> bool,
         before: &Position,
         listeners: &mut impl Listeners,
     ) {
+        let event = &change.event;
         let Some(key) = event.what.key() else { return };
         let mut found = std::mem::take(&mut self.found);
         self.index.each(event.database, key, |id| found.push(id));
         for id in found.drain(..) {
             let watch = &mut self.watches[id];
-            if matches!(watch.state, State::Live { from, .. } if from >= event.version) {
+            if matches!(watch.state, State::Live { from, .. } if from >= event.version)
+                || !watch.reports(change)
+            {
                 continue;
             }
             // Backpressure applies only between entries, so that an entry is never split.
@@ -361,8 +392,7 @@ impl Watchers {
                     }
                 }
             }
-            let change = KeyChange::new(event, is_last(watch)).expect("the event has a key");
-            watch.answer(&Response::Changed(change), listeners);
+            change.send((watch.connection, watch.tag), is_last(watch), listeners);
         }
         self.found = found;
     }
@@ -391,7 +421,7 @@ impl Watchers {
         listeners: &mut impl Listeners,
     ) {
         let watch = &self.watches[id];
-        let connection = watch.connection;
+        let (connection, tag) = (watch.connection, watch.tag);
         let position = match watch.state {
             State::Lagging { at: ResumeAt::At(position), .. } => Some(position),
             State::Lagging { at: ResumeAt::Entry(from), .. } => node.position(from),
@@ -404,19 +434,17 @@ impl Watchers {
             let before = position;
             events.clear();
             let (mut is_replaced, mut has_gap) = (false, false);
-            let target = &self.watches[id].target;
-            let step = node.read_whole_history(&mut position, |item| match *item {
-                Notification::Event(event) => match event.what.key() {
-                    None => is_replaced |= event.database == target.database,
-                    Some(key) if target.contains(event.database, key) => events.push(event),
-                    Some(_) => {}
-                },
-                Notification::Skipped { database, key, .. } => {
-                    has_gap |= target.contains(database, key)
+            let (watch, target) = (&self.watches[id], &self.watches[id].target);
+            let step = node.read_whole_history(&mut position, |item| {
+                if let Notification::Skipped { database, key, .. } = *item {
+                    has_gap |= target.contains(database, key);
                 }
-                Notification::Collection(..)
-                | Notification::Named { .. }
-                | Notification::Published { .. } => {}
+                let Some(change) = Change::of(item).filter(|it| watch.reports(it)) else { return };
+                match change.event.what.key() {
+                    None => is_replaced |= change.event.database == target.database,
+                    Some(key) if target.contains(change.event.database, key) => events.push(change),
+                    Some(_) => {}
+                }
             });
             match step {
                 Step::Lost => return self.cancel(id, live, listeners),
@@ -432,10 +460,8 @@ impl Watchers {
                             backpressure == Backpressure::Full,
                         );
                     }
-                    for (number, event) in (1..).zip(&events) {
-                        let change = KeyChange::new(event, number == events.len());
-                        let change = change.expect("the event has a key");
-                        self.watches[id].answer(&Response::Changed(change), listeners);
+                    for (number, change) in (1..).zip(&events) {
+                        change.send((connection, tag), number == events.len(), listeners);
                     }
                 }
                 Step::End => {

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::lock::{WITH_CHILDREN, any_runs};
 use crate::support::child::end_of;
+use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::until;
 
@@ -71,4 +72,39 @@ fn no_process_of_a_command_outlives_the_watch() {
         assert!(signal == Signal::KILL || !any_runs(&ids));
         until("the processes die", || (!any_runs(&ids)).then_some(()));
     }
+}
+
+#[test]
+fn watch_reports_collections_only_with_all_types() {
+    let server = Server::start(&[]);
+    let mut writer = Resp::connect(server.address());
+    writer.ask(&["HSET", "a:hash", "field", "1"]);
+    writer.ask(&["SET", "a:string", "one"]);
+    let watch = |words: &[&str]| {
+        let mut watch = kvorum();
+        watch.args(["watch", "--servers", server.address(), "--from", "0", "a:"]).args(words);
+        let mut child = watch.stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        // Leave out the versions.
+        let lines = lines.map(|line| line.replace(|letter: char| letter.is_ascii_digit(), ""));
+        (Killed(child), lines)
+    };
+    let (_strings, mut strings) = watch(&[]);
+    let (_all, mut all) = watch(&["--all-types"]);
+    let (_json, mut json) = watch(&["--all-types", "--json"]);
+    let command = r#"echo "$WATCH_KIND $WATCH_KEY $WATCH_TYPE/$WATCH_VALUE""#;
+    let (_running, mut told) = watch(&["--all-types", "--", "sh", "-c", command]);
+    assert!(strings.by_ref().take(2).eq(["RESET", "SET  a:string one"]));
+    assert!(all.by_ref().take(3).eq(["RESET", "CHANGED  a:hash hash", "SET  a:string one"]));
+    assert!(json.nth(1).unwrap().contains(r#""type":"hash""#));
+    assert_eq!(told.nth(1).unwrap(), "changed a:hash hash/");
+    let script = "redis.call('SET', 'a:string', 'two') redis.call('RPUSH', 'a:list', 'x')";
+    writer.ask(&["EVAL", script, "0"]);
+    assert_eq!(strings.next().unwrap(), "SET  a:string two");
+    writer.ask(&["LPOP", "a:list"]);
+    writer.ask(&["DEL", "a:string"]);
+    assert_eq!(strings.next().unwrap(), "DELETE  a:string");
+    let changes =
+        ["SET  a:string two", "CHANGED  a:list list", "DELETE  a:list", "DELETE  a:string"];
+    assert!(all.take(4).eq(changes));
 }

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 
 use kvorum::core::Now;
-use kvorum::watch::{Backpressure, Listeners, Target};
-use kvorum_protocol::{LogIndex, Response};
+use kvorum::watch::{Backpressure, Listeners, Target, WatchRequest};
+use kvorum_protocol::{KeyChange, LogIndex, Response};
 
 use crate::chance::Chance;
 use crate::invariants::{Change, Checked, Copy, ensure};
@@ -113,6 +113,10 @@ impl Listeners for Links<'_> {
         self.left == 0
     }
 
+    fn report_collection(&mut self, _: u64, _: u32, change: &KeyChange<'_>) {
+        panic!("a watch of strings received {change:?}");
+    }
+
     fn answer(&mut self, id: u64, _: u32, response: &Response<'_>) {
         self.left = self.left.saturating_sub(1);
         let heard = match response {
@@ -183,7 +187,8 @@ impl World {
         *links += 1;
         let (from, target) = (watcher.copy.told(), watcher.copy.target().clone());
         let live = process.watchers.open(&process.core);
-        let begun = process.watchers.begin(*links, 0, target, from, is_chosen, live);
+        let request = WatchRequest { connection: *links, tag: 0, target, with_collections: false };
+        let begun = process.watchers.begin(request, from, is_chosen, live);
         begun.expect("there is room for a few");
         let (life, unread) = (machine.life, VecDeque::new());
         watcher.link = Some(Link { place, life, id: *links, unread, is_full: false });

@@ -56,6 +56,9 @@ pub mod opcode {
 /// Set in the flags of a read when a `min_version` precedes the key.
 const FLAG_MIN_VERSION: u8 = 2;
 
+/// Set in the flags of a WATCH that also reports collections.
+const FLAG_COLLECTIONS: u8 = 4;
+
 /// From the length field to the operation.
 const HEAD_BYTES: usize = 12;
 const OPERATION_HEADER_BYTES: usize = 4;
@@ -83,6 +86,8 @@ pub struct RequestHead {
     /// A read is to be answered from a state that has applied at least this index; 0 when any
     /// will do. Only reads carry it.
     pub min_version: LogIndex,
+    /// A watch also reports the changes of collections. Only WATCH carries it.
+    pub with_collections: bool,
 }
 
 /// A request frame whose boundaries and checksum are sound.
@@ -121,6 +126,7 @@ pub fn decode_request<'a>(
         level: None,
         timeout_ms: u16::from_le_bytes([t0, t1]),
         min_version: LogIndex(0),
+        with_collections: false,
     };
     let request = if reserved == 0 {
         decode_operation(operation, level, limits, &mut head)
@@ -166,7 +172,10 @@ fn decode_operation<'a>(
             head.min_version = min_version;
             Ok(Request::Read(read))
         }
-        opcode::WATCH => decode_watch(operation, limits).map(Request::Watch),
+        opcode::WATCH => {
+            head.with_collections = operation[1] == FLAG_COLLECTIONS;
+            decode_watch(operation, limits).map(Request::Watch)
+        }
         opcode::AUTH => decode_auth(operation),
         _ => decode_other(operation),
     }
@@ -298,7 +307,7 @@ fn decode_snapshot_read(arguments: &[u8]) -> Result<SnapshotRead, DecodeError> {
 fn decode_watch<'a>(operation: &'a [u8], limits: &Limits) -> Result<Watch<'a>, DecodeError> {
     let (&[_, flags, low, high], rest) =
         operation.split_first_chunk::<OPERATION_HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
-    if flags != 0 {
+    if flags & !FLAG_COLLECTIONS != 0 {
         return Err(DecodeError::Invalid("flags"));
     }
     let key_length = usize::from(u16::from_le_bytes([low, high]));
@@ -416,7 +425,7 @@ pub fn encode_request(out: &mut Vec<u8>, head: &RequestHead, request: &Request<'
             out.extend_from_slice(&base.unwrap_or_default().0.to_le_bytes());
             out.extend_from_slice(change.as_bytes());
         }
-        Request::Watch(watch) => encode_watch(out, watch),
+        Request::Watch(watch) => encode_watch(out, watch, head.with_collections),
         Request::Unwatch(id) => {
             out.extend_from_slice(&[opcode::UNWATCH, 0, 0, 0]);
             out.extend_from_slice(&id.to_le_bytes());
@@ -467,10 +476,11 @@ fn operation_len(request: &Request<'_>, min_version: LogIndex) -> usize {
     }
 }
 
-fn encode_watch(out: &mut Vec<u8>, watch: &Watch<'_>) {
+fn encode_watch(out: &mut Vec<u8>, watch: &Watch<'_>, with_collections: bool) {
     let key_length = u16::try_from(watch.prefix.len()).expect("bounded by KEY_BYTES_MAX");
     let [low, high] = key_length.to_le_bytes();
-    out.extend_from_slice(&[opcode::WATCH, 0, low, high]);
+    let flags = if with_collections { FLAG_COLLECTIONS } else { 0 };
+    out.extend_from_slice(&[opcode::WATCH, flags, low, high]);
     out.extend_from_slice(watch.prefix);
     out.extend_from_slice(&[watch.database, u8::from(watch.is_whole_key)]);
     if let Some(from) = watch.from {

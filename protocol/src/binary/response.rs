@@ -50,6 +50,8 @@ pub mod kind {
     pub const PROGRESS: u8 = 13;
     /// Empty; the watch has ended, and a new one can start after `version`.
     pub const BEHIND: u8 = 14;
+    /// Like `CHANGED`, for a collection that was written. The value is the name of its type.
+    pub const COLLECTION_CHANGED: u8 = 15;
 }
 
 /// The change kinds, indexed by their wire value.
@@ -68,6 +70,8 @@ pub struct ResponseFrame<'a> {
     pub id: u32,
     /// The answer.
     pub response: Response<'a>,
+    /// Whether a [`Response::Changed`] is about a collection. Its value is then the type's name.
+    pub is_collection: bool,
 }
 
 /// Appends one response frame without an applied index.
@@ -146,6 +150,15 @@ pub fn encode_response_at(
     put_crc(out, start);
 }
 
+/// Appends the frame for a collection that was written. The value of `change` is its type's name.
+pub fn encode_collection_change(out: &mut Vec<u8>, request_id: u32, change: &KeyChange<'_>) {
+    let (start, body) = (out.len(), [&head_of(change)[..], change.key, change.value]);
+    let (kind, body_bytes) = (kind::COLLECTION_CHANGED, body.iter().map(|part| part.len()).sum());
+    out.extend_from_slice(&header(request_id, status::OK, kind, change.version, body_bytes));
+    body.iter().for_each(|part| out.extend_from_slice(part));
+    put_crc(out, start);
+}
+
 /// Encodes a [`Response::Value`] for zero-copy sending: appends the header, and returns the
 /// checksum to send after the value.
 ///
@@ -209,7 +222,8 @@ pub fn decode_response(input: &[u8]) -> Result<Option<(ResponseFrame<'_>, usize)
     let id = u32::from_le_bytes([i0, i1, i2, i3]);
     let version = LogIndex(u64::from_le_bytes(version));
     let response = decode_body(status, kind, version, body).map_err(FrameError::Response)?;
-    Ok(Some((ResponseFrame { id, response }, frame.len() + CRC_BYTES)))
+    let is_collection = (status, kind) == (status::OK, kind::COLLECTION_CHANGED);
+    Ok(Some((ResponseFrame { id, response, is_collection }, frame.len() + CRC_BYTES)))
 }
 
 #[inline]
@@ -256,7 +270,9 @@ fn decode_ok(kind: u8, version: LogIndex, body: &[u8]) -> Result<Response<'_>, D
             Response::SnapshotPart { index: version, total_bytes, bytes }
         }
         kind::WATCHING => empty(body).map(|()| Response::Watching { from: version })?,
-        kind::CHANGED => Response::Changed(decode_change(version, body)?),
+        kind::CHANGED | kind::COLLECTION_CHANGED => {
+            Response::Changed(decode_change(version, body)?)
+        }
         kind::PROGRESS => empty(body).map(|()| Response::Progress { version })?,
         kind::BEHIND => empty(body).map(|()| Response::Behind { from: version })?,
         _ => return Err(DecodeError::Invalid("kind")),

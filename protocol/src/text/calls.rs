@@ -60,12 +60,14 @@ pub enum Call<'a> {
         /// The key to resume after, still escaped.
         after: Option<&'a [u8]>,
     },
-    /// `WATCH [prefix [from=version]]`
+    /// `WATCH [prefix [from=version] [types=all]]`
     Watch {
         /// The key prefix, still escaped.
         prefix: &'a [u8],
         /// Reports changes after this entry.
         from: Option<LogIndex>,
+        /// Also reports the changes of collections.
+        with_collections: bool,
     },
 }
 
@@ -92,7 +94,7 @@ const FORMS: [Form; 9] = [
     form("VERSION", "VERSION key", 1, false),
     form("CAS", "CAS key version value", 3, true),
     form("LIST", "LIST prefix [limit=N] [after=key], with \\x20 for a space", 3, false),
-    form("WATCH", "WATCH [prefix [from=version]]", 2, false),
+    form("WATCH", "WATCH [prefix [from=version] [types=all]]", 3, false),
 ];
 
 impl Form {
@@ -216,7 +218,7 @@ impl<'a> Call<'a> {
                 words.extend(after.iter().flat_map(|after| [&b"AFTER"[..], after]));
                 read(&words, scratch)
             }
-            Call::Watch { prefix, from } => {
+            Call::Watch { prefix, from, .. } => {
                 read_word(prefix, scratch).expect("the word was validated when it was parsed");
                 Request::Watch(Watch { database: 0, prefix: scratch, is_whole_key: false, from })
             }
@@ -277,6 +279,10 @@ fn list<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
 
 /// The prefix may be empty: no arguments, or only a space before `from`.
 fn watch<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
+    let (words, with_collections) = match words {
+        [rest @ .., b"types=all"] if !rest.is_empty() => (rest, true),
+        _ => (words, false),
+    };
     let (prefix, from) = match *words {
         [] => (&[][..], None),
         [prefix] => (prefix, None),
@@ -287,7 +293,7 @@ fn watch<'a>(words: &[&'a [u8]]) -> Option<Call<'a>> {
     let from = from.map(|from| str::from_utf8(from).ok()?.parse().ok().map(LogIndex));
     match from {
         Some(None) => None,
-        from => Some(Call::Watch { prefix, from: from.flatten() }),
+        from => Some(Call::Watch { prefix, from: from.flatten(), with_collections }),
     }
 }
 

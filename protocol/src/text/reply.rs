@@ -109,7 +109,8 @@ pub fn encode_help(out: &mut Vec<u8>) {
             WHO_IS_LEADER | \
             QUORUM w=<n|majority|all> r=<n|majority> | TRANSFER [id] | \
             MEMBER add id=client/peer|remove id|promote id|demote id | PING | STATUS | \
-            MEMBERS | SNAPSHOT | AUTH user password | WATCH [prefix [from=version]] | HELP | QUIT"],
+            MEMBERS | SNAPSHOT | AUTH user password | WATCH [prefix [from=version] [types=all]] | \
+            HELP | QUIT"],
     );
 }
 
@@ -180,6 +181,13 @@ fn put_version(out: &mut Vec<u8>, words: &str, version: LogIndex) {
 }
 
 /// Encodes a watch event.
+/// Appends the line for a collection that was written. The value of `change` is its type's name.
+pub fn encode_collection_change(out: &mut Vec<u8>, change: &KeyChange<'_>) {
+    write!(Appender(out), "CHANGED {} ", change.version).expect(CANNOT_FAIL);
+    put_word(out, change.key);
+    put(out, &[b" ", change.value]);
+}
+
 fn encode_change(out: &mut Vec<u8>, change: &KeyChange<'_>) {
     let is_plain = memchr::memchr2(b'\n', b'\r', change.value).is_none();
     let verb = match change.kind {

@@ -86,6 +86,7 @@ impl Meaning {
             level: self.level("level"),
             timeout_ms: self.number("timeout_ms").unwrap_or(0).try_into().unwrap(),
             min_version: LogIndex(self.number("min_version").unwrap_or(0)),
+            with_collections: false,
         }
     }
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::binary::{RequestHead, encode_request};
+use kvorum_protocol::binary::{RequestHead, ResponseFrame, encode_request};
 use kvorum_protocol::{KeyList, Limits, LogIndex, MembersLine, Read, Request, Response, Watch};
 
 use super::{WatchEvent, event};
@@ -63,6 +63,7 @@ impl Link {
         home: &Home,
         node: NodeIndex,
         watch: &Watch<'_>,
+        with_collections: bool,
     ) -> Result<(Link, MembersLine), Failure> {
         let deadline = Instant::now() + OPEN_TIMEOUT;
         let (socket, input, line) = Socket::open(address, home, deadline)?;
@@ -75,7 +76,8 @@ impl Link {
             received_at: Instant::now(),
             probed_at: None,
         };
-        link.send(WATCH_ID, &Request::Watch(*watch), deadline)?;
+        let head = RequestHead { id: WATCH_ID, with_collections, ..RequestHead::default() };
+        link.send(head, &Request::Watch(*watch), deadline)?;
         // Apply the probe timeout to the first reply.
         link.probed_at = Some(link.received_at);
         Ok((link, line))
@@ -86,11 +88,16 @@ impl Link {
         &self.socket
     }
 
-    fn send(&self, id: u32, request: &Request<'_>, deadline: Instant) -> Result<(), Failure> {
+    fn send(
+        &self,
+        head: RequestHead,
+        request: &Request<'_>,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         let mut bytes = Vec::new();
         let timeout_ms =
             u16::try_from(PROBE_TIMEOUT.as_millis()).expect("the timeout fits in 16 bits") / 2;
-        encode_request(&mut bytes, &RequestHead { id, timeout_ms, ..Default::default() }, request);
+        encode_request(&mut bytes, &RequestHead { timeout_ms, ..head }, request);
         self.socket.send_all(&bytes, deadline)
     }
 
@@ -102,7 +109,7 @@ impl Link {
         loop {
             while let Some(frame) = self.input.next_answer()? {
                 self.probed_at = None;
-                if let Some(message) = message(frame.id, &frame.response)? {
+                if let Some(message) = message(&frame)? {
                     return Ok(Some(message));
                 }
             }
@@ -138,24 +145,25 @@ impl Link {
         let mut scratch = Vec::new();
         let nothing = KeyList::encode(std::iter::empty(), &Limits::MAX, &mut scratch);
         let probe = Request::Read(Read::Exists(nothing.expect("an empty list is valid")));
-        self.send(PROBE_ID, &probe, now + PROBE_TIMEOUT)?;
+        let head = RequestHead { id: PROBE_ID, ..RequestHead::default() };
+        self.send(head, &probe, now + PROBE_TIMEOUT)?;
         self.probed_at = Some(now);
         Ok(())
     }
 }
 
 /// Converts a frame. Returns `None` for a successful probe.
-fn message(id: u32, response: &Response<'_>) -> Result<Option<Message>, Failure> {
-    Ok(Some(match *response {
+fn message(frame: &ResponseFrame<'_>) -> Result<Option<Message>, Failure> {
+    Ok(Some(match frame.response {
         Response::Error { code, message } => {
             let end = End { reason: EndReason::Refused(code), is_open: false };
             Message::Refused(Error::of(end, None).with_message(message.to_owned()))
         }
-        _ if id != WATCH_ID => return Ok(None),
+        _ if frame.id != WATCH_ID => return Ok(None),
         Response::Watching { from } => Message::Begun(from),
         Response::Changed(change) => {
             let (version, is_last) = (change.version, change.is_last);
-            Message::Changed { event: event(&change), version, is_last }
+            Message::Changed { event: event(&change, frame.is_collection), version, is_last }
         }
         Response::Progress { version } => Message::Progress(version),
         Response::Behind { .. } => Message::Behind,

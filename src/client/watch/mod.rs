@@ -40,6 +40,16 @@ pub enum WatchEvent {
         /// The entry that wrote it.
         version: LogIndex,
     },
+    /// A hash, set, sorted set, list or stream was written. Only
+    /// [`watch_all_types`](Client::watch_all_types) reports it.
+    CollectionChanged {
+        /// The key.
+        key: Vec<u8>,
+        /// Its type, as the `TYPE` command names it.
+        type_name: String,
+        /// The entry that wrote it.
+        version: LogIndex,
+    },
     /// A key was deleted.
     Deleted {
         /// The key.
@@ -94,8 +104,7 @@ pub struct Watch {
     search: Search,
     /// Servers that belong to another cluster or reject this client.
     foreign_servers: Tried,
-    prefix: Vec<u8>,
-    is_whole_key: bool,
+    keys: WatchedKeys,
     /// The last entry whose changes were queued in `events`. `None` starts at the server's
     /// position.
     position: Option<LogIndex>,
@@ -112,6 +121,20 @@ pub struct Watch {
     stopper: WatchStopper,
     /// The error of the last failed attempt.
     last_error: Option<Error>,
+}
+
+/// The keys that a watch reports.
+#[derive(Debug)]
+struct WatchedKeys {
+    prefix: Vec<u8>,
+    is_whole_key: bool,
+    with_collections: bool,
+}
+
+impl WatchedKeys {
+    fn strings(prefix: &[u8]) -> WatchedKeys {
+        WatchedKeys { prefix: prefix.to_vec(), is_whole_key: false, with_collections: false }
+    }
 }
 
 /// Ends a [`Watch`] from another thread.
@@ -148,7 +171,7 @@ impl WatchStopper {
 }
 
 impl Client {
-    /// Watches the keys that start with `prefix`, from now on:
+    /// Watches the strings whose keys start with `prefix`, from now on:
     ///
     /// ```no_run
     /// # use kvorum_client::{Client, WatchEvent};
@@ -174,7 +197,21 @@ impl Client {
     /// # Errors
     /// As [`watch`](Client::watch).
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, from: WatchFrom) -> Result<Watch, Error> {
-        Watch::begin(self, prefix.as_ref(), false, from)
+        Watch::begin(self, WatchedKeys::strings(prefix.as_ref()), from)
+    }
+
+    /// Like `watch_from`, for keys of all types. A collection is reported without its elements, as
+    /// [`WatchEvent::CollectionChanged`].
+    ///
+    /// # Errors
+    /// As [`watch`](Client::watch), or the server is too old.
+    pub fn watch_all_types(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        from: WatchFrom,
+    ) -> Result<Watch, Error> {
+        let keys = WatchedKeys { with_collections: true, ..WatchedKeys::strings(prefix.as_ref()) };
+        Watch::begin(self, keys, from)
     }
 
     /// Watches a single key.
@@ -182,24 +219,19 @@ impl Client {
     /// # Errors
     /// As [`watch`](Client::watch).
     pub fn watch_key(&self, key: impl AsRef<[u8]>, from: WatchFrom) -> Result<Watch, Error> {
-        Watch::begin(self, key.as_ref(), true, from)
+        let keys = WatchedKeys { is_whole_key: true, ..WatchedKeys::strings(key.as_ref()) };
+        Watch::begin(self, keys, from)
     }
 }
 
 impl Watch {
-    fn begin(
-        client: &Client,
-        prefix: &[u8],
-        is_whole_key: bool,
-        from: WatchFrom,
-    ) -> Result<Watch, Error> {
+    fn begin(client: &Client, keys: WatchedKeys, from: WatchFrom) -> Result<Watch, Error> {
         let mut watch = Watch {
             client: client.clone(),
             router: client.cluster.fork_router(),
             search: Search::default(),
             foreign_servers: Tried::NONE,
-            prefix: prefix.to_vec(),
-            is_whole_key,
+            keys,
             position: None,
             link: None,
             is_behind: false,
@@ -233,7 +265,7 @@ impl Watch {
     }
 
     fn request(&self) -> kvorum_protocol::Watch<'_> {
-        let (prefix, is_whole_key) = (&self.prefix[..], self.is_whole_key);
+        let (prefix, is_whole_key) = (&self.keys.prefix[..], self.keys.is_whole_key);
         kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from: self.position }
     }
 
@@ -310,7 +342,7 @@ impl Watch {
         self.router.sent(node);
         let address = self.router.address(node).to_owned();
         let (home, request) = (&self.client.cluster.home, self.request());
-        match Link::open(&address, home, node, &request) {
+        match Link::open(&address, home, node, &request, self.keys.with_collections) {
             Ok((link, line)) => {
                 *self.stopper.socket() = Some(Arc::clone(link.socket()));
                 self.router.met(node, line.id);
@@ -403,7 +435,7 @@ impl Watch {
     fn list(&mut self) -> Result<(), Error> {
         let pages = self.pages.as_mut().expect("checked by the caller");
         let calls = self.client.calls();
-        let page = match pages.next(calls, &self.prefix, self.is_whole_key, &mut self.events) {
+        let page = match pages.next(calls, &self.keys, &mut self.events) {
             Ok(page) => page,
             Err(error) if error.kind() == ErrorKind::WrongUsage => return Err(error),
             Err(error) if *error.cause() == Cause::CommandFailed => return Err(error),
@@ -432,9 +464,13 @@ impl Iterator for Watch {
 }
 
 /// Converts a protocol change into a public event.
-fn event(change: &KeyChange<'_>) -> WatchEvent {
+fn event(change: &KeyChange<'_>, is_collection: bool) -> WatchEvent {
     let (key, version) = (change.key.to_vec(), change.version);
     match change.kind {
+        ChangeKind::Set if is_collection => {
+            let type_name = String::from_utf8_lossy(change.value).into_owned();
+            WatchEvent::CollectionChanged { key, type_name, version }
+        }
         ChangeKind::Set => WatchEvent::Set { key, value: change.value.to_vec(), version },
         ChangeKind::Deleted => WatchEvent::Deleted { key, version },
         ChangeKind::Expired => WatchEvent::Expired { key, version },
@@ -446,6 +482,7 @@ fn key_of(event: &WatchEvent) -> Option<&[u8]> {
     match event {
         WatchEvent::Set { key, .. } | WatchEvent::Deleted { key, .. } => Some(key),
         WatchEvent::Expired { key, .. } | WatchEvent::Evicted { key, .. } => Some(key),
+        WatchEvent::CollectionChanged { key, .. } => Some(key),
         WatchEvent::Reset | WatchEvent::Progress { .. } => None,
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use kvorum_protocol::LogIndex;
 
-use super::WatchEvent;
+use super::{WatchEvent, WatchedKeys};
 use crate::calls::{Calls, Versioned};
 use crate::error::Error;
 use crate::list;
@@ -52,21 +52,26 @@ impl Pages {
     pub fn next(
         &mut self,
         mut calls: Calls<'_>,
-        prefix: &[u8],
-        is_whole_key: bool,
+        target: &WatchedKeys,
         events: &mut VecDeque<WatchEvent>,
     ) -> Result<Page, Error> {
+        let WatchedKeys { ref prefix, is_whole_key, with_collections } = *target;
         // A key sorts before all other keys that have it as a prefix.
-        let options: &[&[u8]] = if is_whole_key { &[b"LIMIT", b"1"] } else { &[] };
+        let mut options: Vec<&[u8]> = if is_whole_key { vec![b"LIMIT", b"1"] } else { Vec::new() };
+        options.extend(with_collections.then_some(&b"WITHTYPES"[..]));
         calls.options.min_version = calls.options.min_version.max(self.version);
-        let mut listed = list::Page::ask(&calls, prefix, self.after.as_deref(), true, options)?;
+        let mut listed = list::Page::ask(&calls, prefix, self.after.as_deref(), true, &options)?;
         let version = listed.version;
         self.version = version;
         let mut last = None;
         while let Some((key, Versioned { version, value })) = listed.next()? {
             last = Some(key.clone());
-            if !is_whole_key || key == prefix {
-                events.push_back(WatchEvent::Set { key, value, version });
+            let type_name = with_collections.then(|| listed.next_type()).transpose()?;
+            if !is_whole_key || key == *prefix {
+                events.push_back(match type_name.filter(|name| name != "string") {
+                    Some(type_name) => WatchEvent::CollectionChanged { key, type_name, version },
+                    None => WatchEvent::Set { key, value, version },
+                });
             }
         }
         let has_more = listed.has_more && !is_whole_key;

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use kvorum_protocol::cluster_version::{COMMANDS, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, Version};
@@ -27,7 +28,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
             optional(token("LIMIT", "count", Kind::Integer)),
             optional(token("AFTER", "key", Kind::String)),
             optional(token("WITHVALUES", "withvalues", Kind::PureToken)),
+            optional(token("WITHTYPES", "withtypes", Kind::PureToken)),
         ],
+        options_version: Some(|args| {
+            if args.from(2).any(|word| is(word, "WITHTYPES")) { STREAMS } else { COMMANDS }
+        }),
         ..READ_SLOW
     },
 }];
@@ -39,13 +44,17 @@ pub fn lists_keys(call: Call<'_>) -> bool {
 }
 
 /// Replies with whether more keys follow, the version that was read, and the keys. `WITHVALUES`
-/// adds each key's version and value.
+/// adds each key's version and value, and `WITHTYPES` its type.
 fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
-    let mut words = args.from(2);
+    let (mut words, mut has_types) = (args.from(2), false);
     while let Some(option) = words.next() {
         if is(option, "WITHVALUES") {
             has_values = true;
+            continue;
+        }
+        if is(option, "WITHTYPES") && reply.cluster_version >= STREAMS {
+            has_types = true;
             continue;
         }
         let value = words.next().ok_or(CommandError::Syntax)?;
@@ -63,7 +72,8 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
         let value = match found.value.as_string() {
             _ if !has_values => &[][..],
             Some(value) => value,
-            // A listing with values is the initial state of a watch, which reports only strings.
+            None if has_types => &[],
+            // Without its type, a collection would look like an empty string.
             None => return ControlFlow::Continue(()),
         };
         let bytes = key.len() + value.len();
@@ -78,12 +88,16 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
             page.unsigned(found.version.0);
             page.bulk(value);
         }
+        if has_types {
+            page.bulk(found.value.type_name().as_bytes());
+        }
         ControlFlow::Continue(())
     });
     let mut head = Vec::new();
     let mut print = Reply::new(&mut head, Version::Resp3);
     print.unsigned(u64::from(has_more));
     print.unsigned(keys.version().0);
-    reply.printed_array(2 + count * if has_values { 3 } else { 1 }, &[&head, &page]);
+    let words_per_key = 1 + 2 * usize::from(has_values) + usize::from(has_types);
+    reply.printed_array(2 + count * words_per_key, &[&head, &page]);
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! Key specifications and summaries as they were under earlier cluster versions.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
-use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED};
+use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED, STREAMS};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::spec::CommandSpec;
+use super::spec::{Argument, CommandSpec};
 
 impl CommandSpec {
     /// Returns the key specifications that `COMMAND` reports under a cluster version.
@@ -24,6 +24,14 @@ impl CommandSpec {
             "move" => const { &[KeySpec::one(1, KeyUse::ReadDelete)] },
             _ if self.has(Flag::MovableKeys) => &[],
             _ => self.about.keys,
+        }
+    }
+
+    /// Returns the arguments that `COMMAND DOCS` reports under a cluster version.
+    pub(crate) fn reported_arguments(&self, cluster_version: u16) -> &'static [Argument] {
+        match (self.name, self.about.arguments) {
+            ("list", [earlier @ .., _with_types]) if cluster_version < STREAMS => earlier,
+            (_, arguments) => arguments,
         }
     }
 

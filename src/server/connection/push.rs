@@ -1,7 +1,7 @@
 //! Pushes: output that is not the direct reply to a request.
 
 use kvorum_commands::Push;
-use kvorum_protocol::{Quorum, Response};
+use kvorum_protocol::{KeyChange, Quorum, Response};
 
 use super::{Connection, OutboxPool};
 use crate::server::frontends::Protocol as _;
@@ -51,6 +51,16 @@ impl Connection {
         if self.frontend.encode_watch_event(tag, event, self.outbox.buffer(pool)) {
             self.close();
         }
+    }
+
+    /// Reports a collection that was written to the watch under `tag`.
+    pub fn send_collection_change(
+        &mut self,
+        pool: &mut OutboxPool,
+        tag: u32,
+        change: &KeyChange<'_>,
+    ) {
+        self.frontend.encode_collection_change(tag, change, self.outbox.buffer(pool));
     }
 
     /// Records that its watches are paused until the client reads.

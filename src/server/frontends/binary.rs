@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kvorum_commands::CommandNumber;
 use kvorum_protocol::binary::{
-    CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_response,
-    encode_response_at, encode_value_head,
+    CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_collection_change,
+    encode_response, encode_response_at, encode_value_head,
 };
-use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
+use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Read, Request, Response};
 
 use super::Protocol;
 use crate::core::state::store::{Item, KeyHash};
@@ -115,6 +115,10 @@ impl Protocol for BinaryFrontend {
         encode_response(out, tag, event);
         false
     }
+
+    fn encode_collection_change(&self, tag: u32, change: &KeyChange<'_>, out: &mut Vec<u8>) {
+        encode_collection_change(out, tag, change);
+    }
 }
 
 impl BinaryFrontend {
@@ -151,6 +155,7 @@ impl BinaryFrontend {
             is_authorized: false,
             is_node_command: ABOUT_NODE.contains(&command),
             command,
+            with_collections: head.with_collections,
         };
         let applied = turn.node.applied();
         let emit = |response: &Response<'_>, item: Option<&_>| {

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 
 use kvorum_commands::Push;
 use kvorum_protocol::resp::{Args, Version};
-use kvorum_protocol::{ErrorCode, LogIndex, Response};
+use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
 use mio::net::TcpStream;
 
 use crate::core::state::store::Item;
@@ -114,6 +114,11 @@ pub trait Protocol {
         unreachable!("the protocol has no watches")
     }
 
+    /// Encodes the event for a collection that was written, whose type is the value of `change`.
+    fn encode_collection_change(&self, _tag: u32, _change: &KeyChange<'_>, _out: &mut Vec<u8>) {
+        unreachable!("the protocol has no watches")
+    }
+
     /// Encodes a pub/sub message or an invalidation.
     fn push(&mut self, _push: &Push<'_>, _out: &mut Vec<u8>) {}
 
@@ -201,6 +206,10 @@ impl Protocol for Frontend {
 
     fn encode_watch_event(&self, tag: u32, event: &Response<'_>, out: &mut Vec<u8>) -> bool {
         dispatch!(self, it => it.encode_watch_event(tag, event, out), false)
+    }
+
+    fn encode_collection_change(&self, tag: u32, change: &KeyChange<'_>, out: &mut Vec<u8>) {
+        dispatch!(self, it => it.encode_collection_change(tag, change, out), ());
     }
 
     fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {

@@ -1,8 +1,8 @@
 //! Serves the text protocol: one reply line for each request line, in order.
 
 use kvorum_commands::acl::Refusal;
-use kvorum_protocol::text::{self, Line, Shape, StreamError};
-use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
+use kvorum_protocol::text::{self, Call, Line, Shape, StreamError};
+use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Request, Response};
 
 use super::{KEPT_LIST_BYTES, Protocol};
 use crate::core::state::store::Item;
@@ -74,6 +74,10 @@ impl Protocol for TextFrontend {
         matches!(event, Response::Behind { .. })
     }
 
+    fn encode_collection_change(&self, _: u32, change: &KeyChange<'_>, out: &mut Vec<u8>) {
+        text::encode_collection_change(out, change);
+    }
+
     fn notify_of_isolation(&mut self, closes: bool, out: &mut Vec<u8>) {
         if closes {
             let message = "this node cannot reach a leader; watch at another node";
@@ -123,6 +127,9 @@ impl TextFrontend {
             }
             // A paused line is parsed again from its start.
             self.scanned = 0;
+            let with_collections =
+                matches!(line, Ok(Line::Call(Call::Watch { with_collections: true, .. })));
+            let options = RequestOptions { with_collections, ..RequestOptions::default() };
             let request = match line {
                 Ok(Line::Quit) => return Served { consumed: input.len(), pause: Pause::Close },
                 Ok(Line::Help) => Err(None),
@@ -140,7 +147,7 @@ impl TextFrontend {
             }
             match request {
                 Ok((request, shape)) => {
-                    if let Err(pause) = self.execute(client, turn, &request, shape, out) {
+                    if let Err(pause) = self.execute(client, turn, &request, &options, shape, out) {
                         return Served { consumed, pause };
                     }
                     if turn.server.count_request(command_of(&request)) {
@@ -197,6 +204,7 @@ impl TextFrontend {
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         request: &Request<'_>,
+        options: &RequestOptions,
         shape: Shape,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
@@ -212,7 +220,7 @@ impl TextFrontend {
             self.watches |= matches!(response, Response::Watching { .. });
             self.replies.reply(out, |out| text::encode(out, shape, response));
         };
-        let outcome = client.execute(turn, tag, request, &RequestOptions::default(), emit);
+        let outcome = client.execute(turn, tag, request, options, emit);
         self.replies.settle(outcome, shape)
     }
 }

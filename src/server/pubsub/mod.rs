@@ -22,7 +22,6 @@ use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{Instant, Node};
 use crate::server::connection::Connection;
 use crate::watch::Watchers;
-pub use crate::watch::{Target, TooMany};
 
 /// All watchers, subscribers and tracking clients.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //! output.
 
 use kvorum_commands::Push;
-use kvorum_protocol::Response;
+use kvorum_protocol::{KeyChange, Response};
 
 use super::Fanout;
 use crate::server::connection::{Connection, Connections, OutboxPool};
@@ -49,6 +49,10 @@ impl Listeners for PushSender<'_> {
 
     fn answer(&mut self, id: u64, tag: u32, response: &Response<'_>) {
         self.send(id, |connection, pool| connection.send_watch_event(pool, tag, response));
+    }
+
+    fn report_collection(&mut self, id: u64, tag: u32, change: &KeyChange<'_>) {
+        self.send(id, |connection, pool| connection.send_collection_change(pool, tag, change));
     }
 }
 

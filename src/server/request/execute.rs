@@ -8,9 +8,7 @@ use std::time::Duration;
 use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_commands::{CommandNumber, ExportCommand};
 use kvorum_protocol::cluster_version::HARDENED;
-use kvorum_protocol::{
-    Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response, Watch,
-};
+use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 
 use super::backups::{SnapshotForm, version_of_old_client};
 use super::blocking::follow_pushes;
@@ -22,7 +20,6 @@ use crate::core::{
 };
 use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refusal_response};
 use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
-use crate::server::pubsub::{Target, TooMany};
 use crate::server::stats::latencies::{Group, reason_of};
 use crate::server::stats::status;
 
@@ -59,6 +56,8 @@ pub struct RequestOptions {
     pub is_node_command: bool,
     /// The command of a call. It is needed only for a command that may block.
     pub command: CommandNumber,
+    /// A watch also reports the changes of collections.
+    pub with_collections: bool,
 }
 
 /// Per-connection client state, shared by all protocols.
@@ -272,7 +271,7 @@ impl ClientState {
                 self.read_snapshot(turn, tag, *read);
                 return waits(turn);
             }
-            Request::Watch(watch) => self.watch(turn, tag, watch),
+            Request::Watch(watch) => self.watch(turn, tag, watch, options.with_collections),
             Request::Unwatch(tag) => {
                 turn.pubsub.watchers.end(self.id, *tag);
                 Response::Ok
@@ -492,27 +491,6 @@ impl ClientState {
             self.waiting_bytes += value_bytes + values * self.unapplied_value_bytes;
         }
         Ok(outcome)
-    }
-
-    /// Begins a watch, whose events come under `tag`.
-    fn watch(&self, turn: &mut Turn<'_>, tag: u32, watch: &Watch<'_>) -> Response<'static> {
-        let live = turn.pubsub.watchers.open(turn.node);
-        let from = watch.from.unwrap_or(turn.node.applied());
-        let Watch { database, prefix, is_whole_key, .. } = *watch;
-        let target = Target { database, is_whole_key, prefix: prefix.into() };
-        let is_chosen = watch.from.is_some();
-        match turn.pubsub.watchers.begin(self.id, tag, target, from, is_chosen, live) {
-            Ok(()) => Response::Watching { from },
-            Err(TooMany::OfConnection) => Response::Error {
-                code: ErrorCode::BadRequest,
-                message: "this connection has reached the limit of 4096 watches; open another one",
-            },
-            Err(TooMany::OfNode) => Response::Error {
-                code: ErrorCode::Busy,
-                message: "the watches on this node have reached their memory limit of 64 MiB; \
-                          cancel some, or watch at another member",
-            },
-        }
     }
 
     /// Whether the connection's R is 1. `default` is the node's read quorum.

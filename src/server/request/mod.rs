@@ -11,6 +11,7 @@ pub mod context;
 mod control;
 mod execute;
 mod turn;
+mod watch;
 
 pub use catch_up::{CatchUp, Step, barrier_read};
 pub use context::{GroupContext, ServerContext};

@@ -52,6 +52,23 @@ fn a_watch_tells_what_happens_to_its_keys() {
 }
 
 #[test]
+fn a_watch_of_all_types_reports_collections_live_and_from_the_history() {
+    let server = Server::start(&[]);
+    let mut writer = crate::support::resp::Resp::connect(server.address());
+    writer.ask(&["SADD", "other", "raises the cluster version"]);
+    let (mut live, mut late) = (server.text(), server.text());
+    let from = number(&live.ask("WATCH a: types=all"), "WATCHING from=");
+    writer.ask(&["ZADD", "a:1", "1", "x"]);
+    writer.ask(&["DEL", "a:1"]);
+    number(&late.ask(&format!("WATCH a: from={from} types=all")), "WATCHING from=");
+    for watcher in [&mut live, &mut late] {
+        assert_eq!(change(watcher), format!("CHANGED {} a:1 zset", from + 1));
+        assert_eq!(change(watcher), format!("DELETE {} a:1", from + 2));
+    }
+    assert!(server.text().ask("WATCH a: types=some").starts_with("ERROR BAD_REQUEST usage"));
+}
+
+#[test]
 fn every_change_is_one_line() {
     let server = Server::start(&[]);
     let (mut watcher, mut writer) = (server.text(), server.binary());
