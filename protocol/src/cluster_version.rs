@@ -24,5 +24,8 @@ pub const COLLECTIONS: u16 = 5;
 /// Adds streams, geospatial indexes, HyperLogLog, `DUMP` and `RESTORE`.
 pub const STREAMS: u16 = 6;
 
+/// Lets an entry name the member that has forwarded it.
+pub const FORWARDING: u16 = STREAMS;
+
 /// The highest version that this release supports.
 pub const NEWEST: u16 = STREAMS;

@@ -82,6 +82,19 @@ pub struct SessionSequence {
     pub sequence: u64,
 }
 
+impl SessionSequence {
+    /// Sessions from this id on are not opened by an entry. From cluster version 6 on, such an id
+    /// names the process that has forwarded a write, and the write is applied without a lookup.
+    pub const FORWARDED: u64 = 1 << 63;
+
+    /// Whether this identifies a forwarded write.
+    #[inline]
+    #[must_use]
+    pub fn is_forwarded(self) -> bool {
+        self.session >= SessionSequence::FORWARDED
+    }
+}
+
 /// A write operation and its optional session. Borrows from the buffer that it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command<'a> {
@@ -219,7 +232,7 @@ impl<'a> Command<'a> {
 
     /// Calls `put` with each part of the layout above.
     #[inline]
-    pub(crate) fn encode_with(&self, mut put: impl FnMut(&[u8])) {
+    pub fn encode_with(&self, mut put: impl FnMut(&[u8])) {
         let (window, raise);
         let (opcode, key, rest): (u8, &[u8], &[u8]) = match self.op {
             Op::Noop => (opcode::NOOP, &[], &[]),

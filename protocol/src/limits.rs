@@ -236,7 +236,13 @@ pub const EXPORTS_MAX: usize = 8;
 /// An export ends when its client has not read from it for this long.
 pub const EXPORT_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(10 * 60);
 
-/// The longest pub/sub message, including its channel, that a non-leader forwards to the leader.
+/// A node takes no further write to forward while it holds this many bytes, or this many writes.
+pub const FORWARDING_BYTES_SOFT: usize = 16 << 20;
+/// See [`FORWARDING_BYTES_SOFT`].
+pub const FORWARDING_WRITES_MAX: usize = 1 << 16;
+
+/// The longest pub/sub message, including its channel, that a non-leader forwards to the leader
+/// while a member does not support cluster version 6.
 pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
 
 /// The most bytes of one peer frame: a soft-full Append, plus the largest batch and the header.

@@ -90,6 +90,11 @@ pub struct ServeFlags {
     #[arg(long, value_name = "MS", help_heading = "Consistency and durability")]
     pub quorum_timeout_ms: Option<String>,
 
+    /// How a follower serves the writes of Redis clients: it forwards them to the leader, or
+    /// answers READONLY [default: forward]
+    #[arg(long, value_name = "forward|redirect", help_heading = "Consistency and durability")]
+    pub follower_writes: Option<String>,
+
     /// When to call fdatasync: before each acknowledgement, every MS milliseconds, or never
     /// [default: always]
     #[arg(long, value_name = "always|MS|never", help_heading = "Consistency and durability")]
@@ -269,6 +274,7 @@ impl ServeFlags {
             ("write_quorum", self.write_quorum.as_slice()),
             ("read_quorum", self.read_quorum.as_slice()),
             ("quorum_timeout_ms", self.quorum_timeout_ms.as_slice()),
+            ("follower_writes", self.follower_writes.as_slice()),
             ("fsync", self.fsync.as_slice()),
             ("busy_poll_us", self.busy_poll_us.as_slice()),
             ("heartbeat_ms", self.heartbeat_ms.as_slice()),

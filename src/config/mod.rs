@@ -121,6 +121,8 @@ pub struct Config {
     pub read_quorum: Quorum,
     /// How long a request may wait for W or R.
     pub quorum_timeout_ms: u64,
+    /// How a node that is not the leader serves RESP writes.
+    pub follower_writes: FollowerWrites,
     /// When a write counts as durable.
     pub fsync: Fsync,
     /// The maximum time that threads poll before they sleep. `None` selects it for the machine.
@@ -192,6 +194,16 @@ pub enum LogFormat {
     Json,
 }
 
+/// How a node that is not the leader serves the writes of RESP clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FollowerWrites {
+    /// It forwards them to the leader, and holds all requests during an election.
+    Forward,
+    /// It answers `READONLY`.
+    #[default]
+    Redirect,
+}
+
 /// The eviction policy at the memory limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Evict {
@@ -260,6 +272,8 @@ impl Config {
                 .unwrap_or(Quorum::Majority),
             read_quorum: given(raw, "read_quorum", value::read_quorum)?.unwrap_or(Quorum::Majority),
             quorum_timeout_ms: number(raw, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
+            follower_writes: given(raw, "follower_writes", value::follower_writes)?
+                .unwrap_or_default(),
             fsync: given(raw, "fsync", value::fsync)?.unwrap_or(Fsync::Always),
             busy_poll_us: given(raw, "busy_poll_us", value::busy_poll_us)?,
             heartbeat_ms: number(raw, "heartbeat_ms", 50, TIMEOUT_MS_MAX)?,

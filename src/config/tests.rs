@@ -66,6 +66,7 @@ fn the_defaults_are_those_of_the_contract() {
         write_quorum: Quorum::Majority,
         read_quorum: Quorum::Majority,
         quorum_timeout_ms: 5000,
+        follower_writes: FollowerWrites::default(),
         fsync: Fsync::Always,
         busy_poll_us: None,
         heartbeat_ms: 50,

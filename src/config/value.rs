@@ -7,7 +7,7 @@ use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
 
-use super::{Evict, Fsync, LogFormat, TlsMode};
+use super::{Evict, FollowerWrites, Fsync, LogFormat, TlsMode};
 
 pub(super) fn node_id(word: &str) -> Result<NodeId, String> {
     match word.parse() {
@@ -57,6 +57,14 @@ pub(super) fn evict(word: &str) -> Result<Evict, String> {
         "lru" => Ok(Evict::Lru),
         "lfu" => Ok(Evict::Lfu),
         _ => Err("'none', 'ttl', 'lru' or 'lfu'".into()),
+    }
+}
+
+pub(super) fn follower_writes(word: &str) -> Result<FollowerWrites, String> {
+    match word.to_ascii_lowercase().as_str() {
+        "forward" => Ok(FollowerWrites::Forward),
+        "redirect" => Ok(FollowerWrites::Redirect),
+        _ => Err("'forward' or 'redirect'".into()),
     }
 }
 

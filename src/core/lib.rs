@@ -6,6 +6,7 @@
 //! - `node`: the [`Node`], its inputs and its [`Output`].
 //! - `raft`: the log, elections, replication, membership and state hash checks.
 //! - `pending`: pending requests, from admission to reply.
+//! - `forwarding`: requests at a follower, and those that outlive a leadership.
 //! - [`state`]: the state machine, which holds the keys and client sessions.
 //! - `recovery`: rebuilds a node from its snapshot and log.
 //!
@@ -37,6 +38,7 @@
 //! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
 //! an action that must still wait.
 
+mod forwarding;
 pub mod injected_bugs;
 mod node;
 mod output;

@@ -30,6 +30,8 @@ pub struct Output {
     pub snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
     /// Replies to clients.
     pub replies: Vec<Reply>,
+    /// The connection and the index of each forwarded write that was applied. Its reply follows.
+    pub forwarded: Vec<(u64, LogIndex)>,
     /// The bytes that the replies refer to.
     pub values: Values,
     /// How long it took to apply some writes; see [`Node::time_writes`](super::Node::time_writes).
@@ -121,13 +123,16 @@ pub struct ReplyTo {
     pub tag: u32,
     /// The shell's stamp for measuring the latency of the request.
     pub stamp: u32,
+    /// Whether any node may serve the request, also across a change of leader. The request must not
+    /// have a session, and all requests of a connection must agree on this.
+    pub forwards: bool,
 }
 
 impl ReplyTo {
-    /// Creates a destination without a latency stamp.
+    /// Creates a destination without a latency stamp or forwarding.
     #[must_use]
     pub const fn new(connection: u64, tag: u32) -> ReplyTo {
-        ReplyTo { connection, tag, stamp: 0 }
+        ReplyTo { connection, tag, stamp: 0, forwards: false }
     }
 }
 
@@ -328,6 +333,7 @@ impl Output {
         self.snapshot_fetches.clear();
         self.snapshot_parts.clear();
         self.replies.clear();
+        self.forwarded.clear();
         self.timed.clear();
         self.values.clear();
     }

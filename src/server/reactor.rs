@@ -27,7 +27,7 @@ use kvorum_protocol::{LogIndex, Member};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
-use crate::core::{Instant, Now};
+use crate::core::{Instant, Node, Now};
 use crate::server::admin::StatusResponder;
 use crate::server::auth::sha256;
 use crate::server::frontends::Port;
@@ -404,7 +404,8 @@ impl Reactor {
         let node = &mut self.group.node;
         let (waiting, applied_before) = (node.writers().waiting, node.applied());
         let began = (waiting > 0).then(clock::monotonic);
-        let were_reads_full = self.clients.has_backlog() && node.is_full_of_reads(LogIndex(0));
+        let is_full = |node: &Node| node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full();
+        let was_full = self.clients.has_backlog() && is_full(node);
         node.decide();
         while self.group.run_commands(|group| group.node.poll(&mut group.out)) {
             self.deliver(now);
@@ -416,7 +417,7 @@ impl Reactor {
             self.group.log.record_replies(waiting, answered, [began, applied, clock::monotonic()]);
         }
         let node = &self.group.node;
-        if were_reads_full && !node.is_full_of_reads(LogIndex(0)) {
+        if was_full && !is_full(node) {
             self.clients.retry_backlog(clients::RETRIED_BYTES_MIN);
         }
         // Applied entries may have freed memory for the writers that wait for it.
@@ -428,6 +429,7 @@ impl Reactor {
     /// Routes the core's output to the log, peers, snapshots and clients.
     fn deliver(&mut self, now: &Now) {
         self.group.route_output(now);
+        self.clients.note_forwarded(&self.group.node, &self.group.out.forwarded);
         self.clients.notify_before_replies(&mut self.group.node);
         self.clients.server.waiters.note_applied(&self.group.node);
         self.clients.server.observers.note_applied(&mut self.group.out.timed);

@@ -54,7 +54,7 @@ impl Wish {
 /// One request. A write of a session is sent in as many as it takes.
 #[derive(Clone, Debug)]
 pub struct Op {
-    client: u32,
+    pub client: u32,
     pub wish: Wish,
     /// W or R, if the client says it.
     pub quorum: Option<Quorum>,

@@ -158,6 +158,7 @@ impl World {
         self.checks.finish()?;
         self.states_are_equal()?;
         self.judge_clients()?;
+        self.judge_forwarding()?;
         self.watchers_hear_all()?;
         self.tally.elections = self.checks.elections() as u64;
         self.tally.time = self.now;

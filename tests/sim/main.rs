@@ -28,6 +28,7 @@ mod clients;
 mod clock;
 mod commands;
 mod ending;
+mod forwarding;
 mod image;
 mod invariants;
 mod life;

@@ -115,6 +115,11 @@ pub fn words(message: &Message) -> String {
         Message::ReadIndexReply { term, id, index } => {
             format!("READ_INDEX_REPLY term={term} id={id} index={index}")
         }
+        Message::Forward(forward) => {
+            let (term, first, count) = (forward.term, forward.first, forward.commands.len());
+            format!("FORWARD term={term} first={first} writes={count}")
+        }
+        Message::ForwardReport(report) => format!("{report:?}"),
         Message::PublishRequest { term, id, call } => {
             format!("PUBLISH_REQUEST term={term} id={id} {} bytes", call.len())
         }

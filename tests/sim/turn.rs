@@ -7,7 +7,9 @@ use kvorum::core::{
     SnapshotFetch, WriteOutcome,
 };
 use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::{Command, LogIndex, Lsn, MemberList, NodeId, Op, Read, cluster_version};
+use kvorum_protocol::{
+    Command, LogIndex, Lsn, MemberList, NodeId, Op, Quorum, Read, cluster_version,
+};
 
 use crate::clients::{Op as Asked, OpNumber, Wish, key_bytes};
 use crate::invariants::{Checked, ensure};
@@ -134,10 +136,14 @@ impl World {
             let recipients = others.filter(|id| keepalive.is_for(*id));
             said.messages.extend(recipients.map(|id| (id, keepalive.message.clone())));
         }
-        while process.core.poll(&mut process.out) {
+        loop {
+            let has_more = process.core.poll(&mut process.out);
+            process.last_writes.extend(process.out.forwarded.iter().copied());
             said.take(&mut process.out, &self.members);
+            if !has_more {
+                return;
+            }
         }
-        said.take(&mut process.out, &self.members);
     }
 
     /// A leader goes by this time when it is asked what a read may see.
@@ -283,7 +289,7 @@ impl World {
     ) {
         self.clients.op_mut(number).members_version = process.core.members_version();
         let op = self.clients.op(number).clone();
-        let to = ReplyTo::new(op.connection, number);
+        let to = ReplyTo { forwards: self.forwards(&op), ..ReplyTo::new(op.connection, number) };
         let options = Options { quorum: op.quorum, timeout: None };
         let timeout = self.options.quorum_timeout;
         let deadline = self.machines[place].clock.time_of(now.monotonic.after(timeout));
@@ -314,6 +320,9 @@ impl World {
                 write(process, now, to, &open, &options)
             }
         };
+        if to.forwards && !matches!(outcome, Served::Later) {
+            self.forwarding.accept(op.connection, number);
+        }
         match outcome {
             Served::Now(told) => said.answers.push((number, told)),
             Served::Waits => {
@@ -332,7 +341,11 @@ impl World {
             op.voters.clone_from(&voters);
         }
         let op = self.clients.op(number);
-        let write = self.clients.write(op, voters.len());
+        let mut write = self.clients.write(op, voters.len());
+        if self.forwards(op) && matches!(op.quorum, None | Some(Quorum::Majority)) {
+            // The majority is that of the leader's voters, which this node may not know yet.
+            write.iter_mut().for_each(|write| write.copies = 0);
+        }
         let course = self.clients.course(op);
         let effects = self.checks.ledger().effects();
         if is_read && op.is_strict() {
@@ -367,15 +380,17 @@ impl World {
                     self.checks.reads(place, &key_bytes(call), *version, value.as_bytes())?;
                 }
             }
-            // A write of a session may be in the log nevertheless, by another sending.
+            // A write of a session may be in the log nevertheless, by another sending. A forwarded
+            // one may have been in a log that was truncated.
             (Told::Refused(refusal), Some(write))
-                if course.is_none() && is_not_applied(*refusal) =>
+                if course.is_none() && !self.forwards(op) && is_not_applied(*refusal) =>
             {
                 self.checks.promises.refuses(write)?;
             }
             _ => {}
         }
         self.tally.answers += 1;
+        self.forwarding.reply(number, &told);
         self.note_node(place, || format!("answers request {number}: {told:?}"));
         let at = self.now + self.clients.delay(&mut self.chance);
         self.queue.schedule(at, Event::Answer(number, told));
@@ -421,7 +436,7 @@ fn write(
             process.last_writes.insert(to.connection, index);
             Served::Waits
         }
-        WriteOutcome::Forwarded => unreachable!("nobody publishes here"),
+        WriteOutcome::Forwarded => Served::Waits,
         WriteOutcome::Later => Served::Later,
         WriteOutcome::Refused(refusal) => Served::Now(Told::Refused(refusal)),
     }

@@ -16,6 +16,7 @@ use crate::clients::{Clients, OpNumber};
 use crate::clock::Clock;
 use crate::commands::LeaderTimes;
 use crate::ending::Ending;
+use crate::forwarding::Forwarding;
 use crate::invariants::{Checked, Invariants, ensure};
 use crate::nemesis::{Fault, wrong_clock_ms};
 use crate::network::{Network, Place};
@@ -118,6 +119,7 @@ pub struct World {
     pub machines: Vec<Machine>,
     pub network: Network,
     pub clients: Clients,
+    pub forwarding: Forwarding,
     pub watchers: Watchers,
     pub checks: Invariants,
     pub leader_times: LeaderTimes,
@@ -174,6 +176,7 @@ impl World {
             machines,
             network: Network::new(nodes, options.network.clone()),
             clients: Clients::new(&options, &mut chance),
+            forwarding: Forwarding::new(seed),
             watchers: Watchers::new(seed),
             checks: Invariants::new(nodes, &options),
             leader_times: LeaderTimes::default(),

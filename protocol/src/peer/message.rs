@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::forward::{Forward, ForwardReport};
 use crate::batch::Batch;
 use crate::types::{LogIndex, Term};
 
@@ -161,7 +162,11 @@ pub enum Message {
         /// Whether `hash` has a majority.
         is_majority: bool,
     },
-    /// Forwards a client's pub/sub message to the leader. Not in protocol version 3.
+    /// Forwards clients' writes. Sent only to a leader that supports cluster version 6.
+    Forward(Forward),
+    /// The leader's progress with forwarded writes.
+    ForwardReport(ForwardReport),
+    /// Forwards a pub/sub message before cluster version 6. Not in protocol version 3.
     PublishRequest {
         /// The member's term.
         term: Term,
@@ -270,6 +275,8 @@ impl Message {
             | Message::SnapshotAck { term, .. }
             | Message::StateHashRequest { term, .. }
             | Message::StateHashReply { term, .. }
+            | Message::Forward(Forward { term, .. })
+            | Message::ForwardReport(ForwardReport { term, .. })
             | Message::PublishRequest { term, .. }
             | Message::PublishReply { term, .. }
             | Message::KeysRead { term, .. }
@@ -281,7 +288,7 @@ impl Message {
     #[must_use]
     pub fn lane(&self) -> Lane {
         match self {
-            Message::Append(_) | Message::SnapshotChunk(_) => Lane::Bulk,
+            Message::Append(_) | Message::SnapshotChunk(_) | Message::Forward(_) => Lane::Bulk,
             Message::PublishRequest { .. } | Message::KeysRead { .. } => Lane::Bulk,
             _ => Lane::Control,
         }

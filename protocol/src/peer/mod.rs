@@ -5,6 +5,7 @@
 //! - [`wire`] encodes and decodes messages, and [`frame`] delimits frames.
 //! - [`handshake`] runs on each connection before the first message.
 
+mod forward;
 pub mod frame;
 pub mod handshake;
 mod introduction;
@@ -14,6 +15,7 @@ mod secret;
 mod trace;
 pub mod wire;
 
+pub use forward::{Forward, ForwardReport};
 pub use introduction::Introduction;
 pub use message::{Append, Lane, Message, SnapshotChunk};
 pub use rejection::{Reason, Rejection};

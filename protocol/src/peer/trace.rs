@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::forward::{Forward, ForwardReport};
 use super::message::{Append, Message, SnapshotChunk};
 use crate::batch::Batch;
 use crate::types::NodeId;
@@ -64,6 +65,13 @@ impl fmt::Display for Trace<'_> {
             }
             Message::ReadIndexReply { term, id, index } => {
                 write!(f, "READ_INDEX_REPLY term={term} leader={from} id={id} index={index}")
+            }
+            Message::Forward(Forward { term, first, ref commands, .. }) => {
+                write!(f, "FORWARD term={term} from={from} first={first} writes={}", commands.len())
+            }
+            Message::ForwardReport(ForwardReport { term, processed, last_index, .. }) => {
+                write!(f, "FORWARD_REPORT term={term} leader={from} ")?;
+                write!(f, "processed={processed} last_index={last_index}")
             }
             Message::PublishRequest { term, id, ref call } => {
                 write!(f, "PUBLISH_REQUEST term={term} from={from} id={id} bytes={}", call.len())

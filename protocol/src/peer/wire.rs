@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::forward::{Forward, ForwardReport};
 use super::frame::{
     self, APPEND_HEAD_BYTES, FRAME_HEAD_BYTES, KEYS_READ_HEAD_BYTES, PUBLISH_HEAD_BYTES,
     SNAPSHOT_HEAD_BYTES, kind,
@@ -70,6 +71,8 @@ pub fn encode<'a>(message: &'a Message, out: &mut Vec<u8>) -> &'a [Batch] {
         Message::ReadIndexReply { term, id, index } => {
             put(out, kind::READ_INDEX_REPLY, false, &[term.0, id, index.0]);
         }
+        Message::Forward(ref forward) => forward.encode(out),
+        Message::ForwardReport(ref report) => report.encode(out),
         Message::PublishRequest { term, id, ref call } => {
             assert!(call.len() <= FORWARDED_BYTES_MAX, "a message is over its limit");
             let start = frame::begin(out, kind::PUBLISH_REQUEST, 0);
@@ -220,6 +223,8 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
             let [leader, id, read] = fields(body)?;
             Message::ReadIndexReply { term: office(leader)?, id, index: index(read)? }
         }
+        kind::FORWARD => Message::Forward(Forward::decode(bytes)?),
+        kind::FORWARD_REPORT => Message::ForwardReport(ForwardReport::decode(bytes)?),
         kind::PUBLISH_REQUEST => {
             let head = bytes.get(FRAME_HEAD_BYTES..PUBLISH_HEAD_BYTES);
             let [own, id] = fields(head.ok_or(DecodeError::Truncated)?)?;
@@ -343,7 +348,7 @@ fn check_follows(append: &Append, batch: &Batch) -> Result<(), DecodeError> {
 }
 
 #[inline]
-fn fields<const N: usize>(body: &[u8]) -> Result<[u64; N], DecodeError> {
+pub(super) fn fields<const N: usize>(body: &[u8]) -> Result<[u64; N], DecodeError> {
     if body.len() != N * 8 {
         return Err(DecodeError::Invalid("frame length"));
     }
@@ -361,12 +366,12 @@ fn term(number: u64) -> Result<Term, DecodeError> {
 
 /// Validates the term of a leader or candidate, which cannot be 0.
 #[inline]
-fn office(number: u64) -> Result<Term, DecodeError> {
+pub(super) fn office(number: u64) -> Result<Term, DecodeError> {
     if number > 0 { term(number) } else { Err(DecodeError::Invalid("term")) }
 }
 
 #[inline]
-fn index(number: u64) -> Result<LogIndex, DecodeError> {
+pub(super) fn index(number: u64) -> Result<LogIndex, DecodeError> {
     if number <= LOG_INDEX_MAX {
         Ok(LogIndex(number))
     } else {

@@ -144,11 +144,21 @@ pub enum Bug {
     WatchSkipsWhatIsGone,
     /// Watchers receive a second event for a retried write.
     RetryIsWatched,
+    /// A member resends its writes to a new leader before it knows which are committed.
+    ResendsBeforeOutcome,
+    /// The leader appends forwarded writes again when their message is repeated.
+    AppendsRepeatedForward,
+    /// A member forwards the writes of a turn in reverse order.
+    ForwardsInReverse,
+    /// A read does not wait for its connection's forwarded write.
+    ReadMissesForwardedWrite,
+    /// A read is executed after a later write of its connection.
+    ReadSeesLaterWrite,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 68] = [
+    pub const ALL: [Bug; 73] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -217,6 +227,11 @@ impl Bug {
         Bug::HistorySurvivesInstall,
         Bug::WatchSkipsWhatIsGone,
         Bug::RetryIsWatched,
+        Bug::ResendsBeforeOutcome,
+        Bug::AppendsRepeatedForward,
+        Bug::ForwardsInReverse,
+        Bug::ReadMissesForwardedWrite,
+        Bug::ReadSeesLaterWrite,
     ];
 
     /// Whether the bug affects only [`ODD_NODE`].

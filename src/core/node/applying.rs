@@ -14,6 +14,7 @@ use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::{Batch, LogIndex, Request};
 
 use super::Node;
+use crate::forwarding::Match;
 use crate::injected_bugs::inject_bug;
 use crate::output::{Answer, Output, Reply};
 use crate::sampling::Stopwatch;
@@ -154,6 +155,7 @@ impl Node {
             }
             let Some((batch, offset)) = self.log.next_to_apply() else { return false };
             let (index, time) = (self.log.applied().next(), batch.header().log_time);
+            let term = batch.header().term;
             self.state.history.follow(&batch, index, offset);
             let flow = for_each_entry(
                 batch.bytes(),
@@ -162,6 +164,13 @@ impl Node {
                 self,
                 |this| &this.state.store,
                 |this, entry| {
+                    let role = match this.pending.forwarding.has_sent() {
+                        true => this.match_entry(term, entry, out),
+                        false => Match::Other,
+                    };
+                    if role == Match::OutputFull {
+                        return ControlFlow::Break(());
+                    }
                     let began = this.applying.stopwatch.begin(entry.index.0);
                     let suspect = || Suspect {
                         index: entry.index,
@@ -179,7 +188,10 @@ impl Node {
                     inject_bug!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));
                     this.log.mark_applied(entry.index, entry.end);
                     this.hashes.on_applied(entry.index, || this.state.hash());
-                    this.answer_write(entry.index, outcome, out);
+                    match role {
+                        Match::Own => this.answer_own_entry(outcome, out),
+                        _ => this.answer_write(entry.index, outcome, out),
+                    }
                     let read_waits = this.pending.reads.first_index() == Some(entry.index);
                     if (read_waits && this.answer_reads(steps_end, out))
                         || this.steps() >= steps_end

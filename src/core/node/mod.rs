@@ -208,6 +208,7 @@ impl Node {
         inject_bug!(self, OwnClockEndsKeys, self.expire_keys_by(now.wall_ms));
         self.remove_expired(now);
         self.evict();
+        self.append_queued_writes(now);
         self.state.store.do_maintenance();
         self.applying.resume();
         if self.pending.waits.deadline() <= self.now {
@@ -236,6 +237,7 @@ impl Node {
         self.answer_other_writes(out);
         self.answer_forwards(out);
         self.leave_as_nonvoter();
+        self.submit_forwarded();
         if self.raft.is_leader() {
             self.begin_round();
             more |= self.release_reads(out);
@@ -248,6 +250,8 @@ impl Node {
             self.acknowledge();
             self.send_state_hash();
         }
+        self.outbox.drain_replies(out);
+        more |= self.answer_forwarded(out);
         self.outbox.drain_peer_output(self.log.durable_lsn(), out);
         more
     }
@@ -305,6 +309,7 @@ impl Node {
         }
         let rounds = self.leading.as_ref().map(|leading| &leading.rounds);
         let requests = self.pending.deadline(rounds, self.query_timeout());
+        let requests = requests.min(self.forwarding_deadline());
         match &self.leading {
             Some(leading) => {
                 requests.min(leading.deadline(self.is_alone())).min(self.expiry_deadline())

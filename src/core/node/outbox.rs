@@ -6,6 +6,7 @@ use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{Lsn, NodeId};
 
 use crate::output::{Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch};
+use crate::values::Values;
 
 /// Maximum number of messages waiting for the term and vote to become durable. Beyond it the oldest
 /// are dropped, which Raft tolerates.
@@ -24,6 +25,8 @@ pub(crate) struct Outbox {
     /// Snapshot chunks received from the leader.
     snapshot_chunks: Vec<(NodeId, SnapshotChunk)>,
     replies: Vec<Reply>,
+    /// The bytes that `replies` refer to.
+    pub(crate) values: Values,
 }
 
 impl Outbox {
@@ -84,7 +87,11 @@ impl Outbox {
     /// Moves the replies to `out`.
     #[inline]
     pub(crate) fn drain_replies(&mut self, out: &mut Output) {
-        out.replies.append(&mut self.replies);
+        if !self.replies.is_empty() {
+            let moved = out.values.append(&mut self.values);
+            let replies = self.replies.drain(..);
+            out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
+        }
     }
 
     /// Moves the fetches, the snapshot chunks and the messages that may be sent to `out`. `durable`

@@ -35,7 +35,8 @@ pub enum WriteOutcome {
     /// Appended at this index, which later reads on the connection wait for. The reply arrives in
     /// [`Output::replies`](crate::Output::replies) once the entry is durable on W voters.
     Waiting(LogIndex),
-    /// Forwarded to the leader. The reply arrives in the same way.
+    /// Queued for the leader. The reply arrives in the same way, and the index in
+    /// [`Output::forwarded`](crate::Output::forwarded).
     Forwarded,
     /// Backpressure: too much is waiting for the disk. Retry when the log reports progress.
     Later,

@@ -12,10 +12,9 @@ use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 
-use crate::node::{Node, WriteOutcome};
-use crate::output::{Refusal, ReplyTo};
+use crate::node::Node;
+use crate::output::Refusal;
 use crate::pending::eviction::Evict;
-use crate::pending::forwards::NOBODY;
 
 /// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
 const MARGIN_PART: u64 = 16;
@@ -27,17 +26,16 @@ pub(super) fn margin(memory_max: u64) -> u64 {
 }
 
 impl Node {
-    /// Returns the outcome of a write that has to wait for memory or is refused, else `None`.
-    pub(super) fn lacks_memory(
+    /// Returns whether there is memory for a write now. If not, it has to wait or is refused.
+    pub(super) fn has_memory(
         &self,
         max: u64,
-        to: ReplyTo,
+        may_wait: bool,
         command: &Command<'_>,
-    ) -> Option<WriteOutcome> {
+    ) -> Result<bool, Refusal> {
         // All writes share the margin, or a flood of deletes or messages would starve the others.
-        // A write that a follower has forwarded cannot wait.
-        if self.memory_headroom(max) == 0 && to.connection != NOBODY.connection {
-            return Some(WriteOutcome::Later);
+        if self.memory_headroom(max) == 0 && may_wait {
+            return Ok(false);
         }
         let (can_evict, projected) = (self.can_evict(), self.projected_memory());
         let fits = match can_evict {
@@ -45,15 +43,13 @@ impl Node {
             false => projected + command.encoded_len() as u64 <= max,
         };
         if fits {
-            return None;
+            return Ok(true);
         }
         match MemoryNeed::of(&command.op, NEWEST) {
-            MemoryNeed::None => None,
-            _ if can_evict => Some(WriteOutcome::Later),
-            MemoryNeed::Script if self.records_memory_limit() => None,
-            MemoryNeed::Script | MemoryNeed::Always => {
-                Some(WriteOutcome::Refused(Refusal::MemoryLimit))
-            }
+            MemoryNeed::None => Ok(true),
+            _ if can_evict => Ok(false),
+            MemoryNeed::Script if self.records_memory_limit() => Ok(true),
+            MemoryNeed::Script | MemoryNeed::Always => Err(Refusal::MemoryLimit),
         }
     }
 

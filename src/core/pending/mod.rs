@@ -9,7 +9,7 @@
 //! - `version_upgrade` raises the cluster version for commands that need it; `expiry` removes
 //!   expired keys; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
 //! - `lease_clock` keeps time in which no renewal was possible from counting against leases.
-//! - `forwards` sends pub/sub messages and settings from a follower to the leader.
+//! - `forwards` sends pub/sub messages and settings to the leader during a rolling upgrade.
 //! - [`replica_wait`] implements `WAIT` and `WAITAOF`.
 //! - `lookup` executes reads against the state.
 
@@ -17,13 +17,13 @@ pub mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod forwards;
 pub(crate) mod lease_clock;
-mod lookup;
+pub(crate) mod lookup;
 mod memory;
 pub(crate) mod queues;
 pub(crate) mod read_index;
 pub(crate) mod read_queue;
 pub(crate) mod read_rounds;
-mod reads;
+pub(crate) mod reads;
 pub mod replica_wait;
 mod version_upgrade;
 pub(crate) mod write_queue;

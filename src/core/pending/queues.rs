@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
+use crate::forwarding::Forwarding;
 use crate::node::Outbox;
 use crate::output::{Answer, Refusal};
 use crate::pending::forwards::Forwards;
@@ -24,6 +25,7 @@ pub(crate) struct PendingRequests {
     pub(crate) queries: ReadQueries,
     pub(crate) waits: Waits,
     pub(crate) forwards: Forwards,
+    pub(crate) forwarding: Forwarding,
     /// No read or write times out before this.
     timeouts_resume_at: Instant,
 }
@@ -38,6 +40,7 @@ impl PendingRequests {
             queries: ReadQueries::new(first_query_id),
             waits: Waits::default(),
             forwards: Forwards::default(),
+            forwarding: Forwarding::new(first_query_id),
             timeouts_resume_at: Instant::default(),
         }
     }
@@ -62,6 +65,7 @@ impl PendingRequests {
         self.writes.time_out(now, |to| outbox.refuse(to, refusal));
         self.reads.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
         self.queries.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
+        self.forwarding.time_out(now, outbox);
         if let Some(rounds) = rounds {
             rounds.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
         }
@@ -74,6 +78,7 @@ impl PendingRequests {
         let unconfirmed =
             rounds.map_or_else(|| self.queries.deadline(query_timeout), Rounds::deadline);
         let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
+        let first = first.min(self.forwarding.deadline());
         first.max(self.timeouts_resume_at).min(self.waits.deadline()).min(self.forwards.deadline())
     }
 }
@@ -92,9 +97,10 @@ impl KeptReplies {
         Answer::KeptReply { index }
     }
 
-    /// Moves the reply of the write at `index` to `values`, and returns the answer that refers to
-    /// it.
-    pub(crate) fn release(&mut self, index: LogIndex, values: &mut Vec<u8>) -> Answer {
+    /// Moves a kept reply to `values`, and returns the answer that refers to it. Returns any other
+    /// answer unchanged.
+    pub(crate) fn release(&mut self, answer: Answer, values: &mut Vec<u8>) -> Answer {
+        let Answer::KeptReply { index } = answer else { return answer };
         let (version, mut reply) = self.replies.remove(&index).expect("the reply was kept");
         let start = values.len();
         values.append(&mut reply);

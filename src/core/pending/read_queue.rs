@@ -6,7 +6,9 @@ use std::time::Duration;
 use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
 
-use crate::output::ReplyTo;
+use crate::forwarding::UnansweredRead;
+use crate::node::Outbox;
+use crate::output::{Refusal, ReplyTo};
 use crate::pending::read_rounds::Condition;
 use crate::time::Instant;
 
@@ -21,6 +23,8 @@ pub struct PendingRead {
     pub condition: Option<Condition>,
     /// When the read times out.
     pub deadline: Instant,
+    /// The index of the first entry that was appended after the read arrived.
+    pub arrival: LogIndex,
 }
 
 /// A [`Read`] that outlives the buffer it was read from.
@@ -30,8 +34,9 @@ pub struct OwnedRead {
     keys: Box<[u8]>,
 }
 
+/// The variant of a [`Read`].
 #[derive(Clone, Copy, Debug)]
-enum ReadKind {
+pub enum ReadKind {
     Get,
     GetMany,
     Exists,
@@ -43,15 +48,26 @@ enum ReadKind {
 impl OwnedRead {
     /// Copies the keys.
     pub fn new(read: &Read<'_>) -> OwnedRead {
-        let (kind, keys) = match *read {
+        let (kind, keys) = OwnedRead::parts(read);
+        OwnedRead::from_parts(kind, keys)
+    }
+
+    /// Copies a read from its [`parts`](OwnedRead::parts).
+    pub fn from_parts(kind: ReadKind, keys: &[u8]) -> OwnedRead {
+        OwnedRead { kind, keys: keys.into() }
+    }
+
+    /// Returns the variant and the bytes of a read.
+    #[inline]
+    pub fn parts<'a>(read: &Read<'a>) -> (ReadKind, &'a [u8]) {
+        match *read {
             Read::Get(key) => (ReadKind::Get, key),
             Read::GetMany(keys) => (ReadKind::GetMany, keys.as_bytes()),
             Read::Exists(keys) => (ReadKind::Exists, keys.as_bytes()),
             Read::Length(key) => (ReadKind::Length, key),
             Read::Call(call) => (ReadKind::Call, call.as_bytes()),
             Read::Transaction(transaction) => (ReadKind::Transaction, transaction.as_bytes()),
-        };
-        OwnedRead { kind, keys: keys.into() }
+        }
     }
 
     /// Bytes of the keys.
@@ -191,13 +207,21 @@ impl PendingReads {
         self.scan.again(earliest, now);
     }
 
-    /// Fails the reads that need a leadership confirmation, after leadership is lost.
-    pub fn fail_conditional(&mut self, mut refuse: impl FnMut(ReplyTo)) {
-        self.retain(|read| {
-            if read.condition.is_some() {
-                refuse(read.to);
+    /// After leadership is lost, moves the reads of forwarding connections to `unanswered`, and
+    /// fails the others that need a leadership confirmation.
+    pub(crate) fn end_leadership(
+        &mut self,
+        unanswered: &mut Vec<UnansweredRead>,
+        outbox: &mut Outbox,
+    ) {
+        self.retain(|&PendingRead { to, ref read, condition, deadline, arrival }| {
+            if to.forwards {
+                let read = OwnedRead::new(&read.borrow());
+                unanswered.push(UnansweredRead { to, read, deadline, arrival });
+            } else if condition.is_some() {
+                outbox.refuse(to, Refusal::NoLeader);
             }
-            read.condition.is_none()
+            !to.forwards && condition.is_none()
         });
     }
 

@@ -7,13 +7,19 @@
 //! no newer leader can have acknowledged a write before it arrived.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use kvorum_protocol::{LogIndex, NodeId};
+use kvorum_protocol::{LogIndex, NodeId, Read};
 
+use crate::forwarding::UnansweredRead;
+use crate::node::Outbox;
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
-use crate::pending::read_queue::SCAN_INTERVAL;
+use crate::pending::read_queue::{OwnedRead, ReadKind, SCAN_INTERVAL};
 use crate::time::Instant;
 use crate::values::Values;
+
+/// The capacity for keys that a reused group keeps.
+const KEPT_KEY_BYTES: usize = 64 << 10;
 
 /// The confirmation that a read needs: a number of voters, in this round or a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,16 +51,35 @@ pub struct FollowerQuery {
     pub index: LogIndex,
 }
 
+/// A read that is executed, but not confirmed.
+#[derive(Debug)]
+struct HeldReply {
+    reply: Reply,
+    deadline: Instant,
+    /// The index of the first entry that was appended after the read arrived.
+    arrival: LogIndex,
+    /// The read, for a forwarding connection. Its bytes are in [`Held::keys`].
+    kind: ReadKind,
+    keys: Range<usize>,
+}
+
 /// The replies that wait for one condition.
 #[derive(Debug)]
 struct Held {
     condition: Condition,
-    replies: Vec<(Reply, Instant)>,
+    replies: Vec<HeldReply>,
+    keys: Vec<u8>,
     /// The bytes that the replies refer to.
     values: Values,
     queries: Vec<FollowerQuery>,
     /// The earliest deadline of the replies.
     earliest: Instant,
+}
+
+impl Held {
+    fn bytes(&self) -> usize {
+        self.values.total_bytes() + self.keys.len()
+    }
 }
 
 /// The rounds of one leadership.
@@ -83,6 +108,7 @@ impl Rounds {
             let mut held = self.spare.take().unwrap_or_else(|| Held {
                 condition,
                 replies: Vec::new(),
+                keys: Vec::new(),
                 values: Values::default(),
                 queries: Vec::new(),
                 earliest: Instant::NEVER,
@@ -99,16 +125,21 @@ impl Rounds {
     pub fn hold(
         &mut self,
         condition: Condition,
-        to: ReplyTo,
-        deadline: Instant,
+        (to, read): (ReplyTo, &Read<'_>),
+        (deadline, arrival): (Instant, LogIndex),
         write: impl FnOnce(&mut Values) -> Answer,
     ) -> Answer {
         let held = self.held(condition);
-        let before = held.values.total_bytes();
+        let before = held.bytes();
         let answer = write(&mut held.values);
-        held.replies.push((Reply { to, answer }, deadline));
+        let (start, (kind, keys)) = (held.keys.len(), OwnedRead::parts(read));
+        if to.forwards {
+            held.keys.extend_from_slice(keys);
+        }
+        let (reply, keys) = (Reply { to, answer }, start..held.keys.len());
+        held.replies.push(HeldReply { reply, deadline, arrival, kind, keys });
         held.earliest = held.earliest.min(deadline);
-        let bytes = held.values.total_bytes() - before;
+        let bytes = held.bytes() - before;
         self.replies += 1;
         self.value_bytes += bytes;
         answer
@@ -153,9 +184,11 @@ impl Rounds {
             }
             let mut held = self.held.remove(at).expect("within the length");
             self.replies -= held.replies.len();
-            self.value_bytes -= held.values.total_bytes();
+            self.value_bytes -= held.bytes();
+            held.keys.clear();
+            held.keys.shrink_to(KEPT_KEY_BYTES);
             let moved = out.values.append(&mut held.values);
-            let replies = held.replies.drain(..).map(|(reply, _)| reply);
+            let replies = held.replies.drain(..).map(|held| held.reply);
             out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
             held.queries.drain(..).for_each(&mut answer_query);
             self.spare = Some(held);
@@ -187,7 +220,7 @@ impl Rounds {
     pub fn time_out(&mut self, now: Instant, mut refuse: impl FnMut(ReplyTo)) {
         for held in self.held.iter_mut().filter(|held| held.earliest <= now) {
             held.earliest = Instant::NEVER;
-            held.replies.retain(|(reply, deadline)| {
+            held.replies.retain(|HeldReply { reply, deadline, .. }| {
                 if *deadline <= now {
                     refuse(reply.to);
                     self.replies -= 1;
@@ -199,12 +232,26 @@ impl Rounds {
         }
     }
 
-    /// Fails all held reads after leadership is lost.
-    pub fn fail_all(self, mut refuse: impl FnMut(ReplyTo, Refusal)) {
-        for held in self.held {
-            for (reply, _) in held.replies {
-                refuse(reply.to, Refusal::NoLeader);
+    /// Ends the leadership, and returns the reads of forwarding connections that must be executed
+    /// again. Fails the others.
+    pub(crate) fn end(self, applied: LogIndex, outbox: &mut Outbox) -> Vec<UnansweredRead> {
+        let mut unanswered = Vec::new();
+        for mut held in self.held {
+            let moved = outbox.values.append(&mut held.values);
+            for HeldReply { reply, deadline, arrival, kind, keys } in held.replies {
+                let to = reply.to;
+                if !to.forwards {
+                    outbox.refuse(to, Refusal::NoLeader);
+                } else if arrival <= applied {
+                    // This leader has committed an entry that it appended after the read arrived,
+                    // which confirms the read as a round would.
+                    outbox.reply(to, moved(reply.answer));
+                } else {
+                    let read = OwnedRead::from_parts(kind, &held.keys[keys]);
+                    unanswered.push(UnansweredRead { to, read, deadline, arrival });
+                }
             }
         }
+        unanswered
     }
 }

@@ -24,10 +24,10 @@ use crate::time::{Instant, Now};
 use crate::values::value_response;
 
 /// Maximum number of pending reads across all connections.
-const WAITING_READS_MAX: usize = 1 << 18;
+pub(crate) const WAITING_READS_MAX: usize = 1 << 18;
 
 /// No further read is queued once the keys and held values of pending reads reach this size.
-const WAITING_READS_BYTES_SOFT: usize = 32 << 20;
+pub(crate) const WAITING_READS_BYTES_SOFT: usize = 32 << 20;
 
 impl Node {
     /// Answers a read, or defers it until its quorum is reached and [`ReadContext::after`] is
@@ -73,8 +73,8 @@ impl Node {
         read: &Read<'_>,
     ) -> ReadOutcome<'static> {
         let deadline = now.monotonic.after(self.config.quorum_timeout);
-        let read =
-            PendingRead { to: asker.to, read: OwnedRead::new(read), condition: None, deadline };
+        let (to, read, arrival) = (asker.to, OwnedRead::new(read), self.log.next_index());
+        let read = PendingRead { to, read, condition: None, deadline, arrival };
         self.pending.reads.push(self.log.applied(), read);
         ReadOutcome::Waiting { value_bytes: LONG_REPLY_BYTES_MIN }
     }
@@ -98,11 +98,15 @@ impl Node {
         };
         let is_applied = asker.after.max(self.first_readable()) <= self.log.applied()
             && !self.applying.is_paused();
-        matches!(read, Read::Get(_)) && is_local && is_applied && !self.is_loading()
+        matches!(read, Read::Get(_))
+            && is_local
+            && is_applied
+            && !self.is_loading()
+            && self.pending.forwarding.is_idle()
     }
 
     /// Defers or rejects a read. Returns `None` if it can be answered now.
-    fn defer(
+    pub(crate) fn defer(
         &mut self,
         now: &Now,
         asker: &ReadContext,
@@ -116,10 +120,17 @@ impl Node {
             Ok(voters) => voters,
             Err(refusal) => return Some(Err(refusal)),
         };
+        let mut after = asker.after;
+        if asker.to.forwards {
+            if let Some(outcome) = self.hold_read(now, asker, read, quorum) {
+                return Some(Ok(outcome));
+            }
+            after = self.last_entry_up_to(after);
+        }
         let is_local = quorum == Quorum::Count(1);
         // A leader that is the only voter needs no confirmation.
         let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
-        let mut after = asker.after.max(self.first_readable());
+        after = after.max(self.first_readable());
         // Another member may already have applied and returned later entries.
         if !is_local && self.is_between_slices() {
             after = after.max(self.log.committed());
@@ -189,7 +200,8 @@ impl Node {
         if self.is_full_of_reads(after) {
             return Ok(ReadOutcome::Later);
         }
-        let read = PendingRead { to: asker.to, read: OwnedRead::new(read), condition, deadline };
+        let (to, arrival) = (asker.to, self.log.next_index());
+        let read = PendingRead { to, read: OwnedRead::new(read), condition, deadline, arrival };
         let value_bytes = value_bytes(&self.state, &read.read.borrow());
         self.pending.reads.push(after, read);
         Ok(ReadOutcome::Waiting { value_bytes })
@@ -217,7 +229,12 @@ impl Node {
         let before = leading.rounds.value_bytes();
         let state = &self.state;
         let take = |values: &mut _| look_up_into(state, read, asker.hash, values);
-        let answer = leading.rounds.hold(condition, asker.to, deadline, take);
+        let answer = leading.rounds.hold(
+            condition,
+            (asker.to, read),
+            (deadline, self.log.next_index()),
+            take,
+        );
         if let Read::Get(_) = read {
             self.read_counts.count(answer != Answer::NotFound);
         }
@@ -342,9 +359,12 @@ impl Node {
                 && !self.is_confirmed(condition)
             {
                 let leading = self.leading.as_mut().expect("conditions end with leadership");
-                leading.rounds.hold(condition, waiting.to, waiting.deadline, |values| {
-                    look_up_into(state, &read, None, values)
-                });
+                leading.rounds.hold(
+                    condition,
+                    (waiting.to, &read),
+                    (waiting.deadline, waiting.arrival),
+                    |values| look_up_into(state, &read, None, values),
+                );
                 continue;
             }
             let answer = look_up_into(state, &read, None, &mut out.values);
@@ -410,7 +430,8 @@ impl Node {
             for read in reads {
                 let at = read.after.max(index).max(self.first_readable());
                 let (to, deadline) = (read.to, read.deadline);
-                let read = PendingRead { to, read: read.read, condition: None, deadline };
+                let read =
+                    PendingRead { to, read: read.read, condition: None, deadline, arrival: at };
                 self.pending.reads.push(at, read);
             }
         }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{Copies, LogIndex};
 
-use crate::output::ReplyTo;
+use crate::node::Outbox;
+use crate::output::{Refusal, ReplyTo};
 use crate::time::Instant;
 
 /// The replication level that a request waits for.
@@ -39,7 +40,12 @@ struct PendingWait {
     to: ReplyTo,
     wait: Wait,
     deadline: Instant,
+    /// The number of the forwarded write that it waits for, while that has no index.
+    write: Option<u64>,
 }
+
+/// The index of a write that is not applied yet. No member has stored it.
+const UNKNOWN: LogIndex = LogIndex(u64::MAX);
 
 /// The pending `WAIT` and `WAITAOF` requests.
 #[derive(Debug, Default)]
@@ -63,10 +69,51 @@ impl Waits {
         if wait.is_fulfilled_by(&copies) {
             return Some(copies);
         }
-        let deadline = wait.timeout.map_or(Instant::NEVER, |timeout| now.after(timeout));
-        self.pending.push(PendingWait { to, wait, deadline });
-        self.earliest = Some(self.deadline().min(deadline));
+        self.push(now, to, wait, None);
         None
+    }
+
+    /// Queues a request that waits for the forwarded write `number`.
+    pub(crate) fn admit_after(&mut self, now: Instant, to: ReplyTo, wait: Wait, number: u64) {
+        self.push(now, to, Wait { index: UNKNOWN, ..wait }, Some(number));
+    }
+
+    fn push(&mut self, now: Instant, to: ReplyTo, wait: Wait, write: Option<u64>) {
+        let deadline = wait.timeout.map_or(Instant::NEVER, |timeout| now.after(timeout));
+        self.pending.push(PendingWait { to, wait, deadline, write });
+        self.earliest = Some(self.deadline().min(deadline));
+    }
+
+    /// Records that the forwarded writes below `number` are at or before `applied`. Returns whether
+    /// a request has waited for one of them.
+    pub(crate) fn locate(&mut self, number: u64, applied: LogIndex) -> bool {
+        let mut has_located = false;
+        for pending in &mut self.pending {
+            if pending.write.take_if(|write| *write < number).is_some() {
+                (pending.wait.index, has_located) = (applied, true);
+            }
+        }
+        has_located
+    }
+
+    /// Fails the requests that cannot outlive this node's leadership. `number_at` returns the
+    /// number under which the write at an index is forwarded from now on, if it is.
+    pub(crate) fn end_leadership(
+        &mut self,
+        committed: LogIndex,
+        number_at: impl Fn(LogIndex) -> Option<u64>,
+        outbox: &mut Outbox,
+    ) {
+        self.pending.retain_mut(|PendingWait { to, wait, write, .. }| {
+            if let Some(number) = number_at(wait.index) {
+                (wait.index, *write) = (UNKNOWN, Some(number));
+            }
+            let is_kept = to.forwards && (write.is_some() || wait.index <= committed);
+            if !is_kept {
+                outbox.refuse(*to, Refusal::LeaderChanged);
+            }
+            is_kept
+        });
     }
 
     /// Answers the requests that are satisfied or have timed out at `now`.

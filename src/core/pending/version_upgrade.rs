@@ -38,6 +38,9 @@ impl Node {
     #[must_use]
     pub fn version_for_writes(&self) -> Option<u16> {
         let in_force = self.state.metadata.version;
+        if !self.raft.is_leader() && self.forwards_writes() {
+            return Some(in_force.max(cluster_version::FORWARDING));
+        }
         if !self.raft.is_leader() || in_force == cluster_version::NEWEST {
             return Some(in_force);
         }

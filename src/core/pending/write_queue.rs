@@ -20,16 +20,16 @@ pub const ALL_VOTERS: usize = usize::MAX;
 
 /// A pending write.
 #[derive(Debug)]
-struct PendingWrite {
-    index: LogIndex,
-    to: ReplyTo,
-    deadline: Instant,
+pub(crate) struct PendingWrite {
+    pub(crate) index: LogIndex,
+    pub(crate) to: ReplyTo,
+    pub(crate) deadline: Instant,
     /// Its W, if given as a number and not as a majority.
-    voters: Option<usize>,
+    pub(crate) voters: Option<usize>,
     /// Its W was below a majority at admission, so it can be answered before it is committed.
     is_early: bool,
     /// The reply, once the write is applied.
-    answer: Option<Answer>,
+    pub(crate) answer: Option<Answer>,
 }
 
 /// The writes that wait for one number of durable copies.
@@ -221,9 +221,9 @@ impl PendingWrites {
     }
 
     /// Removes all pending writes after leadership is lost, because their entries may be replaced.
-    pub fn drain(&mut self) -> impl Iterator<Item = ReplyTo> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = PendingWrite> {
         let others = self.others.drain(..).flat_map(|queue| queue.writes);
-        self.common.drain(..).chain(others).map(|write| write.to)
+        self.common.drain(..).chain(others)
     }
 }
 

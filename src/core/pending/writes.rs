@@ -5,12 +5,15 @@
 //! state (the key count of a DELETE, or whether a session write is a retry) always waits for at
 //! least a majority.
 
+use kvorum_commands::{cluster_version_of, is_forwardable};
+use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, COMMAND_BYTES_MAX};
-use kvorum_protocol::{Command, Copies, LogIndex, Quorum};
+use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
 
 use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Options, WriteOutcome};
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::forwards::NOBODY;
 use crate::pending::read_rounds::Needed;
 use crate::pending::replica_wait::Wait;
 use crate::pending::write_queue::ALL_VOTERS;
@@ -51,13 +54,58 @@ impl Node {
     ) -> WriteOutcome {
         let needed = match self.admit(command, options) {
             Ok(needed) => needed,
-            Err(refusal) => {
-                let forwarded = self.forward(now, to, command, options);
-                return forwarded.unwrap_or(WriteOutcome::Refused(refusal));
-            }
+            Err(refusal) => return self.forward_or_refuse(now, to, command, options, refusal),
         };
-        if self.is_transferring() || self.is_backlogged() {
+        if to.forwards && !self.pending.forwarding.is_idle() {
             return WriteOutcome::Later;
+        }
+        match self.append_write(now, command, to.connection != NOBODY.connection) {
+            Ok(Some(index)) => {
+                let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
+                self.pending.writes.push(index, needed, to, now.monotonic.after(timeout));
+                WriteOutcome::Waiting(index)
+            }
+            Ok(None) => WriteOutcome::Later,
+            Err(refusal) => WriteOutcome::Refused(refusal),
+        }
+    }
+
+    /// Forwards a write that this node cannot admit itself, if it may. Pub/sub messages and
+    /// replicated settings are forwarded for all connections.
+    #[inline(never)]
+    fn forward_or_refuse(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+        command: &Command<'_>,
+        options: &Options,
+        refusal: Refusal,
+    ) -> WriteOutcome {
+        if self.raft.is_leader() || command.session.is_some() {
+            return WriteOutcome::Refused(refusal);
+        }
+        let is_for_all = || matches!(command.op, Op::Call(call) if is_forwardable(call));
+        let has_version = || self.state.metadata.version >= FORWARDING && self.leader().is_some();
+        if self.forwards_writes() && (to.forwards || has_version() && is_for_all()) {
+            return self.forward_write(now, to, command, options);
+        }
+        self.forward(now, to, command, options).unwrap_or(WriteOutcome::Refused(refusal))
+    }
+
+    /// Adds a client's write to the open batch, and returns its index. Returns `None` if it must
+    /// be retried later, which it can only be if it `may_wait`.
+    ///
+    /// # Errors
+    /// The reason for refusing it.
+    #[inline(always)]
+    pub(crate) fn append_write(
+        &mut self,
+        now: &Now,
+        command: &Command<'_>,
+        may_wait: bool,
+    ) -> Result<Option<LogIndex>, Refusal> {
+        if self.is_transferring() || self.is_backlogged() {
+            return Ok(None);
         }
         // Seal before checking the capacity: each record needs its own header and padding.
         if self.log.open_bytes() >= BATCH_BYTES_SOFT {
@@ -65,30 +113,24 @@ impl Node {
         }
         let open_bytes = self.log.open_bytes();
         if !self.capacity.request(open_bytes + command.encoded_len()) {
-            return match self.capacity.is_last() {
-                true => WriteOutcome::Refused(Refusal::DiskFull),
-                false => WriteOutcome::Later,
-            };
+            return if self.capacity.is_last() { Err(Refusal::DiskFull) } else { Ok(None) };
         }
         if self.log.staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
             || self.log.uncommitted_bytes() + open_bytes > UNCOMMITTED_BYTES_MAX
         {
-            return WriteOutcome::Later;
+            return Ok(None);
         }
-        if let Err(refusal) = self.need_version(|| kvorum_commands::cluster_version_of(&command.op))
-        {
-            return WriteOutcome::Refused(refusal);
-        }
+        self.need_version(|| match command.session {
+            Some(name) if name.is_forwarded() => FORWARDING.max(cluster_version_of(&command.op)),
+            _ => cluster_version_of(&command.op),
+        })?;
         // After the version is raised, which changes the rule for scripts.
         if let Some(max) = self.config.memory_max
-            && let Some(outcome) = self.lacks_memory(max, to, command)
+            && !self.has_memory(max, may_wait, command)?
         {
-            return outcome;
+            return Ok(None);
         }
-        let index = self.log.push(command);
-        let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
-        self.pending.writes.push(index, needed, to, now.monotonic.after(timeout));
-        WriteOutcome::Waiting(index)
+        Ok(Some(self.log.push(command)))
     }
 
     /// Validates a write and returns the number of durable copies that it waits for.
@@ -102,6 +144,9 @@ impl Node {
         let voters = self.quorum_size(quorum)?;
         if command.encoded_len() > COMMAND_BYTES_MAX {
             return Err(Refusal::RequestTooLarge);
+        }
+        if command.session.is_some_and(SessionSequence::is_forwarded) {
+            return Err(Refusal::SessionExpired);
         }
         let majority = majority(self.raft.voters().len());
         // A session write that is lost with its leader and retried is applied at a later index.
@@ -132,30 +177,35 @@ impl Node {
             ALL_VOTERS => held[all - 1],
             voters => held.get(voters - 1).copied().unwrap_or_default(),
         };
-        while let Some((to, mut answer)) = self.pending.writes.take_other(held_by) {
-            if let Answer::KeptReply { index } = answer {
-                answer = self.pending.kept_replies.release(index, &mut out.values.bytes);
-            }
+        while let Some((to, answer)) = self.pending.writes.take_other(held_by) {
+            let answer = self.pending.kept_replies.release(answer, &mut out.values.bytes);
             out.replies.push(Reply { to, answer });
         }
     }
 
     /// Returns the durable copies of an entry if they satisfy `wait`. Otherwise returns `None`, and
-    /// the reply arrives in [`Output::replies`] once they do or the wait times out. Only a leader
-    /// can answer.
+    /// the reply arrives in [`Output::replies`] once they do or the wait times out.
     ///
     /// # Errors
-    /// This node is not the leader, or too many waits are pending.
+    /// This node neither leads nor forwards, or too many waits are pending.
     pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
-        if !self.raft.is_leader() {
+        if !(self.raft.is_leader() || to.forwards && self.forwards_writes()) {
             return Err(self.not_leader());
         }
         if self.pending.waits.count() >= PENDING_WAITS_MAX {
             return Err(Refusal::Busy);
         }
-        let others = wait.others.min(self.progress().count());
-        let (wait, own) = (Wait { others, ..wait }, self.log.durable());
-        let others = self.durable_elsewhere();
+        let members = self.members().members().iter().filter(|it| it.id != self.config.id);
+        let mut wait = Wait { others: wait.others.min(members.count()), ..wait };
+        if to.forwards {
+            wait.index = self.last_entry_up_to(wait.index);
+        }
+        if let Some(number) = self.awaited_write(to.connection) {
+            self.pending.waits.admit_after(now.monotonic, to, wait, number);
+            return Ok(None);
+        }
+        self.poll_soon();
+        let (own, others) = (self.log.durable(), self.durable_elsewhere());
         Ok(self.pending.waits.admit(now.monotonic, to, wait, own, &others))
     }
 
@@ -164,13 +214,11 @@ impl Node {
         if self.pending.waits.count() == 0 {
             return;
         }
-        if !self.raft.is_leader() {
-            self.pending
-                .waits
-                .take_all()
-                .for_each(|to| self.outbox.refuse(to, Refusal::LeaderChanged));
-            return;
+        if !self.raft.is_leader() && !self.forwards_writes() {
+            let waits = self.pending.waits.take_all();
+            return waits.for_each(|to| self.outbox.refuse(to, Refusal::LeaderChanged));
         }
+        self.locate_awaited_writes();
         let own = self.log.durable();
         let others = self.durable_elsewhere();
         self.pending.waits.answer(now, own, &others, |to, copies| {
@@ -179,7 +227,8 @@ impl Node {
     }
 
     fn durable_elsewhere(&self) -> Vec<LogIndex> {
-        self.progress().map(|member| member.durable).collect()
+        let others = self.durable_on_members().into_iter().filter(|it| it.0 != self.config.id);
+        others.map(|(_, durable)| durable).collect()
     }
 
     #[cold]

@@ -221,20 +221,12 @@ impl Node {
         if !self.raft.is_voter() {
             self.raft.set_successor(leading.transfer.map(|transfer| transfer.to));
         }
-        self.refuse_writes();
-        leading.rounds.fail_all(|to, refusal| self.outbox.refuse(to, refusal));
-        self.pending.reads.fail_conditional(|to| self.outbox.refuse(to, Refusal::NoLeader));
         // The open batch has been neither replicated nor written to the local log.
-        self.log.discard_open();
+        let open = self.log.take_open(self.raft.term());
+        self.hand_over_requests(leading.rounds, open);
         self.following.matched = self.log.committed();
         self.raft.become_follower(None);
         self.postpone_election();
-    }
-
-    /// Fails the pending writes, because another leader may replace their entries.
-    fn refuse_writes(&mut self) {
-        inject_bug!(self, WaitersSurviveLeadership, return);
-        self.pending.writes.drain().for_each(|to| self.outbox.refuse(to, Refusal::LeaderChanged));
     }
 
     /// Whether the leader was in contact too recently to allow an election (Raft thesis, section
@@ -340,6 +332,7 @@ impl Node {
                 self.events.on_role_ending(&self.raft, EventReason::LeaderIs(leader));
                 self.raft.become_follower(Some(leader));
                 self.events.on_leader(self.raft.term(), leader);
+                self.probe_now();
                 self.pending.queries.repeat();
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kvorum_protocol::peer::{Append, Message};
+use kvorum_protocol::peer::{Append, ForwardReport, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
 use crate::injected_bugs::inject_bug;
@@ -73,6 +73,10 @@ pub struct Following {
     pub sent_hash: Option<(LogIndex, u64)>,
     /// The durable index in the last acknowledgement.
     pub acked_durable: LogIndex,
+    /// The leader's commit index, which may be ahead of `matched`.
+    pub leader_commit: LogIndex,
+    /// The leader's latest report on forwarded writes.
+    pub report: Option<ForwardReport>,
 }
 
 impl Node {
@@ -200,7 +204,9 @@ impl Node {
         let matched = self.following.matched;
         inject_bug!(self, CommitsUnmatched, matched = self.log.end().index);
         // `matched` is the end of a batch, and so is what a leader commits.
-        let committed = commit.min(matched);
+        // A heartbeat can overtake the entries that it commits.
+        self.following.leader_commit = self.following.leader_commit.max(commit);
+        let committed = self.following.leader_commit.min(matched);
         if committed > self.log.committed() {
             self.log.commit(committed);
             self.settle_members();

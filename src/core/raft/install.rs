@@ -242,6 +242,7 @@ impl Node {
             // A candidacy is only valid for the log with which it started.
             self.become_leaderless(EventReason::SnapshotInstalled);
         }
+        self.fail_overtaken(end.term);
         self.install_log(end, terms);
         self.adopt_members(members_index, members);
         Some(self.unload())

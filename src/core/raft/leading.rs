@@ -6,6 +6,7 @@ use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
+use crate::forwarding::Origins;
 use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::output::Fetch;
@@ -31,6 +32,8 @@ pub struct Leading {
     pub members: Vec<Progress>,
     /// Reads that wait to be confirmed.
     pub rounds: Rounds,
+    /// The members' forwarded writes.
+    pub(crate) origins: Origins,
     /// The state hash checks.
     pub hash_check: HashCheck,
     /// The leadership transfer in progress, if any.
@@ -59,6 +62,7 @@ impl Leading {
         Leading {
             members: others.map(progress).collect(),
             rounds: Rounds::default(),
+            origins: Origins::default(),
             hash_check: HashCheck::default(),
             transfer: None,
             heartbeat_at: now,
@@ -187,7 +191,7 @@ impl Node {
         self.events.on_connected(self.raft.term(), member);
         let Some(leading) = &mut self.leading else {
             self.pending.queries.repeat();
-            return;
+            return self.probe_now();
         };
         let Some(progress) = leading.member_mut(member) else { return };
         progress.is_disconnected = false;
@@ -306,7 +310,24 @@ impl Node {
         for at in 0..leading.members.len() {
             self.replicate_to(at);
         }
+        self.announce_awaited_commits();
         self.schedule_commit_notice();
+    }
+
+    /// Sends the commit index at once to the members whose clients wait for it.
+    fn announce_awaited_commits(&mut self) {
+        let (term, commit) = (self.raft.term(), self.log.committed());
+        let Some(leading) = &mut self.leading else { return };
+        let (round, mut waiting) = (leading.rounds.begun(), Vec::new());
+        for member in &mut leading.members {
+            if member.sent_commit.max(leading.sent_commit) < commit.min(member.awaited) {
+                member.sent_commit = commit;
+                waiting.push(member.id);
+            }
+        }
+        waiting
+            .into_iter()
+            .for_each(|id| self.send(id, Message::Heartbeat { term, commit, round }));
     }
 
     fn replicate_to(&mut self, at: usize) {

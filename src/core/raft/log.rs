@@ -184,8 +184,14 @@ impl Log {
         self.open.push(command)
     }
 
-    /// Discards the open batch, which has been neither written nor sent.
-    pub fn discard_open(&mut self) {
+    /// Removes and returns the open batch, which has been neither written nor sent.
+    pub fn take_open(&mut self, term: Term) -> Option<Batch> {
+        let open = self.open.seal(term, self.end.time, self.end.crc);
+        self.discard_open();
+        open
+    }
+
+    fn discard_open(&mut self) {
         self.open = BatchBuilder::new(self.end.index.next());
     }
 

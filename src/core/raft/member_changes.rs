@@ -353,6 +353,7 @@ impl Node {
         self.become_leaderless(EventReason::NotVoter);
         let refusal = self.not_leader();
         self.pending.queries.fail_all(|to| self.outbox.refuse(to, refusal));
+        self.fail_forwarded();
     }
 
     // Getters

@@ -73,6 +73,8 @@ struct Sending {
 pub struct Progress {
     /// The member.
     pub id: NodeId,
+    /// The last entry whose commit the member's clients wait for.
+    pub awaited: LogIndex,
     /// Whether the member counts towards quorums.
     pub is_voter: bool,
     /// The last index at which its log matches the leader's.
@@ -107,6 +109,7 @@ impl Progress {
     pub fn new(id: NodeId, is_voter: bool, next: LogIndex, now: Instant) -> Progress {
         Progress {
             id,
+            awaited: LogIndex(0),
             is_voter,
             matched: LogIndex(0),
             durable: LogIndex(0),

@@ -58,10 +58,7 @@ impl Node {
             // The read index depends on the current log time, and the last tick may be long ago.
             self.update_read_time(now);
         }
-        if let Message::PublishRequest { id, call, .. } = &message {
-            return self.on_publish_request(now, from, *id, call);
-        }
-        self.receive_in_term(from, message)
+        self.receive_in_term(now, from, message)
     }
 
     /// Replies with the current term to a request from an earlier term.
@@ -81,7 +78,12 @@ impl Node {
         }
     }
 
-    fn receive_in_term(&mut self, from: NodeId, message: Message) -> Result<(), Violation> {
+    fn receive_in_term(
+        &mut self,
+        now: &Now,
+        from: NodeId,
+        message: Message,
+    ) -> Result<(), Violation> {
         match message {
             Message::Append(append) => {
                 self.follow(from)?;
@@ -136,7 +138,11 @@ impl Node {
             Message::Clock { wall_ms, .. } => self.on_clock(from, wall_ms),
             Message::KeysRead { hashes, .. } => self.state.store.note_reported_reads(&hashes),
             Message::PublishReply { id, index, .. } => self.on_publish_reply(id, index),
-            Message::PublishRequest { .. } => unreachable!("it needs the time"),
+            Message::PublishRequest { id, call, .. } => {
+                self.on_publish_request(now, from, id, &call)?;
+            }
+            Message::Forward(forward) => self.on_forward(now, from, forward),
+            Message::ForwardReport(report) => self.on_forward_report(from, report),
             // Handled earlier. A rejected pre-vote matters only for its term.
             Message::PreVoteReply { .. } | Message::PreVoteRequest { .. } => {}
         }

@@ -8,7 +8,7 @@ mod seeded;
 
 use kvorum_commands::keyspace::KeyspaceMut;
 use kvorum_commands::{delete_one, run, run_slice, run_transaction};
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{FORWARDING, HARDENED};
 use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::resp::{Args, Slice};
@@ -52,7 +52,9 @@ fn execute_after_field_expiry(state: &mut State, time: LogTimeMs, entry: &Entry<
 fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     let version = entry.index;
     inject_bug!(return seeded::apply(state, time, entry));
-    if let Some(name) = entry.command.session {
+    if let Some(name) = entry.command.session
+        && !(name.is_forwarded() && state.metadata.version >= FORWARDING)
+    {
         return apply_once(state, time, entry, name);
     }
     if let Op::OpenSession { window } = entry.command.op {

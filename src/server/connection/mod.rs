@@ -419,6 +419,12 @@ impl Connection {
         self.client.last_write = self.client.last_write.max(index);
     }
 
+    /// Records the index of the client's forwarded write. It replaces an index that the write had
+    /// under an earlier leader.
+    pub fn note_forwarded_write(&mut self, index: LogIndex) {
+        self.client.last_write = index;
+    }
+
     /// Allows a backlogged request to be retried.
     pub fn end_backlog(&mut self) {
         self.awaits_backlog = false;

@@ -20,7 +20,7 @@ use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Read, Request, Respon
 use mio::net::TcpStream;
 
 use super::{KEPT_LIST_BYTES, Modes, Protocol};
-use crate::config::Fsync;
+use crate::config::{FollowerWrites, Fsync};
 use crate::core::state::store::{Item, KeyHash};
 use crate::server::connection::{Replies, ReplyQueue};
 use crate::server::pubsub::{Fanout, Frames};
@@ -69,6 +69,7 @@ impl Protocol for RespFrontend {
         out: &mut Replies<'_>,
     ) -> Served {
         let mut consumed = 0;
+        client.forwards = turn.server.config.follower_writes == FollowerWrites::Forward;
         self.queued_bytes = 0;
         self.is_blocked &= !self.replies.is_empty();
         let mut args = std::mem::take(&mut turn.server.scratch.args);

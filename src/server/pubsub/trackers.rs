@@ -27,6 +27,8 @@ struct OwnWrite {
     /// The term of its admission. In a later term, another entry may have its index.
     term: Term,
     connection: u64,
+    /// The connection's reads did not know this index, so they may have come after the write.
+    is_forwarded: bool,
 }
 
 /// Tracking ignores the database number.
@@ -104,9 +106,20 @@ impl Trackers {
 
     /// Records a write by a `NOLOOP` connection.
     pub fn note_own_write(&mut self, connection: u64, version: LogIndex, term: Term) {
+        self.push_own_write(OwnWrite { version, term, connection, is_forwarded: false });
+    }
+
+    /// Records a forwarded write that was just applied, if its connection has set `NOLOOP`.
+    pub fn note_forwarded_write(&mut self, connection: u64, version: LogIndex, term: Term) {
+        if self.trackers.get(&connection).is_some_and(|tracker| tracker.tracking.skips_own) {
+            self.push_own_write(OwnWrite { version, term, connection, is_forwarded: true });
+        }
+    }
+
+    fn push_own_write(&mut self, write: OwnWrite) {
         // Entries from an earlier term may have been replaced.
-        while self.own_writes.pop_back_if(|last| last.version >= version).is_some() {}
-        self.own_writes.push_back(OwnWrite { version, term, connection });
+        while self.own_writes.pop_back_if(|last| last.version >= write.version).is_some() {}
+        self.own_writes.push_back(write);
     }
 
     /// Sends the invalidations for an event.
@@ -128,10 +141,11 @@ impl Trackers {
         let own = self.own_writes.front();
         let own = own.filter(|own| own.version == event.version);
         let own = own.filter(|own| own.term == node.status().term);
-        let writer = own.map(|own| own.connection);
+        let (writer, is_forwarded) =
+            (own.map(|own| own.connection), own.is_some_and(|own| own.is_forwarded));
         for reader in self.table.remove(key) {
-            if writer == Some(reader.id) && reader.last_write >= event.version {
-                // It already caches the new value.
+            if writer == Some(reader.id) && (is_forwarded || reader.last_write >= event.version) {
+                // It may already cache the new value.
                 self.table.add(key, reader);
             } else {
                 self.invalidate(reader.id, Some(key), writer, sender);

@@ -409,6 +409,17 @@ impl Clients {
         }
     }
 
+    /// Records the indexes of the forwarded writes that were just applied.
+    pub fn note_forwarded(&mut self, node: &Node, writes: &[(u64, LogIndex)]) {
+        for &(id, index) in writes {
+            let Some(connection) = self.connections.get_mut(id) else { continue };
+            connection.note_forwarded_write(index);
+            if !self.pubsub.trackers.is_empty() {
+                self.pubsub.trackers.note_forwarded_write(id, index, node.status().term);
+            }
+        }
+    }
+
     /// Encodes a reply that does not come from the core.
     pub fn queue_reply(&mut self, to: ReplyTo, response: &Response<'_>, applied: LogIndex) {
         let Some(connection) = self.connections.mark_dirty(to.connection) else { return };

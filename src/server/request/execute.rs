@@ -87,6 +87,8 @@ pub struct ClientState {
     pub write_quorum: Option<Quorum>,
     /// The read quorum (R), if the client has set one.
     pub read_quorum: Option<Quorum>,
+    /// Whether its requests are forwarded to the leader, and held during an election.
+    pub forwards: bool,
     /// Its identity and permissions.
     pub access: Access,
     /// The handle on its address's quota. `None` without per-address limits.
@@ -120,6 +122,7 @@ impl ClientState {
             admission_deadline: None,
             write_quorum: None,
             read_quorum: None,
+            forwards: false,
             access,
             address_quota: None,
             password_check: None,
@@ -363,7 +366,8 @@ impl ClientState {
     /// Returns the reply address for a new request.
     #[inline]
     pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
-        ReplyTo { connection: self.id, tag, stamp: turn.server.latencies.stamp(group) }
+        let (stamp, forwards) = (turn.server.latencies.stamp(group), self.forwards);
+        ReplyTo { connection: self.id, tag, stamp, forwards }
     }
 
     /// Admits a write, whose reply comes under `tag`, unless it must be retried later.
@@ -391,7 +395,12 @@ impl ClientState {
                 }
                 return Ok(waits(turn));
             }
-            WriteOutcome::Forwarded => return Ok(waits(turn)),
+            WriteOutcome::Forwarded => {
+                self.admission_deadline = None;
+                self.unapplied_value_bytes =
+                    self.unapplied_value_bytes.max(command.op.value_bytes());
+                return Ok(waits(turn));
+            }
             WriteOutcome::Later => match self.await_admission(turn, options.timeout) {
                 Ok(()) => return Ok(Outcome::Later),
                 Err(refusal) => refusal,
@@ -445,7 +454,7 @@ impl ClientState {
         turn: &Turn<'_>,
         timeout: Option<Duration>,
     ) -> Result<bool, Refusal> {
-        if turn.node.applied() < self.last_write {
+        if turn.node.applied() < self.last_write || turn.node.has_forwarded_writes(self.id) {
             return self.await_admission(turn, timeout).map(|()| false);
         }
         self.admission_deadline = None;
@@ -478,7 +487,10 @@ impl ClientState {
                 timeout: options.timeout,
             },
         };
-        if turn.node.applied() >= self.last_write {
+        if self.unapplied_value_bytes > 0
+            && turn.node.applied() >= self.last_write
+            && !turn.node.has_forwarded_writes(self.id)
+        {
             self.unapplied_value_bytes = 0;
         }
         if turn.node.is_full_of_reads(asker.after) {

@@ -155,6 +155,8 @@ pub fn to_theirs(
         // Nobody reads here.
         Message::ReadIndexRequest { .. }
         | Message::ReadIndexReply { .. }
+        | Message::Forward(_)
+        | Message::ForwardReport(_)
         | Message::PublishRequest { .. }
         | Message::KeysRead { .. }
         | Message::PublishReply { .. }

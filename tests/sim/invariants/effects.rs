@@ -59,7 +59,7 @@ impl Effects {
         self.keys.advance(batch.header().last_index(), time);
         for (index, command) in batch.entries() {
             self.locks.advance(index, time);
-            match (command.op, command.session) {
+            match (command.op, command.session.filter(|name| !name.is_forwarded())) {
                 (Op::OpenSession { window }, _) => self.open(index, time, window),
                 (_, None) => {
                     self.change(index, &command);

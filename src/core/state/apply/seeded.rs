@@ -18,7 +18,7 @@ use crate::state::store::leases::id_of;
 /// does not affect it.
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Option<Outcome> {
     let bug = state.bug?;
-    match entry.command.session {
+    match entry.command.session.filter(|name| !name.is_forwarded()) {
         Some(name) => apply_again(bug, state, time, entry, name),
         None => {
             let applied = apply_oddly(bug, state, entry)?;

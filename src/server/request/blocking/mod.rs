@@ -398,7 +398,7 @@ impl ClientState {
 }
 
 fn reply_to(slot: usize, stamp: u32) -> ReplyTo {
-    ReplyTo { connection: WAITERS, tag: u32::try_from(slot).expect("bounded by BYTES_MAX"), stamp }
+    ReplyTo { stamp, ..ReplyTo::new(WAITERS, u32::try_from(slot).expect("bounded by BYTES_MAX")) }
 }
 
 /// Looks up a key in the applied state. Unlike a read, this does not count as a use of the key.

@@ -1,0 +1,77 @@
+//! Takes over the unanswered requests of a leader that steps down.
+//!
+//! Its writes count as sent in its term. Their indexes identify them, so a leader needs to keep
+//! nothing but its log for this.
+
+use kvorum_protocol::{Batch, LogIndex};
+
+use super::reads::HeldRead;
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::output::{Refusal, ReplyTo};
+use crate::pending::read_queue::OwnedRead;
+use crate::pending::read_rounds::Rounds;
+use crate::pending::write_queue::PendingWrite;
+use crate::time::Instant;
+
+/// A read that a leader has not confirmed.
+#[derive(Debug)]
+pub(crate) struct UnansweredRead {
+    pub(crate) to: ReplyTo,
+    pub(crate) read: OwnedRead,
+    pub(crate) deadline: Instant,
+    /// The index of the first entry that was appended after it arrived.
+    pub(crate) arrival: LogIndex,
+}
+
+impl Node {
+    /// Holds the requests of forwarding connections, and fails the others, because another leader
+    /// may replace their entries. `open` is the batch that was not sealed.
+    pub(crate) fn hand_over_requests(&mut self, rounds: Rounds, open: Option<Batch>) {
+        let first_number = self.pending.forwarding.writes.next_number();
+        let indexes = self.hand_over_writes(open);
+        let number_from = |index| first_number + indexes.partition_point(|it| *it < index) as u64;
+        let mut reads = rounds.end(self.log.applied(), &mut self.outbox);
+        self.pending.reads.end_leadership(&mut reads, &mut self.outbox);
+        reads.sort_by_key(|read| read.arrival);
+        for UnansweredRead { to, read, deadline, arrival } in reads {
+            let before = number_from(arrival);
+            let held = HeldRead { to, read, deadline, after: before - 1, before };
+            self.pending.forwarding.reads.push(held, false);
+            self.pending.forwarding.timeouts.note(deadline);
+        }
+        let (committed, outbox) = (self.log.committed(), &mut self.outbox);
+        let number_at = |index| indexes.binary_search(&index).ok().map(|_| number_from(index));
+        self.pending.waits.end_leadership(committed, number_at, outbox);
+    }
+
+    /// Returns the indexes of the writes that now wait to be applied or sent again.
+    fn hand_over_writes(&mut self, open: Option<Batch>) -> Vec<LogIndex> {
+        inject_bug!(self, WaitersSurviveLeadership, return Vec::new());
+        let mut unapplied: Vec<PendingWrite> = Vec::new();
+        for write in self.pending.writes.drain().collect::<Vec<_>>() {
+            match (write.answer, write.voters) {
+                _ if !write.to.forwards => self.outbox.refuse(write.to, Refusal::LeaderChanged),
+                (Some(answer), Some(voters)) => {
+                    let mut reply = Vec::new();
+                    let answer = self.pending.kept_replies.release(answer, &mut reply);
+                    let entry = (write.index, voters);
+                    self.await_replication(write.to, write.deadline, entry, (answer, reply));
+                }
+                _ => unapplied.push(write),
+            }
+        }
+        unapplied.sort_unstable_by_key(|write| write.index);
+        let term = self.raft.term();
+        let batches = self.log.batches_from(self.log.applied().next()).chain(&open);
+        let mut entries = batches.flat_map(Batch::entries);
+        let forwarding = &mut self.pending.forwarding;
+        for write in &unapplied {
+            let (_, command) = entries.find(|it| it.0 == write.index).expect("it is not applied");
+            forwarding.writes.push(write.to, write.deadline, &command, write.voters);
+            forwarding.writes.mark_appended(term, write.index);
+            forwarding.timeouts.note(write.deadline);
+        }
+        unapplied.iter().map(|write| write.index).collect()
+    }
+}

@@ -1,0 +1,166 @@
+//! The leader's side: appends each forwarded write at most once, in the order of its origin.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use kvorum_protocol::limits::{COMMAND_BYTES_MAX, FORWARDING_BYTES_SOFT, Limits};
+use kvorum_protocol::peer::{Forward, ForwardReport, Message};
+use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
+
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::output::Refusal;
+use crate::raft::RaftRole;
+use crate::time::Now;
+
+/// The reasons that a report can give, by their codes.
+const REFUSALS: [Refusal; 4] =
+    [Refusal::Busy, Refusal::MemoryLimit, Refusal::DiskFull, Refusal::OldMembers];
+
+/// Returns the refusal that a report's code stands for.
+pub(super) fn refusal_of(code: u8) -> Refusal {
+    REFUSALS.get(usize::from(code)).copied().unwrap_or(Refusal::Busy)
+}
+
+/// The processes that have forwarded writes in this term. None is forgotten, because its messages
+/// may still arrive again.
+#[derive(Debug, Default)]
+pub(crate) struct Origins {
+    by_id: BTreeMap<u64, Origin>,
+    /// The bytes of all queues.
+    queued_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Origin {
+    member: NodeId,
+    /// The number of its writes that are appended or refused.
+    processed: u64,
+    /// The writes after those, for which the log has no capacity yet.
+    queue: VecDeque<Bytes>,
+    /// The index of its last appended write.
+    last_index: LogIndex,
+    /// The code of its latest refusal.
+    refusal: u8,
+}
+
+impl Origin {
+    fn received(&self) -> u64 {
+        self.processed + self.queue.len() as u64
+    }
+}
+
+impl Origins {
+    /// Whether a write waits for capacity.
+    #[inline]
+    pub(super) fn has_queued(&self) -> bool {
+        self.queued_bytes > 0
+    }
+}
+
+impl Node {
+    /// Takes a member's writes, or answers its probe.
+    pub(crate) fn on_forward(&mut self, now: &Now, from: NodeId, forward: Forward) {
+        let Forward { origin: id, first, commands, .. } = forward;
+        let RaftRole::Leader { first_index } = self.raft.role() else { return };
+        let leading = self.leading.as_mut().expect("this node is the leader");
+        let queued_bytes_max = leading.members.len() * FORWARDING_BYTES_SOFT;
+        let Some(member) = leading.member_mut(from) else { return };
+        // The member may wait for the first entry of this term, to learn which writes to resend.
+        member.awaited = member.awaited.max(first_index);
+        let Origins { by_id, queued_bytes } = &mut leading.origins;
+        let origin = by_id.entry(id).or_insert_with(|| Origin {
+            member: from,
+            processed: 0,
+            queue: VecDeque::new(),
+            last_index: LogIndex(0),
+            refusal: 0,
+        });
+        let received = origin.received();
+        if commands.is_empty() {
+            return self.report_to(id, (first > received).then_some(received));
+        }
+        // A later probe reveals the dropped writes, and the member transmits them again.
+        if first > received || *queued_bytes > queued_bytes_max {
+            return;
+        }
+        let repeated = usize::try_from(received - first).unwrap_or(usize::MAX);
+        inject_bug!(self, AppendsRepeatedForward, repeated = 0);
+        for command in commands.into_iter().skip(repeated) {
+            *queued_bytes += command.len();
+            origin.queue.push_back(command);
+        }
+        self.update_read_time(now);
+        self.append_queued_writes(now);
+    }
+
+    /// Appends the queued writes of all origins, as far as the log has capacity.
+    pub(super) fn append_forwarded_writes(&mut self, now: &Now) {
+        // A read that precedes one of these writes is executed right before its entry, and must
+        // not see an expired key there.
+        if self.is_transferring() || self.time_for_any().is_none() {
+            return;
+        }
+        let leading = self.leading.as_mut().expect("this node is the leader");
+        let mut origins = std::mem::take(&mut leading.origins);
+        let mut refused = Vec::new();
+        for (&id, origin) in &mut origins.by_id {
+            while let Some(bytes) = origin.queue.front() {
+                let name = SessionSequence { session: id, sequence: origin.processed };
+                match self.append_forwarded(now, name, bytes) {
+                    Ok(None) => break,
+                    Ok(Some(index)) => origin.last_index = index,
+                    Err(refusal) => {
+                        let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
+                        origin.refusal = code.map_or(0, |(code, _)| code);
+                        refused.extend((refused.last() != Some(&id)).then_some(id));
+                    }
+                }
+                origins.queued_bytes -= bytes.len();
+                origin.queue.pop_front();
+                origin.processed += 1;
+            }
+            let leading = self.leading.as_mut().expect("this node is the leader");
+            if let Some(member) = leading.member_mut(origin.member) {
+                member.awaited = member.awaited.max(origin.last_index);
+            }
+        }
+        self.leading.as_mut().expect("this node is the leader").origins = origins;
+        refused.into_iter().for_each(|id| self.report_to(id, None));
+    }
+
+    /// Appends one write under its name, like [`append_write`](Node::append_write).
+    fn append_forwarded(
+        &mut self,
+        now: &Now,
+        name: SessionSequence,
+        bytes: &[u8],
+    ) -> Result<Option<LogIndex>, Refusal> {
+        let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
+        let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
+        self.append_write(now, &command, true)
+    }
+
+    fn report_to(&mut self, origin: u64, resend_from: Option<u64>) {
+        let leading = self.leading.as_ref().expect("this node is the leader");
+        let &Origin { member, processed, last_index, refusal, .. } =
+            &leading.origins.by_id[&origin];
+        let (term, durable) = (self.raft.term(), self.durable_on_members());
+        let report =
+            ForwardReport { term, origin, resend_from, processed, last_index, refusal, durable };
+        self.send(member, Message::ForwardReport(report));
+    }
+}
+
+/// Whether a command is one that a client could have sent to this node.
+fn is_valid(command: &Command<'_>) -> bool {
+    let is_of_client = match command.op {
+        Op::Set { .. } | Op::Delete { .. } | Op::SetMany(_) | Op::DeleteMany(_) => true,
+        Op::Call(_) | Op::Transaction(_) => true,
+        Op::Noop | Op::OpenSession { .. } | Op::Remove(_) => false,
+        Op::Membership(_) | Op::Raise { .. } => false,
+    };
+    is_of_client
+        && command.encoded_len() <= COMMAND_BYTES_MAX
+        && command.check(&Limits::MAX).is_ok()
+}

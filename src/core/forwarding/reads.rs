@@ -1,0 +1,245 @@
+//! The reads of forwarding connections, on a node that is not the leader.
+//!
+//! A read is linearizable at either of two points in the log:
+//!
+//! - Anywhere after a *barrier*: an ordinary linearizable read that started after the read arrived.
+//!   All reads of a turn share one, which is repeated until it succeeds.
+//! - Right before a write that arrived later. That entry was appended after the read began, so it
+//!   follows every write that was acknowledged by then.
+//!
+//! A read is executed at the first of these that also follows its connection's earlier writes. It
+//! therefore never sees a later write of its connection, and a pipeline never has to pause.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
+
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Options, Outbox, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::lookup::{look_up_into, value_bytes};
+use crate::pending::read_queue::OwnedRead;
+use crate::pending::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
+use crate::time::{Instant, Now};
+
+/// The connection under which barriers are answered. The shell never sees it.
+const BARRIERS: u64 = u64::MAX - 8;
+
+/// A read that is not executed yet.
+#[derive(Debug)]
+pub(super) struct HeldRead {
+    pub(super) to: ReplyTo,
+    pub(super) read: OwnedRead,
+    pub(super) deadline: Instant,
+    /// The number of the last write that it must see, or 0.
+    pub(super) after: u64,
+    /// The number of the first write that arrived after it.
+    pub(super) before: u64,
+}
+
+/// The reads, and the state of their barriers.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    /// In order of arrival, each with the first barrier that starts after it.
+    unconfirmed: VecDeque<(u64, HeldRead)>,
+    /// The reads that only wait for a write, by its number. No queue is empty.
+    confirmed: BTreeMap<u64, VecDeque<HeldRead>>,
+    len: usize,
+    bytes: usize,
+    /// The number of barriers that have started, and of those that are unanswered.
+    barriers: u64,
+    in_flight: usize,
+    /// Whether a read has arrived, or a barrier has failed, since the last one started.
+    needs_barrier: bool,
+}
+
+impl Reads {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.len >= WAITING_READS_MAX || self.bytes >= WAITING_READS_BYTES_SOFT
+    }
+
+    /// Queues a read. A local one needs no barrier.
+    pub(super) fn push(&mut self, read: HeldRead, is_local: bool) {
+        (self.len, self.bytes) = (self.len + 1, self.bytes + read.read.key_bytes());
+        if is_local {
+            self.confirmed.entry(read.after).or_default().push_back(read);
+        } else {
+            self.unconfirmed.push_back((self.barriers + 1, read));
+            self.needs_barrier = true;
+        }
+    }
+
+    /// Confirms the oldest reads while `is_confirmed` accepts them and their barrier.
+    #[inline]
+    fn confirm(&mut self, is_confirmed: impl Fn(u64, &HeldRead) -> bool) {
+        while let Some((_, read)) = self.unconfirmed.pop_front_if(|it| is_confirmed(it.0, &it.1)) {
+            self.confirmed.entry(read.after).or_default().push_back(read);
+        }
+    }
+
+    /// Takes a confirmed read that need not see the write `number`.
+    #[inline]
+    fn take_before(&mut self, number: u64) -> Option<HeldRead> {
+        let mut first = self.confirmed.first_entry().filter(|first| *first.key() < number)?;
+        let read = first.get_mut().pop_front().expect("no queue is empty");
+        if first.get().is_empty() {
+            first.remove();
+        }
+        (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
+        Some(read)
+    }
+
+    /// Fails the reads whose deadline is not after `time`, and returns the earliest other one.
+    pub(super) fn fail_until(
+        &mut self,
+        time: Instant,
+        refusal: Refusal,
+        outbox: &mut Outbox,
+    ) -> Instant {
+        let mut earliest = Instant::NEVER;
+        let mut is_kept = |read: &HeldRead| {
+            if read.deadline > time {
+                earliest = earliest.min(read.deadline);
+                return true;
+            }
+            outbox.refuse(read.to, refusal);
+            (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
+            false
+        };
+        self.unconfirmed.retain(|(_, read)| is_kept(read));
+        self.confirmed.retain(|_, queue| {
+            queue.retain(&mut is_kept);
+            !queue.is_empty()
+        });
+        earliest
+    }
+}
+
+impl Node {
+    /// Queues the read of a forwarding connection. Returns `None` if it takes the ordinary path.
+    pub(crate) fn hold_read(
+        &mut self,
+        now: &Now,
+        asker: &ReadContext,
+        read: &Read<'_>,
+        quorum: Quorum,
+    ) -> Option<ReadOutcome<'static>> {
+        if self.raft.is_leader() {
+            return self.is_forwarding_full().then_some(ReadOutcome::Later);
+        }
+        let after = self.pending.forwarding.writes.last_of(asker.to.connection);
+        inject_bug!(self, ReadMissesForwardedWrite, after = None);
+        let is_local = quorum == Quorum::Count(1);
+        let is_ordinary = match is_local {
+            true => self.last_entry_up_to(asker.after) <= self.applied() && !self.is_midway(),
+            false => quorum != self.barrier_quorum() || !self.may_hold_requests(),
+        };
+        if is_ordinary && after.is_none() {
+            return None;
+        }
+        let forwarding = &mut self.pending.forwarding;
+        if forwarding.reads.is_full() {
+            return Some(ReadOutcome::Later);
+        }
+        let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
+        let (to, deadline) = (asker.to, now.monotonic.after(timeout));
+        let (after, before) = (after.unwrap_or(0), forwarding.writes.next_number());
+        let held = HeldRead { to, read: OwnedRead::new(read), deadline, after, before };
+        // A local read gets here without a queued write if its node was the leader, and has answered
+        // a write with W below a majority. A barrier follows that write, if it has survived.
+        forwarding.reads.push(held, is_local && after > 0);
+        forwarding.timeouts.note(deadline);
+        Some(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
+    }
+
+    /// Limits the index of a connection's last write to the log, from which it may be truncated.
+    #[inline]
+    pub(crate) fn last_entry_up_to(&self, index: LogIndex) -> LogIndex {
+        index.min(LogIndex(self.log.next_index().0 - 1))
+    }
+
+    fn barrier_quorum(&self) -> Quorum {
+        match self.config.read_quorum {
+            Quorum::Count(1) => Quorum::Majority,
+            quorum => quorum,
+        }
+    }
+
+    /// Starts a barrier if a read needs one. Without a leader, a later poll tries again.
+    pub(super) fn start_barrier(&mut self) {
+        let reads = &self.pending.forwarding.reads;
+        if !reads.needs_barrier || reads.unconfirmed.is_empty() {
+            return;
+        }
+        let number = reads.barriers + 1;
+        let options = Options { quorum: Some(self.barrier_quorum()), timeout: None };
+        let to = ReplyTo::new(BARRIERS, low_bits(number));
+        let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
+        let nothing = Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"));
+        let now = Now { monotonic: self.now, ..Now::default() };
+        let outcome = self.defer(&now, &asker, &nothing);
+        let reads = &mut self.pending.forwarding.reads;
+        match outcome {
+            None => reads.confirm(|_, _| true),
+            Some(Ok(ReadOutcome::Waiting { .. })) => reads.in_flight += 1,
+            Some(_) => return,
+        }
+        (reads.barriers, reads.needs_barrier) = (number, false);
+    }
+
+    /// Removes the replies to barriers from the output, and confirms their reads.
+    pub(super) fn take_barrier_replies(&mut self, out: &mut Output) {
+        let reads = &mut self.pending.forwarding.reads;
+        if reads.in_flight == 0 {
+            return;
+        }
+        for reply in out.replies.extract_if(.., |reply| reply.to.connection == BARRIERS) {
+            let age = low_bits(reads.barriers).wrapping_sub(reply.to.tag);
+            let number = reads.barriers - u64::from(age);
+            reads.in_flight -= 1;
+            match reply.answer {
+                Answer::Refused(_) => reads.needs_barrier = true,
+                _ => reads.confirm(|barrier, _| barrier <= number),
+            }
+        }
+    }
+
+    /// Answers the reads that precede the write `number`, which is applied next. Returns true if
+    /// `out` fills up first.
+    #[inline]
+    pub(super) fn answer_reads_before(&mut self, number: u64, out: &mut Output) -> bool {
+        inject_bug!(self, ReadSeesLaterWrite, return false);
+        if self.pending.forwarding.reads.is_empty() {
+            return false;
+        }
+        self.pending.forwarding.reads.confirm(|_, read| read.before <= number);
+        self.answer_confirmed_reads(out)
+    }
+
+    /// Answers the confirmed reads whose connections' writes are applied. Returns true if `out`
+    /// fills up first.
+    pub(super) fn answer_confirmed_reads(&mut self, out: &mut Output) -> bool {
+        if self.pending.forwarding.reads.is_empty() || self.is_midway() || self.is_loading() {
+            return false;
+        }
+        let number = self.pending.forwarding.writes.first_number();
+        while let Some(held) = self.pending.forwarding.reads.take_before(number) {
+            let answer = look_up_into(&self.state, &held.read.borrow(), None, &mut out.values);
+            out.replies.push(Reply { to: held.to, answer });
+            if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "far fewer barriers are in flight")]
+fn low_bits(number: u64) -> u32 {
+    number as u32
+}

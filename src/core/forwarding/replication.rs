@@ -1,0 +1,161 @@
+//! Tracks how widely entries are replicated, on a node that is not the leader. Writes whose W is
+//! not a majority and `WAIT` need this. Only the leader knows it, so the node polls it with probes.
+
+use std::time::Duration;
+
+use kvorum_protocol::peer::{Forward, Message};
+use kvorum_protocol::{LogIndex, NodeId};
+
+use crate::node::{Node, Outbox};
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::write_queue::ALL_VOTERS;
+use crate::raft::quorum::reached_by;
+use crate::time::Instant;
+
+/// The first interval between polls. It doubles up to the heartbeat interval.
+const POLL_INTERVAL_MIN: Duration = Duration::from_micros(500);
+
+/// A write that is applied, and waits for its W.
+#[derive(Debug)]
+struct AppliedWrite {
+    to: ReplyTo,
+    deadline: Instant,
+    index: LogIndex,
+    voters: usize,
+    answer: Answer,
+    /// The bytes of an [`Answer::Reply`].
+    reply: Vec<u8>,
+}
+
+/// The writes that wait for their W, and the polling schedule.
+#[derive(Debug, Default)]
+pub(super) struct Replication {
+    writes: Vec<AppliedWrite>,
+    poll_at: Instant,
+    interval: Duration,
+}
+
+impl Replication {
+    /// Fails the writes whose deadline is not after `time`, and returns the earliest other one.
+    pub(super) fn fail_until(
+        &mut self,
+        time: Instant,
+        refusal: Refusal,
+        outbox: &mut Outbox,
+    ) -> Instant {
+        let late = self.writes.extract_if(.., |write| write.deadline <= time);
+        late.for_each(|write| outbox.refuse(write.to, refusal));
+        self.writes.iter().map(|write| write.deadline).min().unwrap_or(Instant::NEVER)
+    }
+}
+
+impl Node {
+    /// Returns the last durable index of each member, as far as this node knows it. The entries
+    /// are those of the current leader's log.
+    pub(crate) fn durable_on_members(&self) -> Vec<(NodeId, LogIndex)> {
+        if let Some(report) = &self.following.report {
+            return report.durable.clone();
+        }
+        let others = self.progress().map(|member| (member.id, member.durable));
+        let own = self.raft.is_leader().then(|| (self.config.id, self.log.durable()));
+        others.chain(own).collect()
+    }
+
+    /// Holds the answer to the write at `index` until `voters` voters have stored it.
+    pub(super) fn await_replication(
+        &mut self,
+        to: ReplyTo,
+        deadline: Instant,
+        (index, voters): (LogIndex, usize),
+        (answer, reply): (Answer, Vec<u8>),
+    ) {
+        let write = AppliedWrite { to, deadline, index, voters, answer, reply };
+        self.pending.forwarding.replication.writes.push(write);
+        self.pending.forwarding.timeouts.note(deadline);
+        self.poll_soon();
+    }
+
+    /// Answers the writes that have reached their W.
+    pub(super) fn answer_replicated(&mut self, out: &mut Output) {
+        if self.pending.forwarding.replication.writes.is_empty() {
+            return;
+        }
+        let (voters, mut durable) = (self.raft.voters(), self.durable_on_members());
+        durable.retain(|(id, _)| voters.contains(id));
+        let is_replicated = |write: &mut AppliedWrite| {
+            let needed = if write.voters == ALL_VOTERS { voters.len() } else { write.voters };
+            let held = reached_by(needed, durable.iter().map(|(_, index)| *index));
+            held.is_some_and(|held| held >= write.index)
+        };
+        for mut write in self.pending.forwarding.replication.writes.extract_if(.., is_replicated) {
+            if let Answer::Reply { start, end, .. } = &mut write.answer {
+                *start = out.values.bytes.len();
+                out.values.bytes.append(&mut write.reply);
+                *end = out.values.bytes.len();
+            }
+            out.replies.push(Reply { to: write.to, answer: write.answer });
+        }
+    }
+
+    /// Restarts polling at the shortest interval, for a new request.
+    pub(crate) fn poll_soon(&mut self) {
+        let replication = &mut self.pending.forwarding.replication;
+        (replication.poll_at, replication.interval) = (self.now, POLL_INTERVAL_MIN);
+    }
+
+    /// Probes in the next poll, because the leader or the connection to it is new.
+    pub(crate) fn probe_now(&mut self) {
+        self.pending.forwarding.writes.probe_at = self.now;
+        self.poll_soon();
+    }
+
+    /// Probes for lost writes unless one is applied within a query timeout.
+    #[inline]
+    pub(super) fn postpone_probe(&mut self) {
+        self.pending.forwarding.writes.probe_at = self.now.after(self.query_timeout());
+    }
+
+    /// Returns when a node that is not the leader sends its next probe.
+    #[inline]
+    pub(super) fn probe_deadline(&self) -> Instant {
+        let forwarding = &self.pending.forwarding;
+        let polls = !forwarding.replication.writes.is_empty() || self.pending.waits.count() > 0;
+        let poll_at = if polls { forwarding.replication.poll_at } else { Instant::NEVER };
+        let probe_at =
+            if forwarding.has_sent() { forwarding.writes.probe_at } else { Instant::NEVER };
+        let first = poll_at.min(probe_at);
+        if first < Instant::NEVER && self.forwarding_leader().is_some() {
+            first
+        } else {
+            Instant::NEVER
+        }
+    }
+
+    /// Sends a probe if one is due.
+    pub(super) fn send_probe(&mut self) {
+        if self.probe_deadline() > self.now {
+            return;
+        }
+        let Some(leader) = self.forwarding_leader() else { return };
+        self.postpone_probe();
+        let (term, forwarding) = (self.raft.term(), &mut self.pending.forwarding);
+        let interval = forwarding.replication.interval.max(POLL_INTERVAL_MIN);
+        forwarding.replication.poll_at = self.now.after(interval);
+        forwarding.replication.interval = (2 * interval).min(self.config.heartbeat);
+        let (origin, first) = (forwarding.origin, forwarding.writes.next_sequence(term));
+        self.send(leader, Message::Forward(Forward { term, origin, first, commands: Vec::new() }));
+    }
+
+    /// Returns the number of the write that a connection's `WAIT` refers to, if it is not applied.
+    pub(crate) fn awaited_write(&self, connection: u64) -> Option<u64> {
+        self.pending.forwarding.writes.last_of(connection)
+    }
+
+    /// Gives an index to the `WAIT` requests whose writes are applied by now.
+    pub(crate) fn locate_awaited_writes(&mut self) {
+        let first_number = self.pending.forwarding.writes.first_number();
+        if self.pending.waits.locate(first_number, self.log.applied()) {
+            self.poll_soon();
+        }
+    }
+}

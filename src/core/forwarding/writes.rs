@@ -1,0 +1,431 @@
+//! The writes that this node forwards, from their arrival until their entries are applied.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+use kvorum_protocol::cluster_version::FORWARDING;
+use kvorum_protocol::limits::{
+    APPEND_BYTES_SOFT, COMMAND_BYTES_MAX, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX,
+};
+use kvorum_protocol::peer::{Forward, ForwardReport, Message};
+use kvorum_protocol::{Command, LogIndex, NodeId, Quorum, SessionSequence, Term};
+
+use super::leader::refusal_of;
+use crate::injected_bugs::inject_bug;
+use crate::node::{Node, Options, Outbox, WriteOutcome};
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::write_queue::ALL_VOTERS;
+use crate::state::apply::Entry;
+use crate::state::outcome::Outcome;
+use crate::time::{Instant, Now};
+
+/// Commands are encoded into shared buffers of this size.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// A write that is not applied yet.
+#[derive(Debug)]
+struct Write {
+    /// Its number in order of arrival, from 1.
+    number: u64,
+    /// `None` once the client has received an error.
+    to: Option<ReplyTo>,
+    deadline: Instant,
+    command: Bytes,
+    /// Its W, unless that is a majority.
+    voters: Option<usize>,
+    /// Once it is sent: its sequence number, or its index if this node has appended it.
+    position: u64,
+}
+
+/// The writes in order of arrival. The first `sent` of them were sent in `term`.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    queue: VecDeque<Write>,
+    sent: usize,
+    term: Term,
+    /// Whether this node was the leader of `term`, and has appended the writes itself.
+    is_own_term: bool,
+    /// The next sequence number in `term`.
+    next_sequence: u64,
+    /// The number of the latest write.
+    last_number: u64,
+    /// The number of each connection's latest write, while that awaits its reply.
+    last_of: BTreeMap<u64, u64>,
+    bytes: usize,
+    buffer: BytesMut,
+    /// When to ask whether the sent writes have arrived.
+    pub(super) probe_at: Instant,
+}
+
+impl Writes {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    #[inline]
+    pub(super) fn has_sent(&self) -> bool {
+        self.sent > 0
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.queue.len() >= FORWARDING_WRITES_MAX || self.bytes >= FORWARDING_BYTES_SOFT
+    }
+
+    /// Whether there are unsent writes, and the outcomes of those of earlier terms are known.
+    #[inline]
+    pub(super) fn may_send(&self, term: Term) -> bool {
+        self.sent < self.queue.len() && (self.sent == 0 || self.term == term)
+    }
+
+    /// Returns the next sequence number in a term.
+    pub(super) fn next_sequence(&self, term: Term) -> u64 {
+        if self.term == term { self.next_sequence } else { 0 }
+    }
+
+    /// Returns the number that the next write gets.
+    pub(super) fn next_number(&self) -> u64 {
+        self.last_number + 1
+    }
+
+    /// Returns the lowest number of a write that may still be applied.
+    pub(super) fn first_number(&self) -> u64 {
+        self.queue.front().map_or(self.next_number(), |write| write.number)
+    }
+
+    /// Returns the number of a connection's latest write, if that awaits its reply.
+    #[inline]
+    pub(super) fn last_of(&self, connection: u64) -> Option<u64> {
+        self.last_of.get(&connection).copied()
+    }
+
+    /// Queues an unsent write.
+    pub(super) fn push(
+        &mut self,
+        to: ReplyTo,
+        deadline: Instant,
+        command: &Command<'_>,
+        voters: Option<usize>,
+    ) {
+        let length = command.encoded_len();
+        if self.buffer.capacity() < length {
+            self.buffer = BytesMut::with_capacity(length.max(CHUNK_BYTES));
+        }
+        command.encode_with(|part| self.buffer.extend_from_slice(part));
+        let (number, command) = (self.next_number(), self.buffer.split().freeze());
+        self.queue.push_back(Write {
+            number,
+            to: Some(to),
+            deadline,
+            command,
+            voters,
+            position: 0,
+        });
+        self.last_of.insert(to.connection, number);
+        (self.last_number, self.bytes) = (number, self.bytes + length);
+    }
+
+    /// Marks the first unsent write as appended at `index` by this node, the leader of `term`.
+    pub(super) fn mark_appended(&mut self, term: Term, index: LogIndex) {
+        assert!(self.may_send(term), "writes are in flight in one term at a time");
+        (self.term, self.is_own_term) = (term, true);
+        self.queue[self.sent].position = index.0;
+        self.sent += 1;
+    }
+
+    /// Removes the write at a place in the queue.
+    fn remove(&mut self, at: usize) -> Write {
+        let write = self.queue.remove(at).expect("the place is in the queue");
+        self.sent -= usize::from(at < self.sent);
+        self.bytes -= write.command.len();
+        release(&mut self.last_of, &write);
+        write
+    }
+
+    /// Fails the writes whose deadline is not after `time`, and returns the earliest other one. A
+    /// write that is sent gets `unknown`, and stays until its outcome is known.
+    pub(super) fn fail_until(
+        &mut self,
+        time: Instant,
+        unknown: Refusal,
+        outbox: &mut Outbox,
+    ) -> Instant {
+        let (mut earliest, sent) = (Instant::NEVER, self.sent);
+        self.fail_if(outbox, |at, write| {
+            if write.deadline > time {
+                earliest = earliest.min(write.deadline);
+                return None;
+            }
+            Some(if at < sent { unknown } else { Refusal::NoLeader })
+        });
+        earliest
+    }
+
+    /// Fails each unanswered write for which `refusal` returns one, given its place in the queue.
+    fn fail_if(
+        &mut self,
+        outbox: &mut Outbox,
+        mut refusal: impl FnMut(usize, &Write) -> Option<Refusal>,
+    ) {
+        for (at, write) in self.queue.iter_mut().enumerate() {
+            if let Some(to) = write.to
+                && let Some(refusal) = refusal(at, write)
+            {
+                outbox.refuse(to, refusal);
+                release(&mut self.last_of, write);
+                write.to = None;
+            }
+        }
+        self.drop_answered();
+    }
+
+    /// Drops the unsent writes whose clients have received an error.
+    fn drop_answered(&mut self) {
+        let first_unsent = self.queue.get(self.sent).map_or(u64::MAX, |write| write.number);
+        self.queue.retain(|write| {
+            let is_kept = write.to.is_some() || write.number < first_unsent;
+            self.bytes -= if is_kept { 0 } else { write.command.len() };
+            is_kept
+        });
+    }
+
+    /// Returns the position of the first write, if it is sent.
+    fn first_position(&self) -> Option<u64> {
+        self.queue.front().filter(|_| self.has_sent()).map(|write| write.position)
+    }
+}
+
+/// Forgets a write as the latest one of its connection.
+fn release(last_of: &mut BTreeMap<u64, u64>, write: &Write) {
+    if let Some(to) = write.to
+        && last_of.get(&to.connection) == Some(&write.number)
+    {
+        last_of.remove(&to.connection);
+    }
+}
+
+/// The role of an entry that is about to be applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Match {
+    /// It is not one of this node's writes.
+    Other,
+    /// It is the first write in the queue.
+    Own,
+    /// It must not be applied until the output is delivered.
+    OutputFull,
+}
+
+impl Node {
+    /// Queues a write on a node that is not the leader.
+    pub(crate) fn forward_write(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+        command: &Command<'_>,
+        options: &Options,
+    ) -> WriteOutcome {
+        let quorum = options.quorum.unwrap_or(self.config.write_quorum);
+        let voters = match self.quorum_size(quorum) {
+            Ok(voters) => voters,
+            Err(refusal) => return WriteOutcome::Refused(refusal),
+        };
+        let session = Some(SessionSequence { session: 0, sequence: 0 });
+        if (Command { session, ..*command }).encoded_len() > COMMAND_BYTES_MAX {
+            return WriteOutcome::Refused(Refusal::RequestTooLarge);
+        }
+        if self.pending.forwarding.writes.is_full() {
+            return WriteOutcome::Later;
+        }
+        let voters = match quorum {
+            Quorum::All => Some(ALL_VOTERS),
+            Quorum::Count(_) => Some(voters),
+            Quorum::Majority => None,
+        };
+        let deadline = now.monotonic.after(options.timeout.unwrap_or(self.config.quorum_timeout));
+        self.pending.forwarding.writes.push(to, deadline, command, voters);
+        self.pending.forwarding.timeouts.note(deadline);
+        WriteOutcome::Forwarded
+    }
+
+    /// Sends the unsent writes to the leader, or refuses them if it cannot take them.
+    pub(super) fn send_writes(&mut self) {
+        let term = self.raft.term();
+        let writes = &self.pending.forwarding.writes;
+        inject_bug!(self, ResendsBeforeOutcome && writes.has_sent() && writes.term < term, {
+            self.pending.forwarding.writes.sent = 0;
+            return self.pending.forwarding.writes.drop_answered();
+        });
+        if !writes.may_send(term) {
+            return;
+        }
+        let (can_forward, refusal) = (self.forwards_writes(), self.not_leader());
+        let leader = self.forwarding_leader();
+        let writes = &mut self.pending.forwarding.writes;
+        let first = writes.sent;
+        if !can_forward {
+            return writes.fail_if(&mut self.outbox, |at, _| (at >= first).then_some(refusal));
+        }
+        let Some(leader) = leader else { return };
+        (writes.next_sequence, writes.term) = (writes.next_sequence(term), term);
+        inject_bug!(self, ForwardsInReverse, writes.queue.make_contiguous()[first..].reverse());
+        for write in writes.queue.range_mut(first..) {
+            write.position = writes.next_sequence;
+            writes.next_sequence += 1;
+        }
+        (writes.sent, writes.is_own_term) = (writes.queue.len(), false);
+        if first == 0 {
+            self.postpone_probe();
+        }
+        self.transmit(leader, first);
+    }
+
+    /// Returns the leader, if it is another node that understands forwarded writes.
+    pub(super) fn forwarding_leader(&self) -> Option<NodeId> {
+        let leader = self.raft.leader().filter(|leader| *leader != self.config.id)?;
+        (self.versions.of(leader) >= Some(FORWARDING)).then_some(leader)
+    }
+
+    /// Transmits the sent writes from place `from` in the queue on.
+    fn transmit(&mut self, leader: NodeId, mut from: usize) {
+        let (term, origin) = (self.raft.term(), self.pending.forwarding.origin);
+        while from < self.pending.forwarding.writes.sent {
+            let writes = &self.pending.forwarding.writes;
+            let mut bytes = 0;
+            let some = writes.queue.range(from..writes.sent).take_while(|write| {
+                let fits = bytes < APPEND_BYTES_SOFT;
+                bytes += size_of::<u32>() + write.command.len();
+                fits
+            });
+            let commands: Vec<Bytes> = some.map(|write| write.command.clone()).collect();
+            let first = writes.queue[from].position;
+            from += commands.len();
+            self.send(leader, Message::Forward(Forward { term, origin, first, commands }));
+        }
+    }
+
+    /// Takes the leader's report, and transmits the writes that it is missing.
+    pub(crate) fn on_forward_report(&mut self, from: NodeId, report: ForwardReport) {
+        let writes = &self.pending.forwarding.writes;
+        if report.origin != self.pending.forwarding.origin || self.raft.leader() != Some(from) {
+            return;
+        }
+        if let Some((missing, first)) = report.resend_from.zip(writes.first_position())
+            && writes.term == report.term
+        {
+            self.transmit(from, missing.saturating_sub(first).try_into().unwrap_or(usize::MAX));
+        }
+        if self.following.report.as_ref().is_none_or(|last| last.processed <= report.processed) {
+            self.following.report = Some(report);
+        }
+    }
+
+    /// Appends the writes that this leader has queued as a follower.
+    pub(super) fn append_own_writes(&mut self, now: &Now) {
+        let term = self.raft.term();
+        if !self.pending.forwarding.writes.may_send(term) || self.time_for_any().is_none() {
+            return;
+        }
+        while self.pending.forwarding.writes.may_send(term) {
+            let at = self.pending.forwarding.writes.sent;
+            let bytes = self.pending.forwarding.writes.queue[at].command.clone();
+            let command = Command::decode(&bytes).expect("this node has encoded it");
+            match self.append_write(now, &command, true) {
+                Ok(Some(index)) => self.pending.forwarding.writes.mark_appended(term, index),
+                Ok(None) => return,
+                Err(refusal) => {
+                    let write = self.pending.forwarding.writes.remove(at);
+                    write.to.into_iter().for_each(|to| self.outbox.refuse(to, refusal));
+                }
+            }
+        }
+    }
+
+    /// Prepares for the next entry, which has `term`: settles the writes that it rules out, and
+    /// answers the reads that must not see it.
+    pub(crate) fn match_entry(&mut self, term: Term, entry: &Entry<'_>, out: &mut Output) -> Match {
+        let (origin, writes) =
+            (self.pending.forwarding.origin, &mut self.pending.forwarding.writes);
+        if term > writes.term {
+            writes.sent = 0;
+            writes.drop_answered();
+        }
+        let position = match entry.command.session {
+            _ if term != writes.term => return Match::Other,
+            _ if writes.is_own_term => entry.index.0,
+            Some(name) if name.session == origin => name.sequence,
+            _ => return Match::Other,
+        };
+        self.refuse_below(position, out);
+        let writes = &self.pending.forwarding.writes;
+        if writes.first_position() != Some(position) {
+            return Match::Other;
+        }
+        match self.answer_reads_before(writes.first_number(), out) {
+            true => Match::OutputFull,
+            false => Match::Own,
+        }
+    }
+
+    /// Answers the first write, whose entry has just been applied.
+    pub(crate) fn answer_own_entry(&mut self, outcome: Outcome, out: &mut Output) {
+        let write = self.pending.forwarding.writes.remove(0);
+        self.postpone_probe();
+        let Some(to) = write.to else { return };
+        out.forwarded.push((to.connection, outcome.version));
+        // The commit proves no larger number: the leader may have fewer voters than this node knows.
+        match write.voters.filter(|voters| *voters > 1) {
+            None => {
+                let answer = outcome.answer(&self.state.reply, &mut out.values.bytes);
+                out.replies.push(Reply { to, answer });
+            }
+            Some(voters) => {
+                let mut reply = Vec::new();
+                let answer = outcome.answer(&self.state.reply, &mut reply);
+                let index = outcome.version;
+                self.await_replication(to, write.deadline, (index, voters), (answer, reply));
+            }
+        }
+    }
+
+    /// Fails the writes that the leader has processed without appending them.
+    pub(super) fn answer_reported_refusals(&mut self, out: &mut Output) {
+        if let Some(report) = &self.following.report
+            && report.term == self.pending.forwarding.writes.term
+            && report.last_index <= self.log.applied()
+        {
+            self.refuse_below(report.processed, out);
+        }
+    }
+
+    /// Fails the sent writes before a position, which will never be in the log.
+    fn refuse_below(&mut self, position: u64, out: &mut Output) {
+        while self.pending.forwarding.writes.first_position().is_some_and(|it| it < position) {
+            let Some(to) = self.pending.forwarding.writes.remove(0).to else { continue };
+            let refusal = match self.following.report.as_ref().map(|it| refusal_of(it.refusal)) {
+                Some(Refusal::OldMembers) => self.not_leader(),
+                refusal => refusal.unwrap_or(Refusal::Busy),
+            };
+            out.replies.push(Reply { to, answer: Answer::Refused(refusal) });
+        }
+    }
+
+    /// Fails the requests that a snapshot, whose last entry has `term`, may have overtaken.
+    pub(crate) fn fail_overtaken(&mut self, term: Term) {
+        let forwarding = &mut self.pending.forwarding;
+        let sent = forwarding.writes.sent;
+        if sent == 0 || term < forwarding.writes.term {
+            return;
+        }
+        let unknown = |at, _: &Write| (at < sent).then_some(Refusal::LeaderChanged);
+        forwarding.writes.fail_if(&mut self.outbox, unknown);
+        forwarding.reads.fail_until(Instant::NEVER, Refusal::ReadTimeout, &mut self.outbox);
+        if term > forwarding.writes.term {
+            forwarding.writes.sent = 0;
+            forwarding.writes.drop_answered();
+        }
+    }
+}
