@@ -14,8 +14,8 @@ pub const ENTRY_BYTES_MAX: usize = 32 << 20;
 pub const BLOCK_ENTRIES_MAX: u8 = 100;
 
 /// An entry starts a new block if it would bring the last one to this size. It is the default of
-/// Redis's `stream-node-max-bytes`.
-const BLOCK_BYTES_MAX: usize = 4096;
+/// Redis's `stream-node-max-bytes`, less the header of the block's allocation.
+const BLOCK_BYTES_MAX: usize = 4096 - 16;
 
 const BASE_AT: usize = 16;
 const LEN_AT: usize = 32;

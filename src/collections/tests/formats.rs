@@ -47,7 +47,7 @@ fn the_formats_are_stable() {
         assert_eq!(piece_bytes(collection), piece);
         assert_eq!(Piece::check(kind, piece).unwrap().summary(), Summary { len, bytes, digest });
     }
-    assert_eq!([0, 5].map(Kind::from_code), [None, None]);
+    assert_eq!([0, 5, 6].map(Kind::from_code), [None, Some(Kind::Stream), None]);
 }
 
 #[test]

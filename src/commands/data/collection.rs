@@ -1,4 +1,4 @@
-//! The steps that the commands of hashes, sets, sorted sets and lists have in common.
+//! The steps that the commands of all collections have in common.
 
 use kvorum_collections::{
     Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
@@ -64,7 +64,19 @@ fn class_of(kind: Kind) -> Class {
 }
 
 /// Changes the collection at `key` as [`KeyspaceMut::update`] does, and returns the result of
-/// `change`. Emits the keyspace event, followed by `del` if the last element was removed.
+/// `change`.
+pub(crate) fn change<R>(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    kind: Kind,
+    change: impl FnOnce(&mut Collection) -> R,
+) -> R {
+    let (mut change, mut result) = (Some(change), None);
+    keys.update(key, kind, &mut |collection| result = change.take().map(|it| it(collection)));
+    result.expect("the keyspace calls the change once")
+}
+
+/// Like [`change`], and emits the keyspace event, followed by `del` if the last element was removed.
 pub(crate) fn update<R>(
     keys: &mut dyn KeyspaceMut,
     key: &[u8],
@@ -72,11 +84,9 @@ pub(crate) fn update<R>(
     event: &'static str,
     change: impl FnOnce(&mut Collection) -> R,
 ) -> R {
-    let (mut change, mut result) = (Some(change), None);
-    keys.update(key, kind, &mut |collection| {
-        result = change.take().map(|change| (change(collection), collection.as_ref().is_empty()));
+    let (result, is_empty) = self::change(keys, key, kind, |collection| {
+        (change(collection), collection.as_ref().is_empty())
     });
-    let (result, is_empty) = result.expect("the keyspace calls the change once");
     keys.notify(class_of(kind), event, key);
     if is_empty {
         keys.notify(Class::Generic, "del", key);

@@ -15,7 +15,7 @@ use crate::{compare_with, words};
 
 /// Each type, small and large, in the forms whose encoding has the same name in Redis 7.0. `#` is
 /// an element that is too long to be packed.
-const FILLS: [(&str, &str); 8] = [
+const FILLS: [(&str, &str); 9] = [
     ("SET", "10"),
     ("HSET", "f0 v f1 v"),
     ("HSET", "f0 v f1 #"),
@@ -24,6 +24,7 @@ const FILLS: [(&str, &str); 8] = [
     ("ZADD", "1 a 2 b"),
     ("ZADD", "1 a 2 #"),
     ("RPUSH", "a #"),
+    ("XADD", "1 f #"),
 ];
 
 /// Gives the keys `a`, `b` and `c` a random type each.
@@ -38,7 +39,8 @@ fn any_types(random: &mut SmallRng) -> Vec<Command> {
 const ANY_TYPES: Hooks = Hooks { set_up: any_types, ..Hooks::NONE };
 
 /// Commands that reveal the type and the size of a key.
-const PROBES: &[&str] = &["TYPE <key>", "HLEN <key>", "SCARD <key>", "ZCARD <key>", "LLEN <key>"];
+const PROBES: &[&str] =
+    &["TYPE <key>", "HLEN <key>", "SCARD <key>", "ZCARD <key>", "LLEN <key>", "XLEN <key>"];
 
 #[test]
 fn string_commands_on_all_types() {
@@ -54,7 +56,7 @@ fn bit_commands_and_lcs_on_all_types() {
 
 #[test]
 fn generic_commands_on_all_types() {
-    let scan = "SCAN 0 COUNT 1000 [TYPE hash|TYPE set|TYPE zset|TYPE list|TYPE string]";
+    let scan = "SCAN 0 COUNT 1000 [TYPE hash|TYPE set|TYPE zset|TYPE list|TYPE stream|TYPE string]";
     let mut patterns = [KEYS, EXPIRY, PROBES, PROBES, &[scan; 3]].concat();
     // These can store an expired key, which the DBSIZE of Redis counts until it is collected.
     patterns.retain(|pattern| !(pattern.starts_with("SET") && pattern.contains("PX")));
@@ -98,6 +100,10 @@ fn transactions_on_all_types() {
         "SREM <key> <set-integer> 0",
         "SMOVE <key> <key> <set-integer>",
         "SINTERSTORE <key> <key> <key>",
+        "XADD <key> 1-* f v",
+        "XDEL <key> 1-1",
+        "XTRIM <key> MAXLEN 1",
+        "SORT <key> BY nosort LIMIT 0 0",
     ];
     compare_with("transactions on all types", &[&commands, PROBES].concat(), ANY_TYPES);
 }
@@ -113,7 +119,7 @@ fn conditions_on_a_value_reject_a_collection() {
 }
 
 /// Returns a command in which each `#` is replaced by `len` bytes.
-fn with_long(command: &str, len: usize) -> Command {
+pub fn with_long(command: &str, len: usize) -> Command {
     words(command)
         .into_iter()
         .map(|word| if word == b"#" { vec![b'l'; len] } else { word })
@@ -167,7 +173,16 @@ fn a_script_is_charged_for_work_that_its_reply_does_not_show() {
     run(filled("SADD s", "#", 1000), usize::MAX);
     run(filled("HSET h", "# 1", 1000), usize::MAX);
     run(with_long("HSET h long #", 100_000), usize::MAX);
+    (1..=1000).for_each(|id| _ = run(words(&format!("XADD x {id} f v")), usize::MAX));
+    run(words("XGROUP CREATE x g 0"), usize::MAX);
+    run(words("XREADGROUP GROUP g c STREAMS x >"), usize::MAX);
     for command in [
+        "XTRIM x MAXLEN 0",
+        "XTRIM x MAXLEN 0 ACKED",
+        "XPENDING x g IDLE 5 - + 1",
+        "XAUTOCLAIM x g c 5 -",
+        "XGROUP DELCONSUMER x g c",
+        "XGROUP DESTROY x g",
         "SINTERCARD 1 s",
         "SDIFF s s",
         "SINTERSTORE d s",
