@@ -22,6 +22,8 @@ pub enum Class {
     Expired = 1 << 6,
     /// A key was evicted.
     Evicted = 1 << 7,
+    /// Stream events.
+    Stream = 1 << 8,
     /// A key was created.
     New = 1 << 10,
 }

@@ -251,6 +251,14 @@ impl<'o> Reply<'o> {
         }
     }
 
+    /// The head of a map with `count` keys, at least one, which RESP2 sends as an array of pairs.
+    /// It may hold only strings and plain arrays. Only for a neutral reply.
+    pub fn paired_map(&mut self, count: usize) {
+        let start = self.out.len();
+        self.map(count);
+        self.out.insert(start + 1, b'0');
+    }
+
     /// The header of a push message with `count` elements; an array in RESP2.
     pub fn push(&mut self, count: usize) {
         match self.version {

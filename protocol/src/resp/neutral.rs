@@ -1,11 +1,12 @@
 //! Converts a neutral reply to the connection's RESP version.
 //!
-//! A neutral reply is RESP3 with two additions, for replies whose RESP2 form cannot be derived from
+//! A neutral reply is RESP3 with three additions, for replies whose RESP2 form cannot be derived from
 //! their RESP3 form:
 //!
 //! - `*-1` is a null that RESP2 sends as a null array.
 //! - An array whose length has a leading zero, such as `*03`, holds pairs of simple values. RESP2
 //!   sends it as one flat array. A lenient RESP3 parser reads it as an ordinary array.
+//! - A map whose length has a leading zero, such as `%02`, is an array of pairs in RESP2.
 
 use super::decimal::{encode_number, parse_integer};
 use super::encode::{Version, encode_bulk};
@@ -27,10 +28,10 @@ pub fn pair_count(length: &[u8]) -> Option<usize> {
     parse_integer(length.strip_prefix(b"0")?)?.try_into().ok()
 }
 
-/// Rewrites the two additions, and copies the bytes between them.
+/// Rewrites the additions, and copies the bytes between them.
 fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
-    // Both additions begin with `*`, so most replies need only their first line parsed.
-    let last = memchr::memrchr(b'*', reply).unwrap_or(0);
+    // The additions begin with `*` or `%`, so most replies need only their first line parsed.
+    let last = memchr::memrchr2(b'*', b'%', reply).unwrap_or(0);
     let (mut copied, mut at) = (0, 0);
     while at <= last && at < reply.len() {
         let (line, next) = element_at(reply, at);
@@ -42,6 +43,7 @@ fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
         match line {
             b"*-1" => replace(3, b"_"),
             [b'*', b'0', _, ..] => replace(2, b"*"),
+            [b'%', b'0', _, ..] => replace(2, b"%"),
             _ => {}
         }
         at = next;
@@ -54,7 +56,7 @@ fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
 fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
     let (mut copied, mut at, mut pairs_left) = (0, 0, 0);
     while at < reply.len() {
-        let (line, next) = element_at(reply, at);
+        let (line, mut next) = element_at(reply, at);
         let (kind, word) = (line[0], &line[1..]);
         let is_unchanged = match kind {
             b'$' | b':' | b'+' | b'-' => true,
@@ -70,6 +72,10 @@ fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
                 b'_' => out.extend_from_slice(b"$-1\r\n"),
                 b',' | b'(' => encode_bulk(out, word),
                 b'#' => encode_number(out, b':', u8::from(word == b"t")),
+                b'%' if pair_count(word).is_some() => {
+                    next = print_as_pairs(out, reply, next, count(word));
+                    copied = next;
+                }
                 b'%' => encode_number(out, b'*', 2 * count(word)),
                 b'~' => encode_number(out, b'*', count(word)),
                 b'*' if pairs_left > 0 => pairs_left -= 1,
@@ -83,6 +89,26 @@ fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
         at = next;
     }
     out.extend_from_slice(&reply[copied..]);
+}
+
+/// Appends the `keys` entries of a map, which start at `at`, as an array of pairs. Returns the
+/// offset after them.
+fn print_as_pairs(out: &mut Vec<u8>, reply: &[u8], mut at: usize, keys: usize) -> usize {
+    encode_number(out, b'*', keys);
+    for _ in 0..keys {
+        let (start, mut elements_left) = (at, 2);
+        while elements_left > 0 {
+            let line;
+            (line, at) = element_at(reply, at);
+            if let [b'*', b'0'..=b'9', ..] = line {
+                elements_left += count(&line[1..]);
+            }
+            elements_left -= 1;
+        }
+        out.extend_from_slice(b"*2\r\n");
+        out.extend_from_slice(&reply[start..at]);
+    }
+    at
 }
 
 /// Returns the first line of the element at `at`, without its line end, and the offset of the next
@@ -136,6 +162,11 @@ mod tests {
     fn null_arrays_and_pairs_are_converted_at_any_depth() {
         for texts in [
             ["*-1 ", "*-1 ", "_ "],
+            [
+                "*2 %02 $1 a *1 *2 :1 *-1 $1 b *0 :7 ",
+                "*2 *2 *2 $1 a *1 *2 :1 *-1 *2 $1 b *0 :7 ",
+                "*2 %2 $1 a *1 *2 :1 _ $1 b *0 :7 ",
+            ],
             ["*3 $3 *-1 *-1 *0 ", "*3 $3 *-1 *-1 *0 ", "*3 $3 *-1 _ *0 "],
             ["*01 *2 $3 *01 ,1 ", "*2 $3 *01 $1 1 ", "*1 *2 $3 *01 ,1 "],
             [

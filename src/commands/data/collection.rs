@@ -59,7 +59,7 @@ fn class_of(kind: Kind) -> Class {
         Kind::Set => Class::Set,
         Kind::SortedSet => Class::SortedSet,
         Kind::List => Class::List,
-        Kind::Stream => Class::Generic,
+        Kind::Stream => Class::Stream,
     }
 }
 

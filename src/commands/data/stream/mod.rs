@@ -61,7 +61,7 @@ fn update<R>(keys: &mut dyn KeyspaceMut, key: &[u8], change: impl FnOnce(&mut St
 }
 
 fn notify(keys: &mut dyn KeyspaceMut, event: &'static str, key: &[u8]) {
-    keys.notify(Class::Generic, event, key);
+    keys.notify(Class::Stream, event, key);
 }
 
 /// Rejects the name of a new group or consumer if it is too long to be stored.

@@ -177,7 +177,7 @@ fn timeout(word: &[u8]) -> Checked<u64> {
 
 /// Starts a reply with entries from this many streams.
 fn begin_reply(reply: &mut Reply<'_>, streams: usize) {
-    if streams == 0 { reply.null_array() } else { reply.map(streams) }
+    if streams == 0 { reply.null_array() } else { reply.paired_map(streams) }
 }
 
 pub(super) fn xread<'a>(
