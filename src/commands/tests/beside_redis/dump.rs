@@ -1,6 +1,7 @@
 //! `DUMP` and `RESTORE`: values travel between kvorum and Redis in both directions.
 
 mod invalid;
+mod streams;
 
 use std::io::Write as _;
 
@@ -51,6 +52,7 @@ trait Server {
             "zset" => "ZRANGE k 0 -1 WITHSCORES",
             "set" => "SMEMBERS k",
             "hash" => "HGETALL k",
+            "stream" => "XRANGE k - +",
             _ => panic!("k has the type {kind}"),
         });
         match &mut contents {
@@ -230,6 +232,11 @@ fn payloads_have_the_oldest_format() {
         ("SADD k 2 1", b"\x02\x02\x011\x012", 9),
         ("HSET k f v", b"\x04\x01\x01f\x01v", 9),
         ("ZADD k 2 m", b"\x05\x01\x01m\0\0\0\0\0\0\0\x40", 9),
+        (
+            "XGROUP CREATE k g 1-2 MKSTREAM ENTRIESREAD 0",
+            b"\x13\0\0\0\0\0\0\0\0\0\x01\x01g\x01\x02\0\0\0",
+            10,
+        ),
         (
             "HSETEX k PXAT 4398046511104 FIELDS 1 f v",
             b"\x18\0\0\0\0\0\x04\0\0\x01\x01\x01f\x01v",

@@ -15,7 +15,7 @@ use crate::resp_support::Value;
 use crate::words;
 
 /// Returns the error for a payload with this content, and checks that it changes nothing.
-fn rejection(content: &[u8], version: u16) -> String {
+pub fn rejection(content: &[u8], version: u16) -> String {
     let mut node = Node::new();
     node.fill(&[words("SET k old")]);
     let reply = node.restore(&sealed(content, version));
@@ -24,7 +24,7 @@ fn rejection(content: &[u8], version: u16) -> String {
 }
 
 /// Returns a compressed string of `len` equal bytes.
-fn compressed(len: u32) -> Vec<u8> {
+pub fn compressed(len: u32) -> Vec<u8> {
     let (runs, literals) = ((len - 1) / 264, (len - 1) % 264 + 1);
     let data = [b"\0a".repeat(literals as usize), b"\xe0\xff\0".repeat(runs as usize)].concat();
     let data_len = u32::try_from(data.len()).unwrap();
