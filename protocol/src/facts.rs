@@ -140,6 +140,14 @@ pub struct StatsFacts {
     pub sessions: u64,
     /// Bytes that the store and the buffers use.
     pub used_memory: u64,
+    /// The part of `used_memory` that the buffers of connections use.
+    pub buffer_memory: u64,
+    /// Large collections that are removed and not freed yet.
+    pub lazy_free_pending: u64,
+    /// Large collections that have been freed in slices.
+    pub lazy_freed: u64,
+    /// Scripts in the script cache.
+    pub cached_scripts: u64,
     /// The peak of `used_memory`.
     pub used_memory_peak: u64,
     /// Resident set size, in bytes.
@@ -172,12 +180,16 @@ pub struct StatsFacts {
     pub patterns: u64,
     /// Shard channels with subscribers.
     pub shard_channels: u64,
-    /// Commands that wait for an element of a list or a sorted set.
+    /// Commands that wait for an element, or for the end of `CLIENT PAUSE`.
     pub blocked_clients: u64,
     /// Connections with client-side cache tracking enabled.
     pub tracking_clients: u64,
     /// Keys in the tracking table.
     pub tracked_keys: u64,
+    /// Pairs of a tracked key and a connection that has read it.
+    pub tracked_items: u64,
+    /// Distinct prefixes of the connections that track in broadcast mode.
+    pub tracked_prefixes: u64,
     /// Status of the node's own snapshots.
     pub snapshots: SnapshotFacts,
     /// CPU time in user mode, in microseconds.

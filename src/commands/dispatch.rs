@@ -15,7 +15,7 @@ use crate::effects::ServerEffect;
 use crate::stats::facts::Facts;
 use crate::table::spec::{CommandContext, CommandSpec, Handler, StateHandler};
 use crate::table::traits::Role;
-use crate::table::{number_of_refused, resolve, resolve_numbered};
+use crate::table::{number_of_arguments, resolve, resolve_numbered};
 
 /// The action to take for one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +64,9 @@ pub enum After {
     Continue,
     /// Start a snapshot in the background, and keep the connection open.
     Snapshot,
+    /// Transfer leadership to the voter with this client address, or to any. The result replaces
+    /// the reply.
+    Transfer(Option<String>),
     /// Apply this effect to the node, and keep the connection open.
     Effect(ServerEffect),
     /// Close it when all its replies are sent.
@@ -96,7 +99,7 @@ pub fn dispatch<'a>(
             }
         }
         Err(refusal) => {
-            session.begin_command(number_of_refused(args));
+            session.begin_command(number_of_arguments(args));
             Err(refusal)
         }
     };
@@ -141,7 +144,7 @@ fn begin<'a>(
             run(args, session, &mut Reply::new(out, version)).map(|()| Action::Reply)
         }
         Handler::SessionRequest(run, _) => run(args, session, limits, scratch),
-        Handler::Barrier(_) => Ok(Action::Barrier),
+        Handler::Barrier(_) | Handler::Report(..) => Ok(Action::Barrier),
         Handler::Subcommand => Err(CommandError::WrongArity(row.name)),
     }
 }
@@ -209,7 +212,8 @@ pub fn execute(
     facts: &Facts<'_>,
     out: &mut Vec<u8>,
 ) -> After {
-    let Ok(CommandSpec { about, run: Handler::Barrier(run), .. }) = resolve(args) else {
+    let row = resolve(args).ok();
+    let Some((role, run)) = row.and_then(|row| Some((row.about.role, row.run.barrier()?))) else {
         panic!("{} is no barrier", args.get(0).escape_ascii());
     };
     let reply = Reply::new(out, session.version());
@@ -218,7 +222,7 @@ pub fn execute(
         refusal.write(&mut context.reply);
     }
     let after = context.after;
-    if about.role == Role::Client {
+    if role == Role::Client {
         session.defer_caching();
     }
     after

@@ -42,6 +42,10 @@ pub enum ServerEffect {
     ForgetDenials,
     /// Clear the slow log.
     ForgetSlow,
+    /// Clear the latency monitor.
+    ResetLatency,
+    /// Stop the node, and close the connection.
+    Shutdown,
     /// Subscribe the connection to these channels or patterns.
     Subscribe(SubscriptionKind, Vec<Box<[u8]>>),
     /// Unsubscribe the connection from these channels or patterns.
@@ -55,7 +59,7 @@ pub enum ServerEffect {
 }
 
 /// A setting that can be changed at runtime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Setting {
     /// `client-output-max`, in bytes.
     ClientOutputMax(usize),
@@ -73,6 +77,14 @@ pub enum Setting {
     SlowLogLength(usize),
     /// `loglevel`.
     LogLevel(LogLevel),
+    /// `maxmemory-policy`.
+    EvictionPolicy(EvictionPolicy),
+    /// `latency-monitor-threshold`, in milliseconds. 0 disables the monitor.
+    LatencyThreshold(u64),
+    /// `tracking-table-max-keys`. 0 means no limit.
+    TrackedKeysMax(usize),
+    /// The name and value of a parameter of Redis that has no effect.
+    Tuning(&'static str, String),
 }
 
 impl Setting {
@@ -100,6 +112,10 @@ impl Setting {
             Setting::ScriptStepsMax(steps) => (SCRIPT_STEPS_MAX, steps.to_string()),
             Setting::SlowLogLength(length) => ("slowlog-max-len", length.to_string()),
             Setting::LogLevel(level) => ("loglevel", level.word().into()),
+            Setting::EvictionPolicy(policy) => ("maxmemory-policy", policy.word().into()),
+            Setting::LatencyThreshold(ms) => ("latency-monitor-threshold", ms.to_string()),
+            Setting::TrackedKeysMax(count) => ("tracking-table-max-keys", count.to_string()),
+            Setting::Tuning(name, value) => (name, value.clone()),
         }
     }
 }
@@ -110,6 +126,37 @@ impl fmt::Display for Setting {
             (Setting::Notices(_), (name, value)) => write!(f, "{name} \"{value}\""),
             (_, (name, value)) => write!(f, "{name} {value}"),
         }
+    }
+}
+
+/// The policies of `maxmemory-policy` that kvorum has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvictionPolicy {
+    /// Writes are refused.
+    None,
+    /// The keys that expire first.
+    Ttl,
+    /// The least recently used keys.
+    Lru,
+    /// The least frequently used keys.
+    Lfu,
+}
+
+impl EvictionPolicy {
+    /// Returns the name in Redis.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            EvictionPolicy::None => "noeviction",
+            EvictionPolicy::Ttl => "volatile-ttl",
+            EvictionPolicy::Lru => "allkeys-lru",
+            EvictionPolicy::Lfu => "allkeys-lfu",
+        }
+    }
+
+    pub(crate) fn read(word: &[u8]) -> Option<EvictionPolicy> {
+        let mut all = [Self::None, Self::Ttl, Self::Lru, Self::Lfu].into_iter();
+        all.find(|policy| word.eq_ignore_ascii_case(policy.word().as_bytes()))
     }
 }
 

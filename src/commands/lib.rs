@@ -44,19 +44,25 @@ mod words;
 
 pub use admin::config::replicate_call;
 pub use admin::connection::{REDIS_VERSION, credentials};
+pub use admin::parameters::LocalSettings;
 pub use admin::publish::is_subscription;
 pub use command_error::code_of_refusal;
 pub use connection::ConnectionState;
 pub use connection::blocking::each_push;
+pub use connection::pause::counts_as_write;
 pub use connection::push::Push;
+pub use connection::queue::LocalCommand;
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
 pub use data::keys::delete_one;
 pub use data::pop::{Blocking, blocking_of};
 pub use data::range::lists_keys;
+pub use data::scripts::cached_scripts;
 pub use dispatch::{Action, After, Wait, describe_node, dispatch, execute};
-pub use effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting};
+pub use effects::{
+    EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
+};
 pub use glob::matches;
 pub use memory::MemoryNeed;
 pub use run::{
@@ -64,13 +70,15 @@ pub use run::{
     run_transaction,
 };
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};
+pub use stats::commands::{CommandStats, CommandUse, ErrorReply, Work, is_rejection};
 pub use stats::facts::{
     ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
-    ServerFacts, SnapshotFacts, StatsFacts, UserFacts,
+    ServerFacts, SnapshotFacts, SocketFacts, StatsFacts, UserFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
-pub use stats::observed::{AuditClass, CommandNumber, CommandStats, CommandUse, Observed, Work};
-pub use stats::slow_log::SlowLog;
+pub use stats::observed::{AuditClass, CommandNumber, Observed};
+pub use stats::script_trace::{ScriptCalls, ScriptTrace};
+pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::spelled::{Spelled, command_of};
 pub use table::traits::Role;
 pub use table::{cluster_version_of, data_commands, role_of};

@@ -42,6 +42,15 @@ impl ScriptKeys<'_> {
         self.state().cluster_version()
     }
 
+    /// Returns the selected database.
+    #[must_use]
+    pub fn database(&self) -> u8 {
+        match self {
+            ScriptKeys::Read(_, database) => *database,
+            ScriptKeys::Write(keys, _) => keys.database(),
+        }
+    }
+
     fn state(&self) -> &dyn Keyspace {
         match self {
             ScriptKeys::Read(keys, _) => *keys,

@@ -57,7 +57,7 @@ pub use node::{
     Violation, WriteOutcome, Writers,
 };
 pub use output::{
-    Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch, SnapshotPart,
+    Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch, SnapshotPart, TimedWrite,
 };
 pub use pending::eviction::Evict;
 pub use pending::replica_wait::Wait;

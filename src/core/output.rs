@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::raft::log::LogEnd;
 use crate::values::{Values, value_response};
-use kvorum_commands::CommandNumber;
+use kvorum_commands::{CommandNumber, SlowCommand};
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::resp::WRONG_TYPE;
 use kvorum_protocol::{
@@ -35,7 +35,20 @@ pub struct Output {
     /// The bytes that the replies refer to.
     pub values: Values,
     /// How long it took to apply some writes; see [`Node::time_writes`](super::Node::time_writes).
-    pub timed: Vec<(CommandNumber, Duration)>,
+    pub timed: Vec<TimedWrite>,
+}
+
+/// The time that it took to apply one write.
+#[derive(Debug)]
+pub struct TimedWrite {
+    /// Its command.
+    pub command: CommandNumber,
+    /// The duration.
+    pub took: Duration,
+    /// The connection that sent it to this node, if any.
+    pub connection: Option<u64>,
+    /// Its arguments, if it was slow.
+    pub slow: Option<SlowCommand>,
 }
 
 /// One record of a node's own log.

@@ -1,6 +1,7 @@
 //! Latency sampling. The results are only for monitoring: no behaviour of the core depends on them
 //! or on the clock that the shell provides for them.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::time::Instant;
@@ -49,10 +50,14 @@ impl Sampling {
     }
 }
 
-/// Times some of the entries that are applied.
-#[derive(Clone, Copy, Debug, Default)]
+/// Times a sample of the entries that are applied, and those that are marked.
+#[derive(Debug, Default)]
 pub struct Stopwatch {
     sampling: Sampling,
+    /// In ascending order.
+    marked: VecDeque<u64>,
+    /// The next operation that is sampled or marked.
+    next: u64,
     /// `None` if timing is disabled.
     clock: Option<fn() -> Instant>,
 }
@@ -60,25 +65,38 @@ pub struct Stopwatch {
 impl Stopwatch {
     /// Creates a stopwatch that reads `clock`.
     pub fn new(clock: fn() -> Instant) -> Stopwatch {
-        Stopwatch { sampling: Sampling::default(), clock: Some(clock) }
+        Stopwatch { clock: Some(clock), ..Stopwatch::default() }
     }
 
     /// See [`Sampling::look`].
     #[inline]
     pub fn look(&mut self, now: Instant) {
         self.sampling.look(now);
+        self.next = self.next.min(self.sampling.next);
+    }
+
+    /// Marks an operation to be timed.
+    pub fn mark(&mut self, number: u64) {
+        // Higher numbers belong to entries that a new leader has replaced.
+        while self.marked.pop_back_if(|last| *last >= number).is_some() {}
+        self.marked.push_back(number);
+        self.next = self.next.min(number);
     }
 
     /// Returns the current time if operation `number` is to be timed.
     #[inline]
     pub fn begin(&self, number: u64) -> Option<Instant> {
-        if number < self.sampling.next { None } else { self.clock.map(|clock| clock()) }
+        if number < self.next { None } else { self.clock.map(|clock| clock()) }
     }
 
-    /// Finishes a sample and returns its duration.
+    /// Finishes a measurement and returns its duration.
     pub fn end(&mut self, number: u64, began: Instant) -> Duration {
         let now = self.clock.expect("it has begun")();
-        self.sampling.go_on(number, now);
+        if number >= self.sampling.next {
+            self.sampling.go_on(number, now);
+        }
+        while self.marked.pop_front_if(|first| *first <= number).is_some() {}
+        self.next = self.sampling.next.min(self.marked.front().copied().unwrap_or(u64::MAX));
         now.since(began)
     }
 }

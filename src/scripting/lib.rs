@@ -14,10 +14,10 @@ mod pattern;
 mod scan_index;
 mod shebang;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use kvorum_commands::keyspace::{Keyspace, KeyspaceMut, Library, Script};
-use kvorum_commands::{ScriptKeys, Writes};
+use kvorum_commands::{ScriptKeys, ScriptTrace, Writes};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::hash::mix;
@@ -68,6 +68,8 @@ pub struct Scripts {
     steps_total: Cell<u64>,
     /// The cluster version in force.
     cluster_version: Cell<u16>,
+    /// The commands that scripts have called, for the node's observers.
+    pub trace: RefCell<ScriptTrace>,
 }
 
 impl Scripts {
@@ -90,6 +92,7 @@ impl Scripts {
     /// Takes over the interpreter of a state that is being replaced.
     pub fn inherit(&mut self, former: &mut Scripts) {
         self.machine.swap(&former.machine);
+        self.trace.swap(&former.trace);
     }
 
     /// Looks up the step limit for the first script of an entry or a read. Other commands do not
@@ -212,9 +215,11 @@ impl Scripts {
             Box::new(Machine::new().expect("no address space is left for scripts (ulimit -v)"))
         });
         let (steps, cluster_version) = (self.steps_left(), self.cluster_version.get());
-        let start = Start { cluster_version, steps, random: self.seed(random) };
+        let (trace, reply_start) = (&mut *self.trace.borrow_mut(), out.len());
+        let start = Start { cluster_version, steps, random: self.seed(random), trace };
         let (ended, left) =
             self.bound_reply(out, |out| machine.run(script, source, keys, effort, start, out));
+        trace.end_script(out.get(reply_start) == Some(&b'-'));
         self.machine.set(Some(machine));
         self.steps.set(Some(left));
         self.steps_total.update(|total| total + steps.abs_diff(left));

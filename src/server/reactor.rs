@@ -37,7 +37,7 @@ use crate::server::startup::signals::{Control, ControlReceiver, FINISH_MAX};
 use crate::server::{busy_poll, clock, peer};
 
 pub use admin::ShutdownReason;
-pub use clients::SURPLUS_MAX;
+pub use clients::{READ_BUFFER_BYTES, SURPLUS_MAX};
 pub use fatal::Fatal;
 pub use group::GroupParts;
 
@@ -267,7 +267,7 @@ impl Reactor {
     fn notify_and_maintain(&mut self, now: &Now, is_idle: bool) {
         self.admin.report_events(now, &mut self.group.node);
         self.clients.notify_watchers(now, &self.group.node);
-        self.clients.notify_observers(now);
+        self.clients.notify_observers(now, &mut self.group.node);
         self.group.advance_snapshots(now, is_idle, &mut self.clients);
         if !self.group.out.replies.is_empty() || self.clients.has_unflushed() {
             self.deliver_replies();
@@ -430,9 +430,9 @@ impl Reactor {
     fn deliver(&mut self, now: &Now) {
         self.group.route_output(now);
         self.clients.note_forwarded(&self.group.node, &self.group.out.forwarded);
-        self.clients.notify_before_replies(&mut self.group.node);
+        self.clients.notify_before_replies(now, &mut self.group.node);
         self.clients.server.waiters.note_applied(&self.group.node);
-        self.clients.server.observers.note_applied(&mut self.group.out.timed);
+        self.clients.note_applied(now, &mut self.group.out.timed);
         self.deliver_replies();
     }
 

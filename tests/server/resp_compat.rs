@@ -298,9 +298,10 @@ fn some_settings_can_be_changed_while_the_node_runs() {
     assert_eq!(length(&mut redis), 2);
     type Slow = (u64, u64, u64, Vec<String>, String, String);
     let slow: Vec<Slow> = redis::cmd("SLOWLOG").arg("GET").query(&mut redis).unwrap();
-    assert_eq!((slow[0].0, &slow[0].3[..]), (2, &["KEYS".to_owned(), "*".to_owned()][..]));
+    assert_eq!((slow[0].0, &slow[0].3[..]), (4, &["SLOWLOG".to_owned(), "LEN".to_owned()][..]));
+    assert_eq!(slow[1].3, ["KEYS", "*"]);
     assert_eq!(ask(&mut redis, "SLOWLOG RESET"), OK);
-    assert_eq!(length(&mut redis), 0);
+    assert_eq!(length(&mut redis), 1, "the reset itself");
     // All of them or none.
     assert!(ask(&mut redis, "CONFIG SET slowlog-max-len 7 port 1").is_err());
     assert!(ask(&mut redis, "CONFIG SET slowlog-log-slower-than -2").is_err());

@@ -68,6 +68,7 @@ pub fn encode(out: &mut Vec<u8>, version: Version, shape: Shape, response: &Resp
             Shape::Read | Shape::Written | Shape::Exec | Shape::Watch => reply.null(),
             Shape::Receivers(_) => reply.null(),
         },
+        Response::Number(_) if shape == Shape::Done => reply.simple("OK"),
         Response::Number(number) => reply.unsigned(number),
         Response::Deleted { count, .. } => reply.unsigned(u64::from(count)),
         Response::Values(values) => {

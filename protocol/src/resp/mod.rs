@@ -22,6 +22,6 @@ pub use encode::{
     BULK_END, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
 };
 pub use long::{LongReply, SharedLongReply};
-pub use neutral::pair_count;
+pub use neutral::{elements, pair_count};
 pub use shape::Shape;
 pub use slice::Slice;

@@ -28,6 +28,35 @@ pub fn pair_count(length: &[u8]) -> Option<usize> {
     parse_integer(length.strip_prefix(b"0")?)?.try_into().ok()
 }
 
+/// Returns the elements of a neutral reply that is an array, such as that of a transaction.
+#[must_use]
+pub fn elements(reply: &[u8]) -> Option<impl ExactSizeIterator<Item = &[u8]>> {
+    let (head, mut at) = reply.starts_with(b"*").then(|| element_at(reply, 0))?;
+    let length = usize::try_from(parse_integer(&head[1..])?).ok()?;
+    Some((0..length).map(move |_| {
+        let start = at;
+        at = value_end(reply, start);
+        &reply[start..at]
+    }))
+}
+
+/// Returns the end of the value that starts at `at`, including the values nested in it.
+fn value_end(reply: &[u8], mut at: usize) -> usize {
+    let mut values_left = 1;
+    while values_left > 0 && at < reply.len() {
+        let line;
+        (line, at) = element_at(reply, at);
+        values_left -= 1;
+        if let [kind @ (b'*' | b'~' | b'%'), length @ ..] = line
+            && length != b"-1"
+        {
+            let length = pair_count(length).unwrap_or_else(|| count(length));
+            values_left += if *kind == b'%' { 2 * length } else { length };
+        }
+    }
+    at
+}
+
 /// Rewrites the additions, and copies the bytes between them.
 fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
     // The additions begin with `*` or `%`, so most replies need only their first line parsed.
@@ -156,6 +185,15 @@ mod tests {
             assert_eq!(printed(Version::Resp2, neutral), resp2);
             assert_eq!(printed(Version::Resp3, neutral), neutral);
         }
+    }
+
+    #[test]
+    fn an_array_is_split_into_its_elements() {
+        let parts = ["-ERR ", "*-1 ", "$4 a b ", "*01 *2 :1 ,2 ", "%1 +a ~1 _ ", "*0 ", "=4 txt: "];
+        let parts = parts.map(|part| part.replace(' ', "\r\n"));
+        let reply = format!("*7\r\n{}", parts.concat());
+        assert!(elements(reply.as_bytes()).unwrap().eq(parts.iter().map(String::as_bytes)));
+        assert!(elements(b"*-1\r\n").is_none() && elements(b":1\r\n").is_none());
     }
 
     #[test]

@@ -4,7 +4,7 @@
 /// stores it with the request until the response arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Shape {
-    /// `OK` (SET, MSET).
+    /// `OK` (SET, MSET, SAVE).
     Done,
     /// The number of deleted keys (DEL, UNLINK).
     Deleted,

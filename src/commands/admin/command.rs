@@ -293,7 +293,9 @@ fn key_specification(reply: &mut Reply<'_>, spec: &KeySpec) {
     reply.map(3);
     reply.bulk(b"flags");
     let variable = spec.variable.map(|_| "variable_flags");
-    words(reply, &[spec.usage.flags(), variable.as_slice()].concat());
+    // A search from the end can mistake a key for the keyword.
+    let incomplete = spec.keyword.filter(|(_, from)| *from < 0).map(|_| "incomplete");
+    words(reply, &[spec.usage.flags(), variable.as_slice(), incomplete.as_slice()].concat());
     if spec.locate.is_some() && spec.keyword.is_none() {
         for step in ["begin_search", "find_keys"] {
             reply.bulk(step.as_bytes());

@@ -7,13 +7,17 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_STEPS_RANGE, SETTINGS};
 use kvorum_protocol::notices::Notices;
 use kvorum_protocol::resp::{Arguments, Reply};
-use kvorum_protocol::size;
 
 use super::command::help;
+use super::parameters::{self, count, memory, number};
+use super::replication::host_and_port;
 use super::server::SERVER;
+use super::unsupported::CONFIG_REWRITE;
 use crate::command_error::CommandError;
 use crate::dispatch::After;
-use crate::effects::{LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting};
+use crate::effects::{
+    EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
+};
 use crate::glob;
 use crate::keyspace::{KeyspaceMut, within};
 use crate::stats::facts::{Facts, Fsync};
@@ -97,6 +101,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         summary: "Resets the counters of INFO stats.",
         about: About { since: "2.0.0", ..ADMIN },
     },
+    CONFIG_REWRITE,
     CommandSpec {
         name: "config|help",
         arity: 2,
@@ -144,16 +149,35 @@ fn set<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
         let change = change(known, value, context.facts);
         match change.map_err(|why| CommandError::NoSetting { name, why })? {
             Some(change) => changes.push(change),
-            // Accept the current value of an immutable setting: tools often set `save` to "".
-            None if value == present.as_bytes() => {}
-            None => {
-                return Err(CommandError::NoSetting { name, why: "can't set immutable config" });
-            }
+            // Accept the current value of an immutable setting: tools often set it to be sure.
+            None if is(value, present) => {}
+            None => return Err(CommandError::NoSetting { name, why: why_immutable(known) }),
         }
     }
     context.after = After::Effect(ServerEffect::Configure(changes));
     context.reply.simple("OK");
     Ok(())
+}
+
+/// Returns the error for a setting that cannot change while the node runs.
+fn why_immutable(name: &str) -> &'static str {
+    match name {
+        "appendonly" | "appendfsync" => {
+            "can't set immutable config; every write goes to the log, which is synced as the \
+             node's --fsync says"
+        }
+        "min-replicas-to-write" | "min-slaves-to-write" | "write-quorum" => {
+            "can't set immutable config; a write waits for the voters of --write-quorum"
+        }
+        "replicaof" | "slaveof" => "can't set immutable config; use `kvorum member add`",
+        _ => "can't set immutable config",
+    }
+}
+
+/// Whether a command is a `CONFIG SET` that needs a log entry of its own.
+pub(crate) fn sets_replicated(args: Arguments<'_>) -> bool {
+    let is_set = args.len() > 2 && is(args.get(0), "CONFIG") && is(args.get(1), "SET");
+    is_set && args.from(2).step_by(2).any(|name| replicated(name, b"") != Ok(None))
 }
 
 /// `CONFIG REPLICATE parameter value [parameter value ...]`.
@@ -216,35 +240,38 @@ fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str
 
 /// Parses a new value. Returns `None` for a setting that requires a restart.
 fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>, &'static str> {
-    let number = || integer(value).map_err(|_| "argument couldn't be parsed into an integer");
-    let size = || usize::try_from(number()?).map_err(|_| "argument must not be negative");
-    let memory = || {
-        let bytes = std::str::from_utf8(value).ok().and_then(size::parse);
-        bytes.ok_or("argument must be a memory value")
-    };
     Ok(Some(match name {
         "client-output-max" => Setting::ClientOutputMax(
-            usize::try_from(memory()?).map_err(|_| "argument must be a memory value")?,
+            usize::try_from(memory(value)?).map_err(|_| "argument must be a memory value")?,
         ),
+        "latency-monitor-threshold" => Setting::LatencyThreshold(count(value)?),
         "loglevel" => {
             Setting::LogLevel(LogLevel::read(value).ok_or(
                 "argument(s) must be one of the following: debug, verbose, notice, warning",
             )?)
         }
-        "maxclients" => match size()? {
+        "maxclients" => match count(value)? {
             0 => return Err("argument must be at least 1"),
             count if count > facts.connections_room => {
                 return Err("there is room for no more than the node was started with");
             }
             count => Setting::ConnectionsMax(count),
         },
-        "maxmemory" => Setting::MemoryMax(Some(memory()?).filter(|bytes| *bytes > 0)),
-        "slowlog-log-slower-than" => Setting::SlowerThan(match number()? {
+        "maxmemory" => Setting::MemoryMax(Some(memory(value)?).filter(|bytes| *bytes > 0)),
+        "maxmemory-policy" => Setting::EvictionPolicy(EvictionPolicy::read(value).ok_or(
+            "argument(s) must be one of the following: noeviction, volatile-ttl, allkeys-lru, \
+             allkeys-lfu",
+        )?),
+        "slowlog-log-slower-than" => Setting::SlowerThan(match number(value)? {
             -1 => None,
             us => Some(u64::try_from(us).map_err(|_| "argument must be -1 or more")?),
         }),
-        "slowlog-max-len" => Setting::SlowLogLength(size()?),
-        _ => return replicated(name.as_bytes(), value),
+        "slowlog-max-len" => Setting::SlowLogLength(count(value)?),
+        "tracking-table-max-keys" => Setting::TrackedKeysMax(count(value)?),
+        _ => match parameters::parse(name, value)? {
+            Some((name, value)) => Setting::Tuning(name, value),
+            None => return replicated(name.as_bytes(), value),
+        },
     }))
 }
 
@@ -264,28 +291,42 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
     };
     let slower_than = facts.slow_log.threshold_us;
     let slower_than = slower_than.map_or_else(|| "-1".to_owned(), |us| us.to_string());
-    vec![
+    let leader = facts.cluster.leader.filter(|leader| leader.node_id != facts.cluster.node_id);
+    let leader = leader.map(|leader| host_and_port(leader.address));
+    let leader = leader.map_or_else(String::new, |(host, port)| format!("{host} {port}"));
+    let read_only = if facts.forwarded_writes.is_some() { "no" } else { "yes" };
+    let mut settings = vec![
         ("appendfsync", fsync.to_owned()),
         ("appendonly", "yes".to_owned()),
+        ("bind", facts.bind.to_owned()),
         ("client-output-max", facts.client_output_max.to_string()),
         ("cluster-enabled", "no".to_owned()),
+        ("daemonize", "no".to_owned()),
         ("databases", DATABASES.to_string()),
         ("dir", server.data_dir.to_owned()),
+        ("io-threads", "1".to_owned()),
+        ("latency-monitor-threshold", facts.slow_log.latency.threshold_ms.to_string()),
         ("loglevel", facts.log_level.word().to_owned()),
         ("maxclients", server.connections_max.to_string()),
         ("maxmemory", server.memory_max.unwrap_or(0).to_string()),
         ("maxmemory-policy", server.memory_policy.to_owned()),
+        ("min-replicas-to-write", "0".to_owned()),
+        ("min-slaves-to-write", "0".to_owned()),
         (NOTIFY_KEYSPACE_EVENTS, facts.notices.to_string()),
         ("port", server.tcp_port.to_string()),
         ("proto-max-bulk-len", server.value_bytes_max.to_string()),
         ("read-quorum", facts.cluster.read_quorum.to_string()),
-        ("replica-read-only", "yes".to_owned()),
-        ("save", String::new()),
+        ("replica-read-only", read_only.to_owned()),
+        ("replicaof", leader.clone()),
         (SCRIPT_STEPS_MAX, facts.script_steps_max.to_string()),
-        ("slave-read-only", "yes".to_owned()),
+        ("slave-read-only", read_only.to_owned()),
+        ("slaveof", leader),
         ("slowlog-log-slower-than", slower_than),
         ("slowlog-max-len", facts.slow_log.length_max.to_string()),
         ("timeout", "0".to_owned()),
+        ("tracking-table-max-keys", facts.settings.tracked_keys_max.to_string()),
         ("write-quorum", facts.cluster.write_quorum.to_string()),
-    ]
+    ];
+    settings.extend(parameters::values(facts.settings));
+    settings
 }

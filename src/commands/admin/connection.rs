@@ -29,7 +29,15 @@ pub(crate) const CONNECTION: About = About {
 
 /// The metadata of commands that are allowed before authentication.
 const FOR_ALL: About = About {
-    flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
+    flags: &[
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::Fast,
+        Flag::NoAuth,
+        Flag::AllowBusy,
+        Flag::ChangesMode,
+    ],
     ..CONNECTION
 };
 

@@ -1,8 +1,11 @@
-//! Diagnostic commands: `SLOWLOG`, `LATENCY` and `MEMORY`. `DEBUG` is always rejected.
+//! Diagnostic commands: `SLOWLOG` and `MEMORY`. `DEBUG` is always rejected.
 
+use kvorum_protocol::cluster_version::STREAMS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::command::help;
+use super::latency;
+use super::unsupported::MALLOC_STATS;
 use crate::command_error::CommandError;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
@@ -10,20 +13,21 @@ use crate::keyspace::Keyspace;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, many,
-    optional, token,
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, optional,
+    token,
 };
 use crate::words::{integer, is};
 
 const FAMILY: About = About { categories: &["@slow"], group: "server", ..ABOUT };
 
-const ADMIN: About = About {
+pub(super) const ADMIN: About = About {
     flags: &[Flag::Admin, Flag::Loading, Flag::Stale],
     categories: &["@admin", "@slow", "@dangerous"],
     ..FAMILY
 };
 
-const HELP: About = About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
+pub(super) const HELP: About =
+    About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
@@ -37,8 +41,8 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "latency",
         arity: -2,
         run: Handler::Subcommand,
-        summary: "Commands about latency events, which kvorum does not record.",
-        about: About { since: "2.8.13", subcommands: LATENCY, ..FAMILY },
+        summary: "Commands about latency.",
+        about: About { since: "2.8.13", subcommands: latency::SUBCOMMANDS, ..FAMILY },
     },
     CommandSpec {
         name: "memory",
@@ -91,66 +95,6 @@ const SLOWLOG: &[CommandSpec] = &[
     },
 ];
 
-const LATENCY: &[CommandSpec] = &[
-    CommandSpec {
-        name: "latency|latest",
-        arity: 2,
-        run: Handler::Answer(nothing),
-        summary: "Returns an empty list of latency events.",
-        about: About { since: "2.8.13", ..ADMIN },
-    },
-    CommandSpec {
-        name: "latency|history",
-        arity: 3,
-        run: Handler::Answer(nothing),
-        summary: "Returns an empty history of a latency event.",
-        about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
-    },
-    CommandSpec {
-        name: "latency|reset",
-        arity: -2,
-        run: Handler::Answer(zero),
-        summary: "Returns 0, because no latency events are recorded.",
-        about: About {
-            since: "2.8.13",
-            arguments: &[optional(many(argument("event", Kind::String)))],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "latency|graph",
-        arity: 3,
-        run: Handler::Answer(graph),
-        summary: "Returns an error, because no latency events are recorded.",
-        about: About { since: "2.8.13", arguments: &[argument("event", Kind::String)], ..ADMIN },
-    },
-    CommandSpec {
-        name: "latency|histogram",
-        arity: -2,
-        run: Handler::Answer(histogram),
-        summary: "Returns an empty map of latency histograms.",
-        about: About {
-            since: "7.0.0",
-            arguments: &[optional(many(argument("command", Kind::String)))],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "latency|doctor",
-        arity: 2,
-        run: Handler::Answer(latency_doctor),
-        summary: "Returns advice on finding the cause of latency.",
-        about: About { since: "2.8.13", ..ADMIN },
-    },
-    CommandSpec {
-        name: "latency|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { since: "2.8.13", ..HELP },
-    },
-];
-
 const MEMORY: &[CommandSpec] = &[
     CommandSpec {
         name: "memory|usage",
@@ -187,6 +131,7 @@ const MEMORY: &[CommandSpec] = &[
         summary: "Does nothing: free memory is released within 30 seconds.",
         about: About { since: "4.0.0", ..FAMILY },
     },
+    MALLOC_STATS,
     CommandSpec {
         name: "memory|help",
         arity: 2,
@@ -234,34 +179,6 @@ fn slowlog_len<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 fn slowlog_reset<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     context.after = After::Effect(ServerEffect::ForgetSlow);
     context.reply.simple("OK");
-    Ok(())
-}
-
-/// No latency samples are recorded, as with Redis's `latency-monitor-threshold 0`.
-fn nothing<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.array(0);
-    Ok(())
-}
-
-fn zero<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.unsigned(0);
-    Ok(())
-}
-
-fn histogram<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.map(0);
-    Ok(())
-}
-
-fn graph<'a>(args: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
-    Err(CommandError::NoSamples(args.get(2)))
-}
-
-fn latency_doctor<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    reply.verbatim(
-        "kvorum keeps no history of delays. SLOWLOG GET has the commands that took long, and the \
-         metrics of --http-listen how long the disk and the other members take.\n",
-    );
     Ok(())
 }
 
@@ -329,8 +246,11 @@ fn memory_doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answ
     Ok(())
 }
 
-fn debug<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
-    Err(CommandError::Words(
-        "ERR DEBUG command not allowed: it would stop a node, or change it and not the others",
-    ))
+fn debug<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    Err(CommandError::Words(if reply.cluster_version < STREAMS {
+        "ERR DEBUG command not allowed: it would stop a node, or change it and not the others"
+    } else {
+        "ERR DEBUG command not allowed: it would stop a node, or change it and not the others; \
+         inspect a node with INFO, OBJECT, MEMORY or `kvorum wal dump`"
+    }))
 }

@@ -26,7 +26,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 1,
         run: Handler::Barrier(monitor),
         summary: "Shows every command that clients send to this node, until RESET.",
-        about: FAMILY,
+        about: About {
+            flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ChangesMode],
+            ..FAMILY
+        },
     },
     CommandSpec {
         name: "hotkeys",

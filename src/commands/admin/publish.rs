@@ -41,6 +41,7 @@ const SUBSCRIBE: About = About {
         Flag::Loading,
         Flag::Stale,
         Flag::ForSubscribers,
+        Flag::ChangesMode,
         Flag::Channels,
     ],
     categories: &["@pubsub", "@slow"],
@@ -51,7 +52,14 @@ const SUBSCRIBE: About = About {
 
 /// Unsubscribing needs no channel permission.
 const STOP: About = About {
-    flags: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ForSubscribers],
+    flags: &[
+        Flag::PubSub,
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::ForSubscribers,
+        Flag::ChangesMode,
+    ],
     ..SUBSCRIBE
 };
 
@@ -109,6 +117,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
                 Flag::Loading,
                 Flag::Stale,
                 Flag::ForSubscribers,
+                Flag::ChangesMode,
                 Flag::ChannelPatterns,
             ],
             arguments: &[many(PATTERN)],

@@ -1,6 +1,7 @@
 //! The per-connection state of RESP.
 
 pub(crate) mod blocking;
+pub(crate) mod pause;
 pub(crate) mod push;
 pub(crate) mod queue;
 pub(crate) mod subscriptions;
@@ -11,7 +12,7 @@ use kvorum_protocol::resp::{Arguments, Version};
 use kvorum_protocol::response::Response;
 
 use crate::command_error::CommandError;
-use crate::connection::queue::{Exec, Queue};
+use crate::connection::queue::{Exec, LocalCommand, Queue};
 use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
 use crate::stats::observed::CommandNumber;
@@ -259,6 +260,16 @@ impl ConnectionState {
     /// Returns the number of queued commands, or `None` outside a transaction.
     pub(crate) fn queued(&self) -> Option<usize> {
         self.queue.as_ref().and_then(|queue| queue.count())
+    }
+
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.bytes())
+    }
+
+    /// Returns the queued commands that are not part of the request that `EXEC` makes.
+    #[must_use]
+    pub fn local_commands(&self) -> &[LocalCommand] {
+        self.queue.as_ref().map_or(&[], |queue| queue.local_commands())
     }
 
     /// Whether a command is to be queued.

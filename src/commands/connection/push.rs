@@ -33,10 +33,10 @@ pub enum Push<'a> {
         /// The payload.
         message: &'a [u8],
     },
-    /// Invalidates a key in the client's cache.
+    /// Invalidates keys in the client's cache.
     Invalid {
-        /// The key; `None`: all of them.
-        key: Option<&'a [u8]>,
+        /// The keys; `None`: all of them.
+        keys: Option<&'a [&'a [u8]]>,
         /// Whether another connection redirected its invalidations to this one.
         is_redirected: bool,
     },
@@ -56,7 +56,7 @@ impl ConnectionState {
             Push::ShardMessage { channel, message } => {
                 put(&mut reply, &[b"smessage", channel, message]);
             }
-            Push::Invalid { key, is_redirected } => {
+            Push::Invalid { keys, is_redirected } => {
                 if self.version() == Version::Resp3 {
                     reply.push(2);
                     reply.bulk(b"invalidate");
@@ -67,10 +67,10 @@ impl ConnectionState {
                 } else {
                     return;
                 }
-                match key {
-                    Some(key) => {
-                        reply.array(1);
-                        reply.bulk(key);
+                match keys {
+                    Some(keys) => {
+                        reply.array(keys.len());
+                        keys.iter().for_each(|key| reply.bulk(key));
                     }
                     None => reply.null(),
                 }

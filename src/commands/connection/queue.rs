@@ -3,15 +3,36 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-use kvorum_protocol::command::{Check, Expected, Transaction, TransactionBuilder};
+use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::limits::{CHECKS_MAX, Limits, TRANSACTION_CALLS_MAX};
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
 use kvorum_protocol::types::LogIndex;
 
+use crate::admin::config::sets_replicated;
 use crate::command_error::CommandError;
 use crate::table::flag::Flag;
 use crate::table::spec::{CommandSpec, StateHandler};
+
+/// The most node-local commands in one transaction. Each can take as long as `CLIENT LIST`.
+const LOCAL_COMMANDS_MAX: usize = 256;
+
+/// A queued command such as `INFO`, whose result differs between nodes. It is not part of the log
+/// entry: the client's node executes it after the other commands of the transaction.
+#[derive(Clone, Debug)]
+pub struct LocalCommand {
+    /// The position of its reply in the reply of `EXEC`.
+    pub position: usize,
+    call: Vec<u8>,
+}
+
+impl LocalCommand {
+    /// Returns the command.
+    #[must_use]
+    pub fn call(&self) -> Call<'_> {
+        Call::written(&self.call)
+    }
+}
 
 /// A key whose version `WATCH` has asked for.
 #[derive(Debug)]
@@ -40,6 +61,8 @@ pub(crate) struct Queue {
 #[derive(Debug, Default)]
 struct Commands {
     transaction: TransactionBuilder,
+    local: Vec<LocalCommand>,
+    local_bytes: usize,
     /// The number of queued commands, even if the transaction is aborted.
     count: usize,
     /// The database that is selected after the queued commands.
@@ -85,6 +108,15 @@ impl Queue {
         self.commands.as_ref().map(|commands| commands.count)
     }
 
+    /// Returns the size of the queued commands.
+    pub(crate) fn bytes(&self) -> usize {
+        self.commands.as_ref().map_or(0, |it| it.transaction.bytes() + it.local_bytes)
+    }
+
+    pub(crate) fn local_commands(&self) -> &[LocalCommand] {
+        self.commands.as_ref().map_or(&[], |commands| &commands.local)
+    }
+
     /// Whether nothing is kept.
     pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_none()
@@ -126,20 +158,31 @@ impl Queue {
         limits: &Limits,
     ) -> Result<(), CommandError<'a>> {
         let commands = self.commands.as_mut().expect("a command is queued behind MULTI");
-        let state = row.run.state().ok_or(CommandError::NotInTransaction)?;
+        let state = row.run.state().filter(|_| row.run.barrier().is_none());
+        if state.is_none() && !may_run_locally(row, args) {
+            return Err(CommandError::NotInTransaction);
+        }
         if commands.is_broken {
             return Ok(());
         }
         let transaction = &mut commands.transaction;
         let bytes = args.from(0).map(|argument| argument.len() + 4).sum::<usize>();
         if transaction.calls() >= TRANSACTION_CALLS_MAX
-            || transaction.bytes() + bytes > limits.request_bytes_max()
+            || state.is_none() && commands.local.len() >= LOCAL_COMMANDS_MAX
+            || transaction.bytes() + commands.local_bytes + bytes > limits.request_bytes_max()
         {
             return Err(CommandError::TransactionTooLarge);
         }
         commands.database = selected.unwrap_or(commands.database);
-        commands.writes |= matches!(state, StateHandler::Write(_));
-        transaction.call(commands.database, args.from(0));
+        if let Some(state) = state {
+            commands.writes |= matches!(state, StateHandler::Write(_));
+            transaction.call(commands.database, args.from(0));
+        } else {
+            let mut call = Vec::new();
+            Call::encode(commands.database, args.from(0), &mut call);
+            commands.local.push(LocalCommand { position: commands.count, call });
+            commands.local_bytes += bytes;
+        }
         commands.count += 1;
         Ok(())
     }
@@ -214,6 +257,12 @@ impl Queue {
         }
         true
     }
+}
+
+/// Whether a command can be a [`LocalCommand`].
+fn may_run_locally(row: &CommandSpec, args: Arguments<'_>) -> bool {
+    let is_excluded = row.has(Flag::NoMulti) || row.has(Flag::ChangesMode) || sets_replicated(args);
+    row.run.barrier().is_some() && !is_excluded
 }
 
 /// The numbers of an array.

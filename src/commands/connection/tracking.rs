@@ -65,8 +65,8 @@ impl Tracking {
     }
 }
 
-/// Calls `each` for the keys whose values a request's reply may depend on. For a script these are
-/// all its declared keys, because its reads are not known in advance.
+/// Calls `each` for the keys whose values a request's reply may depend on. The reads of a script
+/// are not known in advance, and come from its [trace](crate::ScriptTrace).
 pub fn each_read_key(request: &Request<'_>, each: &mut dyn FnMut(&[u8])) {
     match request {
         Request::Read(Read::Get(key) | Read::Length(key)) => each(key),
@@ -90,7 +90,7 @@ fn keys_of_call(call: Call<'_>, each: &mut dyn FnMut(&[u8])) {
     let mut args = Args::new();
     let args = args.load(call);
     let Ok(row) = resolve(args) else { return };
-    if row.reads() || row.has(Flag::RunsScript) {
+    if row.reads() && !row.has(Flag::RunsScript) {
         row.keys(args).for_each(|(at, _)| each(args.get(at)));
     }
 }

@@ -17,10 +17,11 @@ use kvorum_protocol::limits::{EVALUATED_SCRIPTS_MAX, LIBRARY, SCRIPT_BYTES_MAX_W
 use kvorum_protocol::resp::{Arguments, Reply};
 use sha1::{Digest, Sha1};
 
-use super::functions::{fcall_as, fcall_ro_as};
+use super::functions::{self, fcall_as, fcall_ro_as};
 use super::string::options::word;
 use crate::acl::User;
 use crate::admin::command::help;
+use crate::admin::unsupported::SCRIPT_DEBUG;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut, Script, within};
 use crate::memory::OOM;
@@ -162,6 +163,7 @@ const SCRIPT: &[CommandSpec] = &[
         summary: "Always an error: a script cannot be killed, and ends at the step limit.",
         about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..ABOUT_SCRIPTS },
     },
+    SCRIPT_DEBUG,
     CommandSpec {
         name: "script|help",
         arity: 2,
@@ -236,6 +238,38 @@ fn is_kept(keys: &dyn Keyspace, name: &str) -> bool {
     with_source(keys, name, b"el", |_| ()).is_some()
 }
 
+/// Returns the number of sources that `EVAL` has ever cached.
+fn evaluated_count(library: &dyn Keyspace) -> u64 {
+    library.find(b"n").map_or(0, |found| {
+        let bytes = found.value.as_string().and_then(|bytes| bytes.try_into().ok());
+        u64::from_le_bytes(bytes.expect("only `keep_evaluated` writes it"))
+    })
+}
+
+/// Returns the number of stored scripts.
+#[must_use]
+pub fn cached_scripts(keys: &dyn Keyspace) -> u64 {
+    let slots = evaluated_count(&*keys.of(LIBRARY)).min(EVALUATED_SCRIPTS_MAX);
+    (keys.count(LIBRARY).keys as u64).saturating_sub(slots + u64::from(slots > 0))
+}
+
+/// Whether a command loads a script, or calls a script or function that has the flag `no-writes`.
+pub(crate) fn changes_no_keys(row: &CommandSpec, args: Arguments<'_>, keys: &dyn Keyspace) -> bool {
+    let has_flag = |source: &[u8]| {
+        let shebang = source.strip_prefix(b"#!").unwrap_or_default();
+        let line = shebang.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        line.split(|byte| b"=, \t\r".contains(byte)).any(|word| word == b"no-writes")
+    };
+    match row.name {
+        "script|load" => true,
+        "eval" => has_flag(args.get(1)),
+        "evalsha" => name_in(args.get(1))
+            .is_some_and(|name| with_source(keys, &name, b"le", has_flag) == Some(true)),
+        "fcall" => functions::is_read_only(keys, args.get(1)),
+        _ => false,
+    }
+}
+
 /// A script that a client calls.
 struct Called<'a> {
     name: String,
@@ -294,10 +328,7 @@ fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
 
 /// Adds a script to the `EVAL` cache, and evicts the oldest one if the cache is full.
 fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
-    let before = library.find(b"n").map_or(0, |found| {
-        let bytes = found.value.as_string().and_then(|bytes| bytes.try_into().ok());
-        u64::from_le_bytes(bytes.expect("it is only written here"))
-    });
+    let before = evaluated_count(library);
     let place = key(b'r', &(before % EVALUATED_SCRIPTS_MAX).to_string());
     let oldest = library
         .find(&place)

@@ -3,10 +3,11 @@
 
 use kvorum_protocol::notices::Notices;
 
+use super::commands::CommandStats;
 use super::hot_keys::HotKeys;
-use super::observed::CommandStats;
 use super::slow_log::SlowLog;
 use crate::acl::Denials;
+use crate::admin::parameters::LocalSettings;
 use crate::connection::ConnectionState;
 use crate::effects::LogLevel;
 use crate::keyspace::KeyCount;
@@ -47,6 +48,12 @@ pub struct Facts<'a> {
     pub connections_room: usize,
     /// The limit on unread output of all clients together, in bytes.
     pub client_output_max: usize,
+    /// The number of pending forwarded writes, or `None` if this node does not forward writes.
+    pub forwarded_writes: Option<usize>,
+    /// The host of the client port.
+    pub bind: &'a str,
+    /// The settings that only `CONFIG SET` changes.
+    pub settings: &'a LocalSettings,
     /// The log level.
     pub log_level: LogLevel,
     /// The `notify-keyspace-events` setting.
@@ -96,4 +103,19 @@ pub struct ClientFacts<'a> {
     pub idle_s: u64,
     /// Whether it waits in a blocking command.
     pub is_blocked: bool,
+    /// Its socket and buffers.
+    pub socket: SocketFacts,
+}
+
+/// The socket and the buffers of a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SocketFacts {
+    /// The file descriptor.
+    pub descriptor: i32,
+    /// Bytes that are received and not executed yet.
+    pub input_bytes: usize,
+    /// Bytes of replies that are not sent yet.
+    pub output_bytes: usize,
+    /// The memory of all buffers.
+    pub memory_bytes: usize,
 }

@@ -6,8 +6,8 @@ use std::fmt::{self, Write};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::NodeId;
 
+use super::commands::CommandUse;
 use super::facts::{Facts, Fsync, NodeRole};
-use super::observed::CommandUse;
 use crate::admin::connection::REDIS_VERSION;
 use crate::admin::replication::host_and_port;
 use crate::keyspace::KeyCount;
@@ -15,7 +15,7 @@ use crate::keyspace::KeyCount;
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;
 
 /// `# Server` comes first because redis-cli expects a line ending before `redis_version`.
-const SECTIONS: [(&str, Print); 10] = [
+const SECTIONS: [(&str, Print); 14] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -23,18 +23,26 @@ const SECTIONS: [(&str, Print); 10] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
+    ("Modules", |_, _| Ok(())),
+    ("Commandstats", command_stats),
+    ("Errorstats", error_stats),
+    ("Latencystats", latency_stats),
     ("Cluster", cluster),
     ("Kvorum", kvorum),
     ("Keyspace", keyspace),
 ];
 
-/// `INFO [section ...]`; no section, `default`, `all` and `everything` print all of them.
+/// The sections that are not printed by default, as in Redis.
+const ON_REQUEST: [&str; 2] = ["Commandstats", "Latencystats"];
+
+/// `INFO [section ...]`.
 pub(crate) fn print(args: Arguments<'_>, facts: &Facts<'_>, reply: &mut Reply<'_>) {
     let asked = |name: &str| args.from(1).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let all = args.len() == 1 || asked("default") || asked("all") || asked("everything");
+    let all = asked("all") || asked("everything");
+    let defaults = args.len() == 1 || asked("default");
     let mut text = String::new();
     for (name, section) in SECTIONS {
-        if !all && !asked(name) {
+        if !(all || asked(name) || defaults && !ON_REQUEST.contains(&name)) {
             continue;
         }
         if !text.is_empty() {
@@ -44,24 +52,35 @@ pub(crate) fn print(args: Arguments<'_>, facts: &Facts<'_>, reply: &mut Reply<'_
             .and_then(|()| section(&mut text, facts))
             .expect("a String takes everything");
     }
-    // Not by default, as in Redis.
-    if asked("commandstats") || asked("all") || asked("everything") {
-        if !text.is_empty() {
-            text.push_str("\r\n");
-        }
-        command_stats(&mut text, facts).expect("a String takes everything");
-    }
     reply.verbatim(&text);
 }
 
 /// Times are estimated from a sample of calls.
 fn command_stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
-    write!(text, "# Commandstats\r\n")?;
-    for CommandUse { name, calls, refused, took } in facts.commands.used() {
+    for CommandUse { name, calls, refused, failed, took, .. } in facts.commands.used() {
         let per_call_us = took.as_secs_f64() * 1e6 / calls.max(1) as f64;
         write!(text, "cmdstat_{name}:calls={calls},usec={},", took.as_micros())?;
         write!(text, "usec_per_call={per_call_us:.2},")?;
-        write!(text, "rejected_calls={refused},failed_calls=0\r\n")?;
+        write!(text, "rejected_calls={refused},failed_calls={failed}\r\n")?;
+    }
+    Ok(())
+}
+
+fn error_stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
+    let mut errors = facts.commands.errors();
+    errors.try_for_each(|(code, count)| write!(text, "errorstat_{code}:count={count}\r\n"))
+}
+
+/// A percentile is the upper bound of its histogram bucket.
+fn latency_stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
+    for CommandUse { name, histogram, .. } in facts.commands.used() {
+        let Some(&(highest, calls)) = histogram.last() else { continue };
+        let [p50, p99, p999] = [500, 990, 999].map(|permille| {
+            let bucket = histogram.iter().find(|(_, within)| within * 1000 >= calls * permille);
+            bucket.map_or(highest, |(bound_us, _)| *bound_us)
+        });
+        write!(text, "latency_percentiles_usec_{name}:")?;
+        write!(text, "p50={p50}.000,p99={p99}.000,p99.9={p999}.000\r\n")?;
     }
     Ok(())
 }
@@ -97,9 +116,19 @@ fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "used_memory_rss_human:{}\r\n", Human(stats.resident_memory))?;
     write!(text, "used_memory_peak:{}\r\n", stats.used_memory_peak)?;
     write!(text, "used_memory_peak_human:{}\r\n", Human(stats.used_memory_peak))?;
+    write!(text, "used_memory_dataset:{}\r\n", stats.used_memory - stats.buffer_memory)?;
+    write!(text, "number_of_cached_scripts:{}\r\n", stats.cached_scripts)?;
     write!(text, "maxmemory:{memory_max}\r\n")?;
     write!(text, "maxmemory_human:{}\r\n", Human(memory_max))?;
-    write!(text, "maxmemory_policy:{}\r\n", facts.server.memory_policy)
+    write!(text, "maxmemory_policy:{}\r\n", facts.server.memory_policy)?;
+    let ratio = stats.resident_memory as f64 / stats.used_memory.max(1) as f64;
+    write!(text, "mem_fragmentation_ratio:{ratio:.2}\r\n")?;
+    let beyond_used = stats.resident_memory.saturating_sub(stats.used_memory);
+    write!(text, "mem_fragmentation_bytes:{beyond_used}\r\n")?;
+    write!(text, "mem_not_counted_for_evict:{}\r\n", stats.buffer_memory)?;
+    write!(text, "mem_clients_normal:{}\r\n", stats.buffer_memory)?;
+    write!(text, "lazyfree_pending_objects:{}\r\n", stats.lazy_free_pending)?;
+    write!(text, "lazyfreed_objects:{}\r\n", stats.lazy_freed)
 }
 
 fn persistence(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
@@ -112,6 +141,9 @@ fn persistence(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let status = if snapshots.has_failed { "err" } else { "ok" };
     write!(text, "rdb_last_bgsave_status:{status}\r\n")?;
     write!(text, "aof_enabled:1\r\n")?;
+    write!(text, "aof_rewrite_in_progress:{}\r\n", u8::from(snapshots.in_progress))?;
+    write!(text, "aof_rewrite_scheduled:0\r\n")?;
+    write!(text, "aof_last_bgrewrite_status:{status}\r\n")?;
     // A failed log write would have stopped the process.
     write!(text, "aof_last_write_status:ok\r\n")
 }
@@ -132,6 +164,11 @@ fn stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "pubsub_patterns:{}\r\n", stats.patterns)?;
     write!(text, "pubsubshard_channels:{}\r\n", stats.shard_channels)?;
     write!(text, "tracking_total_keys:{}\r\n", stats.tracked_keys)?;
+    write!(text, "tracking_total_items:{}\r\n", stats.tracked_items)?;
+    write!(text, "tracking_total_prefixes:{}\r\n", stats.tracked_prefixes)?;
+    write!(text, "total_error_replies:{}\r\n", facts.commands.errors_total())?;
+    // A snapshot needs no fork.
+    write!(text, "latest_fork_usec:0\r\ntotal_forks:0\r\n")?;
     write!(text, "sessions:{}\r\n", stats.sessions)
 }
 
@@ -149,8 +186,9 @@ fn replication(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
         if let Some(leader) = cluster.leader {
             write!(text, "master_last_io_seconds_ago:{}\r\n", leader.silent_s)?;
         }
+        write!(text, "master_sync_in_progress:{}\r\n", u8::from(facts.server.loading))?;
         write!(text, "slave_repl_offset:{}\r\n", cluster.applied)?;
-        write!(text, "slave_read_only:1\r\n")?;
+        write!(text, "slave_read_only:{}\r\n", u8::from(facts.forwarded_writes.is_none()))?;
     }
     let connected = cluster.replicas.iter().filter(|replica| replica.connected);
     write!(text, "connected_slaves:{}\r\n", connected.clone().count())?;
@@ -194,6 +232,9 @@ fn kvorum(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
         Fsync::EveryMs(interval) => write!(text, "fsync:{interval}\r\n"),
         Fsync::Never => write!(text, "fsync:never\r\n"),
     }?;
+    if let Some(pending) = facts.forwarded_writes {
+        write!(text, "forwarded_writes_pending:{pending}\r\n")?;
+    }
     write!(text, "relaxed:{}\r\n", cluster.relaxed.join(","))
 }
 

@@ -1,14 +1,12 @@
-//! The view of a command for `INFO commandstats`, `MONITOR` and the audit log. Passwords are always
+//! The view of a command for the slow log, `MONITOR` and the audit log. Passwords are always
 //! redacted.
-
-use std::time::Duration;
 
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Arguments;
 
 use crate::table::spec::{CommandSpec, Secrets, StateHandler};
 use crate::table::traits::{Role, Targets};
-use crate::table::{NUMBERS, by_number, resolve};
+use crate::table::{NUMBERED, NUMBERS, resolve};
 
 /// The placeholder for a password, as in Redis.
 const REDACTED: &[u8] = b"(redacted)";
@@ -33,93 +31,15 @@ impl CommandNumber {
         crate::table::number_of_call(call)
     }
 
+    /// Returns the name of a known command.
+    pub(crate) fn name(self) -> Option<&'static str> {
+        static ROWS: [Option<&CommandSpec>; NUMBERS] = NUMBERED;
+        ROWS[self.index()].map(|row| row.name)
+    }
+
     #[inline]
-    fn index(self) -> usize {
+    pub(super) fn index(self) -> usize {
         usize::from(self.0)
-    }
-}
-
-/// The two separately timed phases of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
-    /// Admitting the command and sending any immediate reply.
-    Serve = 0,
-    /// Applying a committed write.
-    Apply = 1,
-}
-
-/// Per-command counts of executed and rejected calls, and execution time estimated by sampling.
-#[derive(Clone, Debug)]
-pub struct CommandStats {
-    /// Includes rejected calls.
-    calls: [u64; NUMBERS],
-    refused: [u64; NUMBERS],
-    /// By [`Work`].
-    timed: [[Timed; NUMBERS]; 2],
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Timed {
-    nanos: u64,
-    /// The number of calls that `nanos` covers.
-    calls: u64,
-}
-
-/// The statistics of one command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommandUse {
-    /// Its name.
-    pub name: &'static str,
-    /// The number of executed calls.
-    pub calls: u64,
-    /// The number of rejected calls.
-    pub refused: u64,
-    /// The estimated total execution time.
-    pub took: Duration,
-}
-
-impl Default for CommandStats {
-    fn default() -> CommandStats {
-        let timed = [[Timed::default(); NUMBERS]; 2];
-        CommandStats { calls: [0; NUMBERS], refused: [0; NUMBERS], timed }
-    }
-}
-
-impl CommandStats {
-    /// Counts a call, whether executed, in progress or rejected.
-    #[inline]
-    pub fn count(&mut self, command: CommandNumber) {
-        self.calls[command.index()] += 1;
-    }
-
-    /// Counts a rejection. The caller must also `count` the call.
-    pub fn refuse(&mut self, command: CommandNumber) {
-        self.refused[command.index()] += 1;
-    }
-
-    /// Records the duration of a sampled call, weighted by the command's calls since the last
-    /// sample. The sum is thus monotonic, and its rate gives the mean.
-    pub fn time(&mut self, command: CommandNumber, work: Work, took: Duration) {
-        let calls = self.executed(command.index());
-        let timed = &mut self.timed[work as usize][command.index()];
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        timed.nanos = timed.nanos.saturating_add(nanos.saturating_mul(calls - timed.calls));
-        timed.calls = calls;
-    }
-
-    fn executed(&self, index: usize) -> u64 {
-        self.calls[index] - self.refused[index]
-    }
-
-    /// Returns the statistics of the commands that have been called.
-    pub fn used(&self) -> impl Iterator<Item = CommandUse> {
-        let sent = by_number().zip(1..).filter(|(_, index)| self.calls[*index] > 0);
-        sent.map(|(row, index)| CommandUse {
-            name: row.name,
-            calls: self.executed(index),
-            refused: self.refused[index],
-            took: self.timed.iter().map(|timed| Duration::from_nanos(timed[index].nanos)).sum(),
-        })
     }
 }
 
@@ -357,46 +277,5 @@ mod tests {
             let seen = observe(words, |seen| (seen.deed(), seen.keys().len()));
             assert_eq!(seen, (deed, keys), "{}", words[0].escape_ascii());
         }
-    }
-
-    #[test]
-    fn each_command_has_a_counter_of_its_own() {
-        let mut stats = CommandStats::default();
-        stats.count(CommandNumber::default());
-        assert_eq!(stats.used().count(), 0);
-        stats.refuse(CommandNumber::of("set"));
-        for name in ["get", "set", "get", "command"] {
-            stats.count(CommandNumber::of(name));
-        }
-        let used = stats.used().map(|used| (used.name, used.calls, used.refused));
-        let mut used: Vec<_> = used.collect();
-        used.sort_unstable();
-        assert_eq!(used, [("command", 1, 0), ("get", 2, 0), ("set", 0, 1)]);
-        assert_eq!(by_number().count(), NUMBERS - 1);
-    }
-
-    #[test]
-    fn a_call_that_was_timed_stands_for_those_before_it() {
-        let (mut stats, get, set) =
-            (CommandStats::default(), CommandNumber::of("get"), CommandNumber::of("set"));
-        let took = |stats: &CommandStats| stats.used().map(|used| used.took).collect::<Vec<_>>();
-        let micros = Duration::from_micros;
-        for _ in 0..10 {
-            stats.count(get);
-        }
-        assert_eq!(took(&stats), [micros(0)], "nothing is known");
-        stats.time(get, Work::Serve, micros(3));
-        assert_eq!(took(&stats), [micros(30)]);
-        stats.time(get, Work::Serve, micros(500));
-        assert_eq!(took(&stats), [micros(30)], "the same call, timed twice");
-        stats.count(get);
-        stats.time(get, Work::Serve, micros(1));
-        assert_eq!(took(&stats), [micros(31)]);
-        stats.count(set);
-        stats.refuse(set);
-        stats.count(set);
-        stats.time(set, Work::Serve, micros(2));
-        stats.time(set, Work::Apply, micros(5));
-        assert_eq!(took(&stats).iter().sum::<Duration>(), micros(31 + 2 + 5));
     }
 }

@@ -1,10 +1,17 @@
 //! The slow log (`SLOWLOG`).
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::request::Request;
+use kvorum_protocol::resp::{Args, Arguments};
 
-use super::observed::Observed;
+use super::latency::LatencyMonitor;
+use super::observed::{CommandNumber, Observed};
+use super::spelled::Spelled;
+use crate::table::flag::Flag;
+use crate::table::spec::Handler;
+use crate::table::{NUMBERED, NUMBERS};
 
 /// The most arguments, and bytes per argument, that an entry keeps, as in Redis.
 const ARGUMENTS_MAX: usize = 32;
@@ -12,6 +19,50 @@ const ARGUMENT_BYTES_MAX: usize = 128;
 
 /// The hard limit on entries, regardless of `slowlog-max-len`.
 pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
+
+/// Reading the clock costs about as much as a constant-time command, so such a command is timed
+/// only if it has more arguments than this, or if the threshold is below [`LOW_THRESHOLD_US`].
+const UNTIMED_ARGUMENTS_MAX: usize = 64;
+const LOW_THRESHOLD_US: u64 = 1000;
+
+/// Whether the command with each number takes constant time for each argument.
+static IS_FAST: [bool; NUMBERS] = {
+    let (rows, mut is_fast, mut number) = (NUMBERED, [false; NUMBERS], 0);
+    while number < NUMBERS {
+        if let Some(row) = rows[number] {
+            is_fast[number] = matches!(row.run, Handler::FastPath(..));
+            let mut at = 0;
+            while at < row.about.flags.len() {
+                is_fast[number] |= matches!(row.about.flags[at], Flag::Fast);
+                at += 1;
+            }
+        }
+        number += 1;
+    }
+    is_fast
+};
+
+/// The arguments of a slow log entry: redacted, and shortened as in Redis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowCommand(Vec<Vec<u8>>);
+
+impl SlowCommand {
+    /// Describes a command.
+    #[must_use]
+    pub fn of(args: Arguments<'_>) -> SlowCommand {
+        SlowCommand(shortened(args))
+    }
+
+    /// Describes a request. A transaction is timed as a whole, and appears as `EXEC`.
+    #[must_use]
+    pub fn of_request(request: &Request<'_>) -> Option<SlowCommand> {
+        match Spelled::of(request, &mut Args::new()) {
+            Spelled::Command(args, _) => Some(SlowCommand::of(args)),
+            Spelled::Transaction(_) => Some(SlowCommand(vec![b"EXEC".into()])),
+            Spelled::Nothing => None,
+        }
+    }
+}
 
 /// One slow log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +82,11 @@ pub struct SlowLog {
     entries: VecDeque<Slow>,
     next_id: u64,
     /// The threshold in microseconds. `None` disables the slow log.
-    pub threshold_us: Option<u64>,
+    pub(crate) threshold_us: Option<u64>,
+    /// A fast command with at most this many arguments is not timed.
+    untimed_arguments_max: usize,
+    /// The history of slow commands for `LATENCY`, which has its own threshold.
+    pub latency: LatencyMonitor,
     /// The maximum number of entries.
     pub length_max: usize,
 }
@@ -39,27 +94,55 @@ pub struct SlowLog {
 impl Default for SlowLog {
     /// Redis's defaults.
     fn default() -> SlowLog {
-        let (threshold_us, length_max) = (Some(10_000), 128);
-        SlowLog { entries: VecDeque::new(), next_id: 0, threshold_us, length_max }
+        SlowLog {
+            entries: VecDeque::new(),
+            next_id: 0,
+            threshold_us: Some(10_000),
+            untimed_arguments_max: UNTIMED_ARGUMENTS_MAX,
+            latency: LatencyMonitor::default(),
+            length_max: 128,
+        }
     }
 }
 
 impl SlowLog {
-    /// Records a command if it reached the threshold.
+    /// Sets the threshold in microseconds. `None` disables the slow log.
+    pub fn set_threshold(&mut self, threshold_us: Option<u64>) {
+        let is_low = threshold_us.is_some_and(|threshold| threshold < LOW_THRESHOLD_US);
+        self.untimed_arguments_max = if is_low { 0 } else { UNTIMED_ARGUMENTS_MAX };
+        self.threshold_us = threshold_us;
+    }
+
+    /// Returns the shortest duration that gets an entry.
+    #[must_use]
+    pub fn threshold(&self) -> Option<Duration> {
+        self.threshold_us.map(Duration::from_micros)
+    }
+
+    /// Whether to time a command with this number of arguments.
+    #[inline]
+    #[must_use]
+    pub fn times(&self, command: CommandNumber, arguments: usize) -> bool {
+        arguments > self.untimed_arguments_max || !IS_FAST[command.index()]
+    }
+
+    /// Records a command if it reached a threshold.
     pub fn note(
         &mut self,
-        took_us: u64,
+        took: Duration,
         unix_time_s: u64,
-        args: Arguments<'_>,
+        command: impl FnOnce() -> Option<SlowCommand>,
         [address, name]: [&str; 2],
     ) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.latency.note(took_us / 1000, unix_time_s);
         if self.threshold_us.is_none_or(|threshold| took_us < threshold) {
             return;
         }
+        let Some(SlowCommand(arguments)) = command() else { return };
         let id = self.next_id;
         self.next_id += 1;
         let (address, name) = (address.to_owned(), name.to_owned());
-        let arguments = shortened(args);
         self.entries.push_front(Slow { id, unix_time_s, took_us, arguments, address, name });
         self.shorten();
     }
@@ -103,14 +186,14 @@ fn shortened_one(argument: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use kvorum_protocol::command::Call;
-    use kvorum_protocol::resp::Args;
 
     use super::*;
 
     fn note(log: &mut SlowLog, took_us: u64, words: &[&[u8]]) {
         let mut call = Vec::new();
         Call::encode(0, words.iter().copied(), &mut call);
-        log.note(took_us, 7, Args::new().load(Call::written(&call)), ["address", "name"]);
+        let command = || Some(SlowCommand::of(Args::new().load(Call::written(&call))));
+        log.note(Duration::from_micros(took_us), 7, command, ["address", "name"]);
     }
 
     #[test]

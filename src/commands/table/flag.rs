@@ -22,6 +22,8 @@ pub(crate) enum Flag {
     Loading,
     /// Is allowed on a stale Redis replica.
     Stale,
+    /// Implies `ASKING` in Redis Cluster.
+    Asking,
     /// Takes constant or logarithmic time.
     Fast,
     /// Is allowed before authentication, and for every user.
@@ -44,6 +46,8 @@ pub(crate) enum Flag {
     RunsScript,
     /// Runs at once after `MULTI`.
     NotQueued,
+    /// Changes how later commands are served, which cannot happen within a transaction.
+    ChangesMode,
     /// Is allowed for a RESP2 subscriber, which cannot tell other replies from messages.
     ForSubscribers,
     /// Needs permission for the channel in its first argument.
@@ -73,6 +77,7 @@ impl Flag {
             Flag::Blocking => "blocking",
             Flag::Loading => "loading",
             Flag::Stale => "stale",
+            Flag::Asking => "asking",
             Flag::Fast => "fast",
             Flag::NoAuth => "no_auth",
             Flag::AllowBusy => "allow_busy",
@@ -84,6 +89,7 @@ impl Flag {
             Flag::SkipSlowLog => "skip_slowlog",
             Flag::RunsScript
             | Flag::NotQueued
+            | Flag::ChangesMode
             | Flag::ForSubscribers
             | Flag::OneChannel
             | Flag::Channels

@@ -38,7 +38,8 @@ impl CommandSpec {
     /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
     pub(crate) fn reported_summary(&self, cluster_version: u16) -> &'static str {
         match self.name {
-            _ if cluster_version >= COLLECTIONS => self.summary,
+            _ if cluster_version >= STREAMS => self.summary,
+            _ if cluster_version >= COLLECTIONS => self.summary_in_version_5(),
             _ if cluster_version >= HARDENED => self.summary_in_version_4(),
             "client|no-touch" => "Does nothing: reads leave no trace at a key.",
             "config|set" => {
@@ -56,11 +57,16 @@ impl CommandSpec {
     }
 
     fn summary_in_version_4(&self) -> &'static str {
-        // Each line has the name and the former summary of a command whose summary has changed.
-        let mut lines = include_str!("summaries_4.txt").lines();
-        lines
-            .find_map(|line| line.strip_prefix(self.name)?.strip_prefix(' '))
-            .unwrap_or(self.summary)
+        self.summary_in(include_str!("summaries_4.txt")).unwrap_or(self.summary_in_version_5())
+    }
+
+    fn summary_in_version_5(&self) -> &'static str {
+        self.summary_in(include_str!("summaries_5.txt")).unwrap_or(self.summary)
+    }
+
+    /// Each line has the name and the former summary of a command whose summary has changed.
+    fn summary_in(&self, lines: &'static str) -> Option<&'static str> {
+        lines.lines().find_map(|line| line.strip_prefix(self.name)?.strip_prefix(' '))
     }
 
     /// Whether the command needs read permission under a cluster version, although it only writes.

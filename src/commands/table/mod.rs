@@ -66,6 +66,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::string::msetex::ROWS,
     data::dump::ROWS,
     admin::lifecycle::ROWS,
+    admin::unsupported::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.
@@ -92,6 +93,23 @@ pub(crate) static BLOCKS: [bool; NUMBERS] = {
         slot += 1;
     }
     blocks
+};
+
+/// The command or subcommand with each number.
+pub(crate) const NUMBERED: [Option<&CommandSpec>; NUMBERS] = {
+    let (mut rows, mut slot) = ([None; NUMBERS], 0);
+    while slot < SLOTS {
+        if let Some((_, number, row)) = INDEX_VALUE[slot] {
+            rows[number as usize] = Some(row);
+            let mut at = 0;
+            while at < row.about.subcommands.len() {
+                rows[number as usize + 1 + at] = Some(&row.about.subcommands[at]);
+                at += 1;
+            }
+        }
+        slot += 1;
+    }
+    rows
 };
 
 /// The number of commands, without subcommands.
@@ -322,9 +340,9 @@ pub(crate) fn named(
     Ok((CommandNumber(number), row))
 }
 
-/// Returns the number of a rejected command for the statistics, or 0 if it is unknown.
-#[cold]
-pub(crate) fn number_of_refused(args: Arguments<'_>) -> CommandNumber {
+/// Returns the number of a command without checking its arity, or 0 if it is unknown.
+#[inline(never)]
+pub(crate) fn number_of_arguments(args: Arguments<'_>) -> CommandNumber {
     named(args, NEWEST).map_or(CommandNumber::default(), |(number, _)| number)
 }
 

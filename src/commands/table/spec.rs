@@ -54,7 +54,10 @@ pub(crate) enum Handler {
     SessionRequest(MakeSessionRequest, Option<StateHandler>),
     /// Reads node state or changes connection state, so it waits until all earlier commands of the
     /// connection are answered.
-    Barrier(for<'a> fn(Arguments<'a>, &mut CommandContext<'_>) -> Answered<'a>),
+    Barrier(BarrierFn),
+    /// Like `Barrier`. In a script or a log entry, whose result must be the same on all nodes, the
+    /// second handler replies as if the node had nothing to report.
+    Report(BarrierFn, Answer),
     /// Requires a subcommand.
     Subcommand,
 }
@@ -63,6 +66,8 @@ pub(crate) type ReadFn = for<'a> fn(Arguments<'a>, &dyn Keyspace, &mut Reply<'_>
 
 pub(crate) type WriteFn =
     for<'a> fn(Arguments<'a>, &mut dyn KeyspaceMut, &mut Reply<'_>) -> Answered<'a>;
+
+pub(crate) type BarrierFn = for<'a> fn(Arguments<'a>, &mut CommandContext<'_>) -> Answered<'a>;
 
 pub(crate) type Answer = for<'a> fn(Arguments<'a>, &mut Reply<'_>) -> Answered<'a>;
 
@@ -98,6 +103,14 @@ pub(crate) struct FastPath {
 }
 
 impl Handler {
+    /// Returns the handler of a command that runs at the client's node, with the node's state.
+    pub(crate) fn barrier(&self) -> Option<BarrierFn> {
+        match *self {
+            Handler::Barrier(run) | Handler::Report(run, _) => Some(run),
+            _ => None,
+        }
+    }
+
     /// Returns the keyspace handler for a command that is sent on its own.
     #[inline]
     pub(crate) fn state_alone(&self) -> Option<StateHandler> {
@@ -114,7 +127,7 @@ impl Handler {
             Handler::Read(run) => Some(StateHandler::Read(run)),
             Handler::Write(run) | Handler::Publish(run) => Some(StateHandler::Write(run)),
             Handler::FastPath(_, state) => Some(state),
-            Handler::Answer(run) => Some(StateHandler::Answer(run)),
+            Handler::Answer(run) | Handler::Report(_, run) => Some(StateHandler::Answer(run)),
             Handler::Session(_, state) | Handler::SessionRequest(_, state) => state,
             Handler::Alone(_) | Handler::Request(_) | Handler::Barrier(_) | Handler::Subcommand => {
                 None

@@ -229,7 +229,13 @@ impl Node {
         }
         let number = self.pending.forwarding.writes.first_number();
         while let Some(held) = self.pending.forwarding.reads.take_before(number) {
-            let answer = look_up_into(&self.state, &held.read.borrow(), None, &mut out.values);
+            let answer = look_up_into(
+                &self.state,
+                &held.read.borrow(),
+                held.to.connection,
+                None,
+                &mut out.values,
+            );
             out.replies.push(Reply { to: held.to, answer });
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;

@@ -370,6 +370,14 @@ impl Node {
         }
     }
 
+    /// Returns the connection of this node that has sent the entry being applied, if any.
+    pub(crate) fn sender_of(&self, index: LogIndex, role: Match) -> Option<u64> {
+        match role {
+            Match::Own => Some(self.pending.forwarding.writes.queue.front()?.to?.connection),
+            _ => self.pending.writes.connection_of(index),
+        }
+    }
+
     /// Answers the first write, whose entry has just been applied.
     pub(crate) fn answer_own_entry(&mut self, outcome: Outcome, out: &mut Output) {
         let write = self.pending.forwarding.writes.remove(0);

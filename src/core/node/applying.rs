@@ -6,8 +6,9 @@
 //! that entry is complete.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use kvorum_commands::command_of;
+use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, command_of};
 use kvorum_crash as crash;
 use kvorum_crash::Suspect;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
@@ -16,9 +17,9 @@ use kvorum_protocol::{Batch, LogIndex, Request};
 use super::Node;
 use crate::forwarding::Match;
 use crate::injected_bugs::inject_bug;
-use crate::output::{Answer, Output, Reply};
+use crate::output::{Answer, Output, Reply, TimedWrite};
 use crate::sampling::Stopwatch;
-use crate::state::apply::{apply, for_each_entry};
+use crate::state::apply::{Entry, apply, for_each_entry};
 use crate::state::outcome::Outcome;
 use crate::time::Instant;
 
@@ -42,6 +43,8 @@ pub(crate) struct Applying {
     is_loading: bool,
     /// For [`time_writes`](Node::time_writes).
     stopwatch: Stopwatch,
+    /// A timed write that takes this long is reported with its arguments.
+    slow_from: Option<Duration>,
 }
 
 impl Applying {
@@ -118,6 +121,33 @@ impl Node {
     /// results.
     pub fn time_writes(&mut self, clock: fn() -> Instant) {
         self.applying.stopwatch = Stopwatch::new(clock);
+        self.set_slow_threshold(SlowLog::default().threshold());
+    }
+
+    /// Times the entry at `index` even if it is not sampled.
+    pub fn time_entry(&mut self, index: LogIndex) {
+        self.applying.stopwatch.mark(index.0);
+    }
+
+    /// Sets the duration from which a timed write is reported with its arguments.
+    pub fn set_slow_threshold(&mut self, slow_from: Option<Duration>) {
+        self.applying.slow_from = slow_from;
+    }
+
+    #[inline(never)]
+    fn end_timing(&mut self, entry: &Entry<'_>, role: Match, began: Instant) -> TimedWrite {
+        let took = self.applying.stopwatch.end(entry.index.0, began);
+        let request = Request::Write(entry.command);
+        let connection = self.sender_of(entry.index, role);
+        let is_slow = self.applying.slow_from.is_some_and(|threshold| took >= threshold);
+        let slow = connection.filter(|_| is_slow).and_then(|_| SlowCommand::of_request(&request));
+        TimedWrite { command: command_of(&request), took, connection, slow }
+    }
+
+    /// Returns the record of the commands that scripts have called.
+    #[inline]
+    pub fn script_trace(&mut self) -> &mut ScriptTrace {
+        self.state.scripts.trace.get_mut()
     }
 
     /// Prefetches the items that a batch will access into the CPU cache.
@@ -171,7 +201,9 @@ impl Node {
                     if role == Match::OutputFull {
                         return ControlFlow::Break(());
                     }
-                    let began = this.applying.stopwatch.begin(entry.index.0);
+                    // A forwarded write has no index to mark in advance, so each one is timed.
+                    let number = if role == Match::Own { u64::MAX } else { entry.index.0 };
+                    let began = this.applying.stopwatch.begin(number);
                     let suspect = || Suspect {
                         index: entry.index,
                         command: entry.command,
@@ -182,8 +214,11 @@ impl Node {
                         return ControlFlow::Break(());
                     }
                     if let Some(began) = began {
-                        let took = this.applying.stopwatch.end(entry.index.0, began);
-                        out.timed.push((command_of(&Request::Write(entry.command)), took));
+                        out.timed.push(this.end_timing(entry, role, began));
+                    }
+                    if this.script_trace().has_open_calls() {
+                        let connection = this.sender_of(entry.index, role);
+                        this.script_trace().end_request(connection);
                     }
                     inject_bug!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));
                     this.log.mark_applied(entry.index, entry.end);

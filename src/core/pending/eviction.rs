@@ -66,6 +66,15 @@ impl Evictor {
 }
 
 impl Node {
+    /// Changes the eviction policy.
+    pub fn set_eviction(&mut self, policy: Evict) {
+        if std::mem::replace(&mut self.config.evict, policy) != policy {
+            self.evictor.exhausted_until = None;
+            self.state.store.track_usage(None, false);
+            self.track_usage();
+        }
+    }
+
     /// Returns whether eviction is expected to free memory for further writes.
     pub(super) fn can_evict(&self) -> bool {
         let is_full = || self.config.memory_max.is_some_and(|max| self.state.bytes() as u64 > max);
@@ -143,6 +152,7 @@ impl Node {
         });
         let tracking = self.config.memory_max.map(|max| (measure, max));
         self.state.store.track_usage(tracking, leader.is_some());
+        self.state.store.set_usage_time(self.state.read_time);
         let count_min = if self.now >= self.evictor.report_at { 1 } else { REPORTED_READS_MAX / 2 };
         if let Some(leader) = leader
             && let Some(hashes) = self.state.store.take_reads(count_min)

@@ -48,6 +48,8 @@ pub(crate) struct Expiry {
     is_deferred: bool,
     /// The time of the last tick.
     ticked_at: Instant,
+    /// Expired keys are not removed before this time.
+    paused_until: Instant,
     pub(super) lease_clock: LeaseClock,
 }
 
@@ -73,6 +75,11 @@ impl Node {
         let Some(first) = first else { return lease_tick };
         let left = Duration::from_millis(first.0.saturating_sub(self.state.read_time.0));
         self.expiry.next_tick(left).min(lease_tick)
+    }
+
+    /// Delays the removal of expired keys, which stay invisible. Leases still expire.
+    pub fn pause_expiry(&mut self, until: Instant) {
+        self.expiry.paused_until = until;
     }
 
     /// Whether this node may append a removal entry, given the previous one at `last`.
@@ -103,7 +110,10 @@ impl Node {
                 1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
             fits
         });
-        let expired = leases.chain(self.state.store.due_items(time)).take(removed_max);
+        let is_paused = now.monotonic < self.expiry.paused_until;
+        self.expiry.is_deferred |= is_paused;
+        let keys = self.state.store.due_items(time).take_while(|_| !is_paused);
+        let expired = leases.chain(keys).take(removed_max);
         let expired = expired.take_while(|item| {
             bytes += item.key().len();
             bytes <= REMOVED_BYTES_SOFT + item.key().len()

@@ -1,6 +1,5 @@
 //! Executes reads against the state.
 
-use kvorum_commands::keyspace::Keyspace;
 use kvorum_commands::{run_long_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, SharedLongReply};
@@ -53,11 +52,11 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
         Read::Get(key) => state.get(key).map_or(0, |(_, value)| value.len()),
         Read::GetMany(keys) => get_each(state, keys).flatten().map(|(_, value)| value.len()).sum(),
         Read::Exists(_) | Read::Length(_) => 0,
-        // Estimate by treating every argument as a key.
+        // Estimate by treating every argument as a key. This must not count as a use of the keys.
         Read::Call(call) => {
-            let keys = state.view(call.database());
-            let found = call.iter().skip(1).filter_map(|key| keys.find(key));
-            found.filter_map(|found| found.value.as_string()).map(<[u8]>::len).sum()
+            let db_index = state.metadata.db_index(call.database());
+            let found = call.iter().skip(1).filter_map(|key| state.store.item(db_index, key));
+            found.filter(|item| item.is_string()).map(|item| item.value().len()).sum()
         }
         Read::Transaction(transaction) => {
             transaction.calls(true).map(|call| value_bytes(state, &Read::Call(call))).sum()
@@ -70,6 +69,7 @@ pub fn value_bytes(state: &State, read: &Read<'_>) -> usize {
 pub fn look_up<'a>(
     state: &State,
     read: &Read<'_>,
+    connection: u64,
     scratch: &'a mut Vec<u8>,
 ) -> Result<Option<Response<'a>>, Refusal> {
     let store = &state.store;
@@ -82,7 +82,7 @@ pub fn look_up<'a>(
         Read::Exists(keys) => Response::Number(count_existing(state, keys)),
         Read::Length(key) => Response::Number(length(state, key)?),
         Read::Call(_) | Read::Transaction(_) => {
-            if run_into(state, read, scratch)?.is_some() {
+            if run_into(state, read, connection, scratch)?.is_some() {
                 return Ok(None);
             }
             Response::Reply { version: store.applied(), reply: scratch }
@@ -94,6 +94,7 @@ pub fn look_up<'a>(
 fn run_into(
     state: &State,
     read: &Read<'_>,
+    connection: u64,
     out: &mut Vec<u8>,
 ) -> Result<Option<SharedLongReply>, Refusal> {
     let start = out.len();
@@ -108,6 +109,7 @@ fn run_into(
             unreachable!("no command")
         }
     };
+    state.scripts.trace.borrow_mut().end_request(Some(connection));
     if out.len() - start > REPLY_BYTES_MAX {
         out.truncate(start);
         return Err(Refusal::ReplyTooLarge);
@@ -121,6 +123,7 @@ fn run_into(
 pub fn look_up_into(
     state: &State,
     read: &Read<'_>,
+    connection: u64,
     hash: Option<KeyHash>,
     values: &mut Values,
 ) -> Answer {
@@ -136,7 +139,7 @@ pub fn look_up_into(
         Read::Length(key) => length(state, key).map(Answer::Number),
         Read::Call(_) | Read::Transaction(_) => {
             let version = state.store.applied();
-            run_into(state, read, &mut values.bytes).map(|long| match long {
+            run_into(state, read, connection, &mut values.bytes).map(|long| match long {
                 Some(long) => values.keep_long_reply(version, long),
                 None => Answer::Reply { version, start, end: values.bytes.len() },
             })

@@ -57,7 +57,7 @@ impl Node {
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
-        match look_up(&self.state, read, scratch)? {
+        match look_up(&self.state, read, asker.to.connection, scratch)? {
             Some(response) => Ok(ReadOutcome::Ready(response, None)),
             None => Ok(self.defer_long_reply(now, asker, read)),
         }
@@ -228,7 +228,8 @@ impl Node {
         let leading = self.leading.as_mut().expect("this node is the leader");
         let before = leading.rounds.value_bytes();
         let state = &self.state;
-        let take = |values: &mut _| look_up_into(state, read, asker.hash, values);
+        let take =
+            |values: &mut _| look_up_into(state, read, asker.to.connection, asker.hash, values);
         let answer = leading.rounds.hold(
             condition,
             (asker.to, read),
@@ -363,11 +364,11 @@ impl Node {
                     condition,
                     (waiting.to, &read),
                     (waiting.deadline, waiting.arrival),
-                    |values| look_up_into(state, &read, None, values),
+                    |values| look_up_into(state, &read, waiting.to.connection, None, values),
                 );
                 continue;
             }
-            let answer = look_up_into(state, &read, None, &mut out.values);
+            let answer = look_up_into(state, &read, waiting.to.connection, None, &mut out.values);
             out.replies.push(Reply { to: waiting.to, answer });
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;

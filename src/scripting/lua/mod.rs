@@ -28,8 +28,8 @@ mod values;
 use std::cell::Cell;
 use std::ffi::c_int;
 
-use kvorum_commands::ScriptKeys;
 use kvorum_commands::keyspace::{Function, Script};
+use kvorum_commands::{ScriptKeys, ScriptTrace};
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST};
 use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
@@ -54,6 +54,7 @@ pub struct Run<'a, 'k> {
     keys: Option<ScriptKeys<'k>>,
     /// Work done by commands beyond their arguments and replies, in bytes.
     effort: &'a Cell<usize>,
+    trace: &'a mut ScriptTrace,
     script: &'a Script<'a>,
     /// The source without its shebang.
     source: &'a [u8],
@@ -72,13 +73,15 @@ pub struct Run<'a, 'k> {
 }
 
 /// The inputs of a run other than the script and the state.
-pub struct Start {
+pub struct Start<'a> {
     /// The cluster version in force.
     pub cluster_version: u16,
     /// The step budget.
     pub steps: i64,
     /// The seed of `math.random`.
     pub random: u64,
+    /// Receives the commands that the script calls.
+    pub trace: &'a mut ScriptTrace,
 }
 
 /// The outcome of a script.
@@ -147,7 +150,7 @@ impl Machine {
         source: &[u8],
         keys: Option<ScriptKeys<'_>>,
         effort: &Cell<usize>,
-        start: Start,
+        start: Start<'_>,
         out: &mut Vec<u8>,
     ) -> (Ended, i64) {
         if self.cluster_version != start.cluster_version {
@@ -162,6 +165,7 @@ impl Machine {
         let mut run = Run {
             keys,
             effort,
+            trace: start.trace,
             script,
             source,
             args,

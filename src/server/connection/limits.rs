@@ -1,6 +1,9 @@
 //! The limits that all connections share: their number, and the memory of their buffers.
 
 use std::net::IpAddr;
+use std::os::fd::AsRawFd as _;
+
+use kvorum_commands::SocketFacts;
 
 use super::Connection;
 use super::quotas::{QuotaHandle, Quotas, network};
@@ -152,6 +155,17 @@ impl Connection {
         totals.bytes = totals.bytes + bytes - before.bytes;
         totals.unread_bytes = totals.unread_bytes + unread_bytes - before.unread_bytes;
         self.client.count_buffers(bytes);
+        self.frontend.report_errors(&mut server.observers.commands);
+    }
+
+    /// Describes the socket and the buffers, for `CLIENT LIST`.
+    pub fn socket_facts(&self) -> SocketFacts {
+        SocketFacts {
+            descriptor: self.stream.socket().as_raw_fd(),
+            input_bytes: self.inbox.len() + self.pending_input.len(),
+            output_bytes: self.unsent_bytes(),
+            memory_bytes: self.buffer_bytes(),
+        }
     }
 
     /// Subtracts the buffers of a removed connection from the server's totals.

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use kvorum_commands::CommandNumber;
+
 use crate::server::request::{Outcome, Pause};
 
 /// The capacity that an empty queue retains.
@@ -24,7 +26,7 @@ pub struct ReplyQueue<S> {
 #[derive(Debug)]
 enum Slot<S> {
     /// Waits for its response; the shape determines the encoding.
-    Waiting(S),
+    Waiting(S, CommandNumber),
     /// Encoded, but an earlier request is still unanswered.
     Ready(Box<[u8]>),
 }
@@ -49,18 +51,33 @@ impl<S: Copy> ReplyQueue<S> {
     /// The pause after which the request must be retried.
     #[inline]
     pub fn settle(&mut self, outcome: Outcome, shape: S) -> Result<(), Pause> {
+        self.settle_command(outcome, shape, CommandNumber::default())
+    }
+
+    /// Like `settle`, and remembers the request's command.
+    #[inline]
+    pub fn settle_command(
+        &mut self,
+        outcome: Outcome,
+        shape: S,
+        command: CommandNumber,
+    ) -> Result<(), Pause> {
         match outcome {
             Outcome::Answered => {}
-            Outcome::Waiting => self.push_waiting(shape),
+            Outcome::Waiting => self.queue.push_back(Slot::Waiting(shape, command)),
             Outcome::Later => return Err(Pause::Backlog),
             Outcome::Password => return Err(Pause::Password),
         }
         Ok(())
     }
 
+    /// Returns the shape and the command of the request that waits under `tag`.
     #[inline]
-    fn push_waiting(&mut self, shape: S) {
-        self.queue.push_back(Slot::Waiting(shape));
+    pub fn waiting(&self, tag: u32) -> (S, CommandNumber) {
+        match self.queue.get(tag.wrapping_sub(self.first_tag) as usize) {
+            Some(Slot::Waiting(shape, command)) => (*shape, *command),
+            _ => unreachable!("a request is answered once"),
+        }
     }
 
     /// Adds an immediate reply, which `emit` encodes. It reaches the output after all earlier
@@ -80,10 +97,7 @@ impl<S: Copy> ReplyQueue<S> {
     #[inline]
     pub fn complete(&mut self, tag: u32, out: &mut Vec<u8>, emit: impl FnOnce(S, &mut Vec<u8>)) {
         let at = tag.wrapping_sub(self.first_tag) as usize;
-        let Some(Slot::Waiting(shape)) = self.queue.get(at) else {
-            unreachable!("a request is answered once");
-        };
-        let shape = *shape;
+        let (shape, _) = self.waiting(tag);
         if at > 0 {
             let mut reply = Vec::new();
             emit(shape, &mut reply);
@@ -119,7 +133,7 @@ impl<S: Copy> ReplyQueue<S> {
     #[inline]
     pub fn oldest(&self) -> Option<S> {
         match self.queue.front()? {
-            Slot::Waiting(shape) => Some(*shape),
+            Slot::Waiting(shape, _) => Some(*shape),
             Slot::Ready(_) => None,
         }
     }
@@ -127,7 +141,7 @@ impl<S: Copy> ReplyQueue<S> {
     /// Returns the newest queued reply, or `Some(None)` if it is still waiting.
     pub fn newest(&self) -> Option<Option<&[u8]>> {
         self.queue.back().map(|slot| match slot {
-            Slot::Waiting(_) => None,
+            Slot::Waiting(..) => None,
             Slot::Ready(reply) => Some(&**reply),
         })
     }
@@ -163,10 +177,10 @@ mod tests {
         let emit = |text: &'static str| move |out: &mut Vec<u8>| out.extend(text.as_bytes());
         queue.reply(&mut out, emit("a"));
         let b = queue.next_tag();
-        queue.push_waiting('b');
+        queue.settle(Outcome::Waiting, 'b').unwrap();
         queue.reply(&mut out, emit("c"));
         let d = queue.next_tag();
-        queue.push_waiting('d');
+        queue.settle(Outcome::Waiting, 'd').unwrap();
         queue.reply(&mut out, emit("e"));
         assert_eq!(out, b"a");
         let shape = |shape: char, out: &mut Vec<u8>| out.push(shape as u8);

@@ -11,7 +11,7 @@ mod text;
 
 use std::net::SocketAddr;
 
-use kvorum_commands::Push;
+use kvorum_commands::{CommandStats, Push};
 use kvorum_protocol::resp::{Args, Version};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
 use mio::net::TcpStream;
@@ -248,6 +248,14 @@ impl Frontend {
     /// bytes may have arrived.
     pub fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> String {
         detect::rejection(self.resp().is_some() || detect::looks_like_resp(first), code, reason)
+    }
+
+    /// Counts the RESP error replies since the last call.
+    #[inline]
+    pub fn report_errors(&mut self, stats: &mut CommandStats) {
+        if let Frontend::Resp(resp) = self {
+            resp.report_errors(stats);
+        }
     }
 
     /// Returns the RESP state, for `CLIENT LIST`.

@@ -3,20 +3,24 @@
 
 mod barrier;
 mod blocking;
+mod errors;
 mod lookahead;
+mod observation;
+mod transaction;
 
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::time::Instant;
 
 use kvorum_commands::{
-    Action, ConnectionState, Observed, Push, Role, Wait, Work, code_of_refusal, dispatch,
-    each_read_key, role_of,
+    Action, CommandNumber, CommandStats, ConnectionState, Push, Role, Wait, code_of_refusal,
+    counts_as_write, dispatch, role_of,
 };
 use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
     encode_bulk_head,
 };
-use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Read, Request, Response};
+use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Request, Response};
 use mio::net::TcpStream;
 
 use super::{KEPT_LIST_BYTES, Modes, Protocol};
@@ -27,11 +31,12 @@ use crate::server::pubsub::{Fanout, Frames};
 use crate::server::request::{
     CatchUp, ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
 };
-use crate::server::stats::observers::{ACCEPTED, DONE, Executed, observe_request};
 
 pub use lookahead::Lookahead;
 
+use errors::{Errors, may_have_errors};
 use lookahead::DecodedCommand;
+use transaction::{OpenExec, encode_reply};
 
 /// How a GET begins.
 const GET_PREFIX: &[u8] = b"*2\r\n$3\r\nGET";
@@ -48,6 +53,11 @@ pub struct RespFrontend {
     state: ConnectionState,
     /// The peer and local addresses.
     addresses: [String; 2],
+    descriptor: i32,
+    /// The length of the input, from the current command on.
+    input_bytes: usize,
+    exec: Option<Box<OpenExec>>,
+    errors: Errors,
     /// Bytes of `MULTI`'s `OK` and the following `QUEUED` replies that the last `serve` put in the
     /// outbox.
     queued_bytes: usize,
@@ -96,6 +106,7 @@ impl Protocol for RespFrontend {
                 Ok(Decoded::Skip { consumed: length }) => consumed += length,
                 Ok(Decoded::Command { consumed: length }) => {
                     out.is_last = rest.len() == length;
+                    self.input_bytes = rest.len();
                     match self.command(client, turn, args.of(rest), hash, out) {
                         Ok(()) => consumed += length,
                         Err(Pause::Close) => {
@@ -129,10 +140,13 @@ impl Protocol for RespFrontend {
     }
 
     fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
-        let RespFrontend { replies, state, is_blocked, .. } = self;
-        match push {
+        let RespFrontend { replies, state, is_blocked, exec, .. } = self;
+        match (push, exec) {
             // Order it after the replies to reads that preceded the change.
-            Push::Invalid { .. } if !*is_blocked => replies.reply(out, |out| state.push(push, out)),
+            (Push::Invalid { .. }, Some(exec)) => state.push(push, &mut exec.invalidations),
+            (Push::Invalid { .. }, None) if !*is_blocked => {
+                replies.reply(out, |out| state.push(push, out))
+            }
             _ => state.push(push, out),
         }
     }
@@ -146,8 +160,16 @@ impl Protocol for RespFrontend {
         _: LogIndex,
         out: &mut Replies<'_>,
     ) {
-        let RespFrontend { replies, state, catch_up, .. } = self;
+        let RespFrontend { replies, state, catch_up, exec, errors, is_blocked, .. } = self;
         catch_up.on_response(response);
+        if may_have_errors(response) {
+            let ((_, shape), command) = replies.waiting(tag);
+            errors.note_response(
+                if *is_blocked { state.command() } else { command },
+                shape,
+                response,
+            );
+        }
         out.is_last = replies.len() == 1;
         if let Some(item) = item.filter(|item| out.sends(item.value().len()))
             && replies.is_oldest(tag)
@@ -157,7 +179,7 @@ impl Protocol for RespFrontend {
             return replies.complete(tag, out, |_, _| {});
         }
         replies.complete(tag, out, |(version, shape), out| {
-            encode_reply(state, version, shape, response, out);
+            encode_reply(state, exec, version, shape, response, out);
         });
     }
 
@@ -196,7 +218,7 @@ impl Protocol for RespFrontend {
 
     fn notify_of_isolation(&mut self, _: bool, out: &mut Vec<u8>) {
         if self.modes().is_tracking {
-            self.push(&Push::Invalid { key: None, is_redirected: false }, out);
+            self.push(&Push::Invalid { keys: None, is_redirected: false }, out);
         }
     }
 
@@ -218,6 +240,10 @@ impl RespFrontend {
             decoder: Decoder::default(),
             state: ConnectionState::default(),
             addresses: [peer.to_string(), local],
+            descriptor: socket.as_raw_fd(),
+            input_bytes: 0,
+            exec: None,
+            errors: Errors::default(),
             queued_bytes: 0,
             catch_up: CatchUp::Idle,
             is_blocked: false,
@@ -237,6 +263,12 @@ impl RespFrontend {
     /// Returns this node's address on the connection.
     pub fn local_address(&self) -> &str {
         &self.addresses[1]
+    }
+
+    /// Counts the error replies since the last call.
+    #[inline]
+    pub fn report_errors(&mut self, stats: &mut CommandStats) {
+        self.errors.report(stats);
     }
 
     /// Decodes the command at the front of the input.
@@ -263,10 +295,12 @@ impl RespFrontend {
         hash: Option<KeyHash>,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
-        if turn.server.control.delays(turn.now.monotonic, false)
-            && role_of(args.get(0)) != Role::Client
-        {
-            return Err(Pause::Backlog);
+        if self.exec.is_some() {
+            return self.finish_exec(client, turn, args, out);
+        }
+        let is_paused = turn.server.control.is_paused(turn.now.monotonic);
+        if is_paused && turn.server.control.pauses_all() && role_of(args.get(0)) != Role::Client {
+            return Err(turn.server.control.delay(client.id));
         }
         let mut lists = std::mem::take(&mut turn.server.scratch.lists);
         let mut reply = std::mem::take(&mut turn.server.scratch.reply);
@@ -275,21 +309,20 @@ impl RespFrontend {
         let refusal = client.authorize(turn, args, self.state.is_in_transaction());
         let refusal = refusal.as_ref();
         let action = dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply);
-        let began = may_be_slow(&action).then(Instant::now);
+        let command = self.state.command();
+        let is_timed = turn.server.control.slow_log.times(command, args.len());
+        let began = (is_timed && self.executes_at_once(&action)).then(Instant::now);
         let (last_write, start) = (client.last_write, out.len());
-        if let Action::Request { request, .. } = &action
-            && self.state.remembers_keys()
+        if self.state.tracking().is_some()
+            && let Action::Request { request, .. } = &action
         {
-            // Track the keys before reading, so that every later change invalidates them.
-            let trackers = &mut turn.pubsub.trackers;
-            let last_write = (!matches!(request, Request::Write(_))).then_some(client.last_write);
-            each_read_key(request, &mut |key| trackers.track(client.id, key, last_write));
+            self.track(client, turn, request);
         }
         let done = match action {
-            Action::Request { request: Request::Write(_), .. }
-                if turn.server.control.delays(turn.now.monotonic, true) =>
+            Action::Request { request, .. }
+                if is_paused && counts_as_write(&request, &turn.node.state().view(0)) =>
             {
-                Err(Pause::Backlog)
+                Err(turn.server.control.delay(client.id))
             }
             Action::Request { request, shape: shape @ (Shape::Exec | Shape::Watch) } => {
                 self.transaction(client, turn, args, &request, shape, out)
@@ -302,7 +335,9 @@ impl RespFrontend {
             Action::Request { request, shape: Shape::Written | Shape::Read }
                 if self.state.command().blocks() =>
             {
-                self.block(client, turn, &request, out)
+                let done = self.block(client, turn, &request, out);
+                self.errors.note_reply(command, &out[start..]);
+                done
             }
             Action::Request { request, shape } => {
                 self.request(client, turn, &request, hash, shape, out)
@@ -311,7 +346,7 @@ impl RespFrontend {
             Action::Wait { wait, shape } => self.wait(client, turn, &wait, shape, out),
             Action::Reply => {
                 if let Some(code) = code_of_refusal(&reply) {
-                    turn.server.observers.commands.refuse(self.state.command());
+                    self.errors.note_reply(command, &reply);
                     turn.server.latencies.refuse_with(code);
                 }
                 if self.state.wants_reply() {
@@ -326,64 +361,29 @@ impl RespFrontend {
         };
         turn.server.scratch.lists = lists;
         turn.server.scratch.reply = reply;
+        if client.last_write != last_write {
+            self.note_write(client.id, turn, client.last_write, is_timed);
+        }
         if done.is_ok() {
-            if turn.server.count_request(self.state.command()) {
-                self.observe(client, turn, args, &out[start..]);
-            }
-            if client.last_write != last_write
-                && self.state.tracking().is_some_and(|tracking| tracking.skips_own)
-            {
-                let (version, term) = (client.last_write, turn.node.status().term);
-                turn.pubsub.trackers.note_own_write(client.id, version, term);
-            }
-            self.state.end_command();
+            self.end_command(client, turn, args, &out[start..]);
             if let Some(began) = began {
-                self.note_duration(turn, began, args);
+                self.note_duration(turn, command, began, args);
             }
         }
         done
     }
 
-    /// Reports an executed command to the observers. `encoded` is its reply, if already encoded.
-    #[cold]
-    fn observe(
-        &self,
-        client: &ClientState,
-        turn: &mut Turn<'_>,
-        args: Arguments<'_>,
-        encoded: &[u8],
-    ) {
-        // Queued commands are reported at `EXEC`.
-        if turn.server.scratch.reply == b"+QUEUED\r\n" {
-            return;
+    /// Whether an action does its command's work. A write does it when its entry is applied, and a
+    /// queued command at `EXEC`.
+    fn executes_at_once(&self, action: &Action<'_>) -> bool {
+        match action {
+            Action::Request { request, .. } => matches!(request, Request::Read(_)),
+            Action::Reply => {
+                !self.state.is_in_transaction() && self.state.command() != CommandNumber::default()
+            }
+            Action::Barrier => true,
+            Action::Wait { .. } | Action::Later => false,
         }
-        let answer = match self.replies.newest() {
-            _ if !self.state.wants_reply() => Some(&b""[..]),
-            None => Some(encoded),
-            Some(answer) => answer,
-        };
-        let code = answer.and_then(|answer| answer.strip_prefix(b"-"));
-        let code = code.and_then(|code| code.split(|byte| b" \r".contains(byte)).next());
-        let outcome = match (answer, code.map(str::from_utf8)) {
-            (_, Some(Ok(code))) => code,
-            (Some(_), _) => DONE,
-            (None, _) => ACCEPTED,
-        };
-        let is_refused = turn.server.scratch.reply.starts_with(b"-");
-        let command = Observed::new(args);
-        let database = self.state.database();
-        let executed = Executed { command, database, protocol: "resp", is_refused, outcome };
-        let server = &mut *turn.server;
-        server.observers.observe(turn.now, server.counters.requests, client, &executed);
-    }
-
-    /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
-    fn note_duration(&self, turn: &mut Turn<'_>, began: Instant, args: Arguments<'_>) {
-        let took = began.elapsed();
-        turn.server.observers.commands.time(self.state.command(), Work::Serve, took);
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let client_names = [self.peer_address(), self.state.name()];
-        turn.server.control.slow_log.note(took_us, turn.now.wall_ms / 1000, args, client_names);
     }
 
     /// Returns the RESP version for the current reply, or `None` if it is suppressed.
@@ -402,7 +402,7 @@ impl RespFrontend {
         shape: Shape,
         out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
-        let version = self.reply_version();
+        let (version, command) = (self.reply_version(), self.state.command());
         let tag = self.replies.next_tag();
         // After `READONLY`, reads use this node's state, even on a follower.
         let is_local = matches!(request, Request::Read(_)) && self.state.is_read_only();
@@ -410,6 +410,9 @@ impl RespFrontend {
         let options =
             RequestOptions { level, hash, is_authorized: true, ..RequestOptions::default() };
         let emit = |response: &Response<'_>, item: Option<&Item>| {
+            if may_have_errors(response) {
+                self.errors.note_response(command, shape, response);
+            }
             let Some(version) = version else { return };
             match item.filter(|item| out.sends(item.value().len()) && self.replies.is_empty()) {
                 Some(item) => send_bulk(out, item),
@@ -417,49 +420,7 @@ impl RespFrontend {
             }
         };
         let outcome = client.execute(turn, tag, request, &options, emit);
-        self.replies.settle(outcome, (version, shape))
-    }
-
-    /// Executes `EXEC` or `WATCH`, which change the connection's state.
-    fn transaction(
-        &mut self,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
-        args: Arguments<'_>,
-        request: &Request<'_>,
-        shape: Shape,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Pause> {
-        let version = self.reply_version();
-        let tag = self.replies.next_tag();
-        if shape == Shape::Watch {
-            self.state.watch(args);
-        }
-        let RespFrontend { replies, state, .. } = self;
-        let emit = |response: &Response<'_>, _: Option<&_>| {
-            if shape == Shape::Exec {
-                state.end_transaction();
-            }
-            replies.reply(out, |out| encode_reply(state, version, shape, response, out));
-        };
-        // Authorize `EXEC` again: permissions may have changed since its commands were queued.
-        let options =
-            RequestOptions { is_authorized: shape == Shape::Watch, ..RequestOptions::default() };
-        let outcome = client.execute(turn, tag, request, &options, emit);
-        match (shape, outcome) {
-            (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
-            (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
-                if outcome == Outcome::Waiting {
-                    self.state.end_transaction();
-                }
-                if turn.server.observers.sees_all() {
-                    // Report its commands, and then the `EXEC` itself, as Redis does.
-                    observe_request(turn, client, "resp", request, outcome == Outcome::Waiting);
-                }
-            }
-            _ => {}
-        }
-        self.replies.settle(outcome, (version, shape))
+        self.replies.settle_command(outcome, (version, shape), command)
     }
 
     /// Executes `WAIT` or `WAITAOF`. Later commands still execute, but their replies wait.
@@ -471,9 +432,10 @@ impl RespFrontend {
         shape: Shape,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let version = self.reply_version();
+        let (version, command) = (self.reply_version(), self.state.command());
         let tag = self.replies.next_tag();
         let mut emit = |response: &Response<'_>| {
+            self.errors.note_response(command, shape, response);
             if let Some(version) = version {
                 self.replies.reply(out, |out| encode(out, version, shape, response));
             }
@@ -484,7 +446,7 @@ impl RespFrontend {
         } else {
             client.wait(turn, tag, wait, emit)
         };
-        self.replies.settle(outcome, (version, shape))
+        self.replies.settle_command(outcome, (version, shape), command)
     }
 }
 
@@ -492,36 +454,4 @@ impl RespFrontend {
 fn send_bulk(out: &mut Replies<'_>, item: &Item) {
     encode_bulk_head(out, item.value().len());
     out.send(item, BULK_END);
-}
-
-/// Encodes a response. Those to `WATCH` and `EXEC` also update the connection's state.
-#[inline]
-fn encode_reply(
-    state: &mut ConnectionState,
-    version: Option<Version>,
-    shape: Shape,
-    response: &Response<'_>,
-    out: &mut Vec<u8>,
-) {
-    let response = match shape {
-        Shape::Watch if state.watched(response) => &Response::Ok,
-        Shape::Exec => {
-            state.transaction_answered(response);
-            response
-        }
-        _ => response,
-    };
-    if let Some(version) = version {
-        encode(out, version, shape, response);
-    }
-}
-
-/// Whether a command may be slow, and so is timed. Single-key reads need no clock.
-#[inline]
-fn may_be_slow(action: &Action<'_>) -> bool {
-    let Action::Request { request: Request::Read(read), .. } = action else { return false };
-    match read {
-        Read::Call(_) | Read::Transaction(_) | Read::GetMany(_) | Read::Exists(_) => true,
-        Read::Get(_) | Read::Length(_) => false,
-    }
 }

@@ -52,7 +52,12 @@ impl PubSub {
 
     /// Notifies subscribers and tracking clients of the entries applied since the last call. They
     /// cannot lag: a client that does not read is closed.
-    pub fn notify_before_replies(&mut self, node: &mut Node, sender: &mut PushSender<'_>) {
+    pub fn notify_before_replies(
+        &mut self,
+        node: &mut Node,
+        tracked_keys_max: usize,
+        sender: &mut PushSender<'_>,
+    ) {
         let is_needed = !self.subscribers.is_empty() || !self.trackers.is_empty();
         let Some(mut position) = self.position.take().filter(|_| is_needed) else {
             return node.hold_history(None);
@@ -76,7 +81,8 @@ impl PubSub {
                 }
             }
         }
-        trackers.evict(sender);
+        trackers.send_broadcasts(sender);
+        trackers.evict(tracked_keys_max, sender);
         node.hold_history(Some(&position));
         self.position = Some(position);
     }

@@ -4,21 +4,36 @@
 //! follows the replies to all earlier requests, because a queued reply may hold the value from
 //! before the change.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::Bound;
 
-use kvorum_commands::{Push, Tracking, TrackingMode};
-use kvorum_protocol::{Event, LogIndex, Term, What};
+use kvorum_commands::{Push, ScriptCalls, Tracking, TrackingMode, each_read_key};
+use kvorum_protocol::{Event, LogIndex, Read, Request, Term, What};
 
 use super::PushSender;
 use super::tracking_table::{Reader, TrackingTable};
 use crate::core::Node;
 use crate::watch::{Index, Target};
 
+/// Broadcast invalidations are sent early when their keys have this many bytes.
+const BROADCAST_BYTES_SOFT: usize = 256 << 10;
+
 /// A tracking client.
 struct Tracker {
     tracking: Tracking,
     /// The `REDIRECT` target's connection.
     redirect: Option<u64>,
+    /// Whether the keys that its scripts read are tracked.
+    tracks_scripts: bool,
+}
+
+impl Tracker {
+    /// Returns the prefix that a key matches. A client's prefixes do not overlap.
+    fn prefix_of(&self, key: &[u8]) -> Option<&[u8]> {
+        let mut before =
+            self.tracking.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        before.next_back().map(|prefix| &**prefix)
+    }
 }
 
 /// A write by a `NOLOOP` connection.
@@ -49,6 +64,11 @@ pub struct Trackers {
     own_writes: VecDeque<OwnWrite>,
     /// The last entry that replaced all keys of a database.
     replaced: LogIndex,
+    /// The changed keys that `BCAST` connections have yet to receive, and their size.
+    broadcasts: Vec<(u64, Box<[u8]>)>,
+    broadcast_bytes: usize,
+    /// Connections whose scripts have made too many calls to track their keys.
+    overflowed: Vec<u64>,
 }
 
 impl Trackers {
@@ -68,6 +88,17 @@ impl Trackers {
         self.table.len()
     }
 
+    /// Returns the number of pairs of a tracked key and its reader.
+    pub fn items(&self) -> usize {
+        self.table.items()
+    }
+
+    /// Returns the number of distinct `BCAST` prefixes.
+    pub fn prefixes(&self) -> usize {
+        let prefixes = self.trackers.values().flat_map(|tracker| &tracker.tracking.prefixes);
+        prefixes.collect::<HashSet<_>>().len()
+    }
+
     /// Enables tracking for a connection. Invalidations go to `redirect`, if given.
     pub fn add(&mut self, id: u64, tracking: Tracking, redirect: Option<u64>) {
         // Keep its tracked keys: it may still cache them.
@@ -77,7 +108,7 @@ impl Trackers {
                 self.prefixes.insert(&keys_with(prefix), id);
             }
         }
-        self.trackers.insert(id, Tracker { tracking, redirect });
+        self.trackers.insert(id, Tracker { tracking, redirect, tracks_scripts: false });
     }
 
     fn remove(&mut self, id: u64) {
@@ -102,6 +133,24 @@ impl Trackers {
     /// read is part of its next write.
     pub fn track(&mut self, id: u64, key: &[u8], last_write: Option<LogIndex>) {
         self.table.add(key, Reader { id, last_write: last_write.unwrap_or(LogIndex(u64::MAX)) });
+    }
+
+    /// Sets whether the keys that a connection's scripts read from now on are tracked.
+    pub fn track_scripts(&mut self, id: u64, is_tracked: bool) {
+        self.trackers.entry(id).and_modify(|tracker| tracker.tracks_scripts = is_tracked);
+    }
+
+    /// Tracks the keys that the scripts of a connection's request have read.
+    pub fn track_script_reads(&mut self, id: u64, calls: &ScriptCalls) {
+        if !self.trackers.get(&id).is_some_and(|tracker| tracker.tracks_scripts) {
+            return;
+        }
+        if calls.is_truncated() {
+            return self.overflowed.push(id);
+        }
+        for call in calls.iter() {
+            each_read_key(&Request::Read(Read::Call(call)), &mut |key| self.track(id, key, None));
+        }
     }
 
     /// Records a write by a `NOLOOP` connection.
@@ -143,47 +192,65 @@ impl Trackers {
         let own = own.filter(|own| own.term == node.status().term);
         let (writer, is_forwarded) =
             (own.map(|own| own.connection), own.is_some_and(|own| own.is_forwarded));
+        let is_own = |id, tracking: &Tracking| tracking.skips_own && writer == Some(id);
         for reader in self.table.remove(key) {
+            let Some(Tracker { tracking, .. }) = self.trackers.get(&reader.id) else { continue };
             if writer == Some(reader.id) && (is_forwarded || reader.last_write >= event.version) {
                 // It may already cache the new value.
                 self.table.add(key, reader);
-            } else {
-                self.invalidate(reader.id, Some(key), writer, sender);
+            } else if !is_own(reader.id, tracking) && tracking.mode != TrackingMode::Broadcast {
+                self.invalidate(reader.id, Some(&[key]), sender);
             }
         }
-        self.prefixes.each(ANY_DATABASE, key, |id| self.invalidate(id, Some(key), writer, sender));
+        self.prefixes.each(ANY_DATABASE, key, |id| {
+            if !is_own(id, &self.trackers[&id].tracking) {
+                self.broadcasts.push((id, key.into()));
+                self.broadcast_bytes += size_of::<(u64, Box<[u8]>)>() + key.len();
+            }
+        });
+        if self.broadcast_bytes > BROADCAST_BYTES_SOFT {
+            self.send_broadcasts(sender);
+        }
+    }
+
+    /// Sends the changed keys to the `BCAST` connections, in one message for each prefix.
+    pub fn send_broadcasts(&mut self, sender: &mut PushSender<'_>) {
+        let mut changed = std::mem::take(&mut self.broadcasts);
+        self.broadcast_bytes = 0;
+        changed.sort_unstable();
+        changed.dedup();
+        let group = |(id, key): &(u64, Box<[u8]>)| (*id, self.trackers[id].prefix_of(key));
+        for group in changed.chunk_by(|one, other| group(one) == group(other)) {
+            let keys: Vec<&[u8]> = group.iter().map(|(_, key)| &**key).collect();
+            self.invalidate(group[0].0, Some(&keys), sender);
+        }
     }
 
     /// Invalidates all keys.
     pub fn on_gap(&mut self, sender: &mut PushSender<'_>) {
+        self.send_broadcasts(sender);
         self.table = TrackingTable::default();
-        self.trackers.keys().for_each(|id| self.invalidate(*id, None, None, sender));
+        self.trackers.keys().for_each(|id| self.invalidate(*id, None, sender));
     }
 
-    /// Evicts tracked keys beyond the table's limits, and invalidates them at their readers.
-    pub fn evict(&mut self, sender: &mut PushSender<'_>) {
-        while let Some((key, readers)) = self.table.pop_excess() {
-            readers.iter().for_each(|reader| self.invalidate(reader.id, Some(&key), None, sender));
+    /// Invalidates the keys that exceed the table's limits, or that could not be added to it.
+    pub fn evict(&mut self, keys_max: usize, sender: &mut PushSender<'_>) {
+        while let Some((key, readers)) = self.table.pop_excess(keys_max) {
+            readers.iter().for_each(|reader| self.invalidate(reader.id, Some(&[&key]), sender));
+        }
+        while let Some(id) = self.overflowed.pop() {
+            self.invalidate(id, None, sender);
         }
     }
 
-    fn invalidate(
-        &self,
-        id: u64,
-        key: Option<&[u8]>,
-        writer: Option<u64>,
-        sender: &mut PushSender<'_>,
-    ) {
-        let Some(Tracker { tracking, redirect }) = self.trackers.get(&id) else { return };
-        if tracking.skips_own && writer == Some(id) {
-            return;
-        }
+    fn invalidate(&self, id: u64, keys: Option<&[&[u8]]>, sender: &mut PushSender<'_>) {
+        let Some(Tracker { tracking, redirect, .. }) = self.trackers.get(&id) else { return };
         match (tracking.redirect, *redirect) {
             (Some(_), Some(other)) if sender.is_open(other) => {
-                sender.push(other, &Push::Invalid { key, is_redirected: true });
+                sender.push(other, &Push::Invalid { keys, is_redirected: true });
             }
             (Some(number), _) => sender.push(id, &Push::NobodyThere(number)),
-            (None, _) => sender.push(id, &Push::Invalid { key, is_redirected: false }),
+            (None, _) => sender.push(id, &Push::Invalid { keys, is_redirected: false }),
         }
     }
 }

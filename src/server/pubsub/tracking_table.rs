@@ -5,9 +5,6 @@ use std::sync::Arc;
 
 use kvorum_protocol::LogIndex;
 
-/// The most tracked keys, as in Redis's default.
-const KEYS_MAX: usize = 1_000_000;
-
 /// The memory limit, including the readers.
 const BYTES_MAX: usize = 256 << 20;
 
@@ -25,6 +22,8 @@ pub struct TrackingTable {
     /// is dropped lazily.
     order: VecDeque<(u64, Arc<[u8]>)>,
     next_number: u64,
+    /// The number of readers of all keys.
+    items: usize,
     bytes: usize,
 }
 
@@ -54,6 +53,11 @@ impl TrackingTable {
         self.keys.len()
     }
 
+    /// Returns the number of readers of all keys.
+    pub fn items(&self) -> usize {
+        self.items
+    }
+
     /// Records that a connection reads a key.
     pub fn add(&mut self, key: &[u8], reader: Reader) {
         if let Some(Readers { readers, .. }) = self.keys.get_mut(key) {
@@ -61,6 +65,7 @@ impl TrackingTable {
                 Ok(at) => readers[at] = reader,
                 Err(at) => {
                     readers.insert(at, reader);
+                    self.items += 1;
                     self.bytes += size_of::<Reader>();
                 }
             }
@@ -72,6 +77,7 @@ impl TrackingTable {
         self.order.push_back((self.next_number, Arc::clone(&key)));
         self.keys.insert(key, readers);
         self.next_number += 1;
+        self.items += 1;
         if self.order.len() > 2 * self.keys.len() + ORDER_SLACK {
             let keys = &self.keys;
             self.order.retain(|(number, key)| {
@@ -85,12 +91,13 @@ impl TrackingTable {
     pub fn remove(&mut self, key: &[u8]) -> Vec<Reader> {
         let Some(readers) = self.keys.remove(key) else { return Vec::new() };
         self.bytes -= readers.bytes(key);
+        self.items -= readers.readers.len();
         readers.readers
     }
 
-    /// Removes and returns the oldest key, if the table exceeds a limit.
-    pub fn pop_excess(&mut self) -> Option<(Arc<[u8]>, Vec<Reader>)> {
-        self.pop_beyond(KEYS_MAX, BYTES_MAX)
+    /// Removes and returns the oldest key, if the table exceeds a limit. `keys_max` is 0 for none.
+    pub fn pop_excess(&mut self, keys_max: usize) -> Option<(Arc<[u8]>, Vec<Reader>)> {
+        self.pop_beyond(if keys_max == 0 { usize::MAX } else { keys_max }, BYTES_MAX)
     }
 
     fn pop_beyond(
@@ -131,6 +138,6 @@ mod tests {
         }
         assert_eq!((table.pop_beyond(1000, usize::MAX), table.len()), (None, 1000));
         while table.pop_beyond(1000, 0).is_some() {}
-        assert_eq!((table.bytes, table.len()), (0, 0));
+        assert_eq!((table.bytes, table.len(), table.items()), (0, 0, 0));
     }
 }

@@ -10,13 +10,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_commands::Work;
 use kvorum_protocol::{LogIndex, Response};
 use mio::event::Event;
 use mio::net::TcpStream;
 
 use super::group::RaftGroup;
 use super::poller::Poller;
-use crate::core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo};
+use crate::core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
 use crate::server::auth::HashThread;
 use crate::server::clock;
 use crate::server::connection::{Connection, Connections, Next, OutboxPool};
@@ -24,7 +25,7 @@ use crate::server::frontends::Port;
 use crate::server::listener::Listener;
 use crate::server::pubsub::{PubSub, PushSender};
 use crate::server::request::blocking::{End, WAITERS};
-use crate::server::request::{ClientState, ServerContext, Turn};
+use crate::server::request::{ClientState, ServerContext, Turn, collect_script_calls};
 use crate::server::stats::latencies::reason_of;
 
 use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
@@ -38,7 +39,7 @@ pub const SURPLUS_MAX: usize = 32;
 pub const RETRIED_BYTES_MIN: usize = 4 << 20;
 
 /// The most that one turn reads from a connection, which also keeps turns fair.
-const READ_BUFFER_BYTES: usize = 128 << 10;
+pub const READ_BUFFER_BYTES: usize = 128 << 10;
 
 /// A turn stops serving clients after this long, so that the log and the timers run.
 const TURN_MAX: Duration = Duration::from_millis(2);
@@ -439,12 +440,14 @@ impl Clients {
 
     /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
     /// together with the replies, and precede them.
-    pub fn notify_before_replies(&mut self, node: &mut Node) {
+    pub fn notify_before_replies(&mut self, now: &Now, node: &mut Node) {
+        collect_script_calls(now, node, &mut self.server, &mut self.pubsub);
         if self.pubsub.is_idle() {
             return;
         }
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
-        self.pubsub.notify_before_replies(node, &mut sender);
+        let tracked_keys_max = self.server.control.settings.tracked_keys_max;
+        self.pubsub.notify_before_replies(node, tracked_keys_max, &mut sender);
         for (id, reason) in sender.into_disconnected() {
             let Some(connection) = self.connections.get_mut(id) else { continue };
             log::warn!("{}: closed: {reason}", connection.client().peer);
@@ -463,8 +466,22 @@ impl Clients {
         self.flush();
     }
 
+    /// Records the durations of applied writes in the statistics and the slow log.
+    #[inline]
+    pub fn note_applied(&mut self, now: &Now, timed: &mut Vec<TimedWrite>) {
+        for TimedWrite { command, took, connection, slow } in timed.drain(..) {
+            self.server.observers.commands.time(command, Work::Apply, took);
+            let connection = connection.and_then(|id| self.connections.get_mut(id));
+            let resp = connection.and_then(|connection| connection.frontend().resp());
+            let names = resp.map_or(["", ""], |resp| resp.slow_log_names());
+            self.server.control.slow_log.note(took, now.wall_ms / 1000, || slow, names);
+        }
+    }
+
     /// Sends this turn's commands to monitors, and flushes them to the audit log.
-    pub fn notify_observers(&mut self, now: &Now) {
+    pub fn notify_observers(&mut self, now: &Now, node: &mut Node) {
+        // This turn's reads may have run scripts, or overfilled the tracking table.
+        self.notify_before_replies(now, node);
         self.server.observers.end_turn();
         if self.server.observers.monitors.is_empty() {
             return;
@@ -509,6 +526,7 @@ impl Clients {
         connection.remove_from_totals(&mut self.server);
         self.pubsub.remove(id);
         self.server.observers.remove_monitor(id);
+        self.server.control.remove(id);
         self.unblock_if_closing(id);
     }
 

@@ -1,16 +1,21 @@
 //! Runtime control by RESP commands: killing and pausing clients, settings, and statistics.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use kvorum_commands::{LogLevel, ServerEffect, Setting, SlowLog};
+use kvorum_commands::{EvictionPolicy, LocalSettings, LogLevel, ServerEffect, Setting, SlowLog};
 use log::LevelFilter;
+use signal_hook::consts::SIGTERM;
 
 use super::blocking::End;
+use super::context::ServerContext;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
-use crate::core::Instant;
+use crate::config;
+use crate::core::{Evict, Instant, Node, Now};
 use crate::server::connection::Connection;
 use crate::server::logging;
+use crate::server::pubsub::PubSub;
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +37,8 @@ pub struct Baseline {
     pub reads: [u64; 2],
     /// Bytes received from clients, and sent to them.
     pub traffic_bytes: [u64; 2],
+    /// Large collections freed.
+    pub lazy_freed: u64,
 }
 
 /// The server state that clients change at runtime.
@@ -43,14 +50,40 @@ pub struct Control {
     pub baseline: Baseline,
     /// Connections to be closed in this turn.
     pub killed: Vec<u64>,
+    /// The settings that have no flag.
+    pub settings: LocalSettings,
     pause: Option<ClientPause>,
+    /// The connections that wait for the end of `pause`.
+    delayed: HashSet<u64>,
 }
 
 impl Control {
-    /// Whether a command has to wait for the end of a pause.
+    /// Whether `CLIENT PAUSE` is in effect.
     #[inline]
-    pub fn delays(&self, now: Instant, writes: bool) -> bool {
-        self.pause.is_some_and(|pause| now < pause.until && (writes || !pause.writes_only))
+    pub fn is_paused(&self, now: Instant) -> bool {
+        self.pause.is_some_and(|pause| now < pause.until)
+    }
+
+    /// Whether the pause delays all commands, and not only writes.
+    pub fn pauses_all(&self) -> bool {
+        self.pause.is_some_and(|pause| !pause.writes_only)
+    }
+
+    /// Lets a connection wait for the end of the pause.
+    #[cold]
+    pub fn delay(&mut self, connection: u64) -> Pause {
+        self.delayed.insert(connection);
+        Pause::Backlog
+    }
+
+    /// Returns the number of connections that wait for the end of the pause.
+    pub fn delayed(&self, now: Instant) -> usize {
+        if self.is_paused(now) { self.delayed.len() } else { 0 }
+    }
+
+    /// Forgets a closed connection.
+    pub fn remove(&mut self, connection: u64) {
+        self.delayed.remove(&connection);
     }
 }
 
@@ -79,10 +112,32 @@ pub fn apply_effect(
             }
         }
         ServerEffect::Pause { for_ms, writes_only } => {
-            let until = turn.now.monotonic.after(Duration::from_millis(for_ms));
-            turn.server.control.pause = Some(ClientPause { until, writes_only });
+            let (now, control) = (turn.now.monotonic, &mut turn.server.control);
+            let mut pause =
+                ClientPause { until: now.after(Duration::from_millis(for_ms)), writes_only };
+            match control.pause.filter(|active| now < active.until) {
+                // A second pause can only extend the first, as in Redis.
+                Some(active) => {
+                    pause.until = pause.until.max(active.until);
+                    pause.writes_only &= active.writes_only;
+                }
+                None => control.delayed.clear(),
+            }
+            control.pause = Some(pause);
+            turn.node.pause_expiry(pause.until);
         }
-        ServerEffect::Unpause => turn.server.control.pause = None,
+        ServerEffect::Unpause => {
+            turn.server.control.pause = None;
+            turn.node.pause_expiry(turn.now.monotonic);
+        }
+        ServerEffect::Shutdown => {
+            log::info!("{}: SHUTDOWN by user {}", client.peer, client.user());
+            if let Err(error) = signal_hook::low_level::raise(SIGTERM) {
+                log::error!("cannot raise SIGTERM for SHUTDOWN: {error}; send the signal instead");
+            }
+            return Err(Pause::Close);
+        }
+        ServerEffect::ResetLatency => turn.server.control.slow_log.latency.clear(),
         ServerEffect::Configure(settings) => {
             settings.into_iter().for_each(|setting| configure(turn, setting));
         }
@@ -94,6 +149,7 @@ pub fn apply_effect(
                 requests: server.counters.requests,
                 reads: [status.reads_found, status.reads_missed],
                 traffic_bytes: [server.counters.input_bytes, server.counters.output_bytes],
+                lazy_freed: turn.node.store().lazy_free_counts()[1],
             };
             server.observers.reset(turn.now.monotonic);
         }
@@ -115,11 +171,13 @@ pub fn apply_effect(
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
             turn.pubsub.trackers.add(client.id, tracking, redirect);
+            turn.node.script_trace().keeps_calls = true;
         }
         ServerEffect::Track(None) => turn.pubsub.trackers.disable(client.id),
         ServerEffect::Monitor => {
             turn.server.observers.monitors.add(client.id);
             turn.server.observers.reschedule();
+            turn.node.script_trace().keeps_calls = true;
         }
         ServerEffect::StopPushes => {
             turn.server.observers.remove_monitor(client.id);
@@ -130,7 +188,32 @@ pub fn apply_effect(
     Ok(())
 }
 
+/// Passes the commands that scripts have called to the statistics, the monitors and the tracking
+/// table. It must run before the invalidations of later entries are sent.
+#[inline]
+pub fn collect_script_calls(
+    now: &Now,
+    node: &mut Node,
+    server: &mut ServerContext,
+    pubsub: &mut PubSub,
+) {
+    let (trace, observers) = (node.script_trace(), &mut server.observers);
+    if trace.is_empty() {
+        return;
+    }
+    trace.keeps_calls = !observers.monitors.is_empty() || !pubsub.trackers.is_empty();
+    for (connection, calls) in trace.collect(&mut observers.commands) {
+        observers.monitors.observe_script(now.wall_ms, &calls);
+        pubsub.trackers.track_script_reads(connection, &calls);
+    }
+}
+
 fn configure(turn: &mut Turn<'_>, setting: Setting) {
+    let effect = match setting {
+        Setting::Tuning(..) => "accepted, but without effect in kvorum",
+        _ => "in effect until this node restarts",
+    };
+    let message = format!("CONFIG SET {setting}: {effect}");
     let server = &mut *turn.server;
     match setting {
         Setting::ClientOutputMax(bytes) => server.buffers.output_max = bytes,
@@ -141,7 +224,23 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
         Setting::Notices(notices) => turn.node.set_notices(notices),
         Setting::ScriptStepsMax(_) => unreachable!("this setting changes only through the log"),
         Setting::ConnectionsMax(count) => server.admission.connections_max = count,
-        Setting::SlowerThan(threshold_us) => server.control.slow_log.threshold_us = threshold_us,
+        Setting::SlowerThan(threshold_us) => {
+            server.control.slow_log.set_threshold(threshold_us);
+            turn.node.set_slow_threshold(server.control.slow_log.threshold());
+        }
+        Setting::LatencyThreshold(ms) => server.control.slow_log.latency.threshold_ms = ms,
+        Setting::TrackedKeysMax(count) => server.control.settings.tracked_keys_max = count,
+        Setting::Tuning(name, value) => _ = server.control.settings.tuning.insert(name, value),
+        Setting::EvictionPolicy(policy) => {
+            let in_core;
+            (server.config.evict, in_core) = match policy {
+                EvictionPolicy::None => (config::Evict::None, Evict::None),
+                EvictionPolicy::Ttl => (config::Evict::Ttl, Evict::Ttl),
+                EvictionPolicy::Lru => (config::Evict::Lru, Evict::Lru),
+                EvictionPolicy::Lfu => (config::Evict::Lfu, Evict::Lfu),
+            };
+            turn.node.set_eviction(in_core);
+        }
         Setting::LogLevel(level) => logging::set_level(match level {
             LogLevel::Debug => LevelFilter::Trace,
             LogLevel::Verbose => LevelFilter::Debug,
@@ -153,5 +252,5 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
             server.control.slow_log.shorten();
         }
     }
-    log::info!("CONFIG SET {setting}: in effect until this node restarts");
+    log::info!("{message}");
 }

@@ -15,6 +15,6 @@ mod watch;
 
 pub use catch_up::{CatchUp, Step, barrier_read};
 pub use context::{GroupContext, ServerContext};
-pub use control::{Baseline, apply_effect};
+pub use control::{Baseline, apply_effect, collect_script_calls};
 pub use execute::{ClientState, Outcome, RequestOptions};
 pub use turn::{OUTBOX_BYTES_SOFT, Pause, Served, Turn, WAITING_MAX};

@@ -1,7 +1,10 @@
 //! Collects the node's status on demand, for STATUS, INFO, HELLO, ROLE and CLIENT LIST.
 
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
-use kvorum_commands::{ClientFacts, ConnectionState, Facts, LogLevel, SubscriptionKind, UserFacts};
+use kvorum_commands::{
+    ClientFacts, ConnectionState, EvictionPolicy, Facts, LogLevel, SocketFacts, SubscriptionKind,
+    UserFacts, cached_scripts,
+};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::facts::{
     ClusterFacts, Fsync, LeaderFacts, ReplicaFacts, ServerFacts, StatsFacts,
@@ -11,6 +14,7 @@ use log::LevelFilter;
 
 use crate::config::{self, Relaxed};
 use crate::server::logging;
+use crate::server::reactor::READ_BUFFER_BYTES;
 use crate::server::request::{Baseline, ClientState, Turn};
 use crate::server::stats::process::ProcessUse;
 
@@ -18,7 +22,7 @@ use crate::server::stats::process::ProcessUse;
 /// Process statistics cost two file reads, so they are included only if `wants_process`.
 pub fn with_facts<R>(
     client: &ClientState,
-    addresses: [&str; 2],
+    (addresses, socket): ([&str; 2], SocketFacts),
     turn: &Turn<'_>,
     login: Option<bool>,
     wants_process: bool,
@@ -29,20 +33,31 @@ pub fn with_facts<R>(
         for connection in others.filter(|other| other.is_open()) {
             let Some(resp) = connection.frontend().resp() else { continue };
             let addresses = [resp.peer_address(), resp.local_address()];
-            visit(client_facts(connection.client(), addresses, turn), resp.state());
+            visit(
+                client_facts(connection.client(), addresses, connection.socket_facts(), turn),
+                resp.state(),
+            );
         }
     };
     let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };
     let data_dir = turn.server.config.data.to_string_lossy();
+    let forwards = turn.server.config.follower_writes == config::FollowerWrites::Forward
+        && turn.node.forwards_writes();
+    let listen = turn.server.config.listen.as_ref().unwrap_or(&turn.server.address);
     let state = turn.node.state().view(0);
     let databases: Vec<KeyCount> = (0..DATABASES).map(|number| state.count(number)).collect();
+    let mut stats = stats_facts(turn, &process, &turn.server.control.baseline);
+    // Tools divide by `used_memory`, which in Redis includes fixed allocations and is never 0.
+    for bytes in [&mut stats.used_memory, &mut stats.used_memory_peak, &mut stats.buffer_memory] {
+        *bytes += READ_BUFFER_BYTES as u64;
+    }
     with_cluster(turn, |cluster| {
         visit(&Facts {
-            client: client_facts(client, addresses, turn),
+            client: client_facts(client, addresses, socket, turn),
             other_clients: &others,
             cluster: *cluster,
             server: server_facts(turn, &data_dir),
-            stats: stats_facts(turn, &process, &turn.server.control.baseline),
+            stats,
             databases: &databases,
             users: UserFacts {
                 login,
@@ -57,6 +72,9 @@ pub fn with_facts<R>(
             hot_keys: &turn.server.observers.hot_keys,
             connections_room: turn.server.admission.connections_ceiling(),
             client_output_max: turn.server.buffers.output_max,
+            forwarded_writes: forwards.then(|| turn.node.forwarded_writes()),
+            bind: listen.rsplit_once(':').map_or(listen, |(host, _)| host),
+            settings: &turn.server.control.settings,
             log_level: log_level(),
             notices: turn.node.notices(),
             script_steps_max: turn.node.script_steps_max(),
@@ -135,6 +153,7 @@ fn replicas<'t>(turn: &'t Turn<'_>) -> Vec<ReplicaFacts<'t>> {
 fn client_facts<'a>(
     client: &'a ClientState,
     [address, local_address]: [&'a str; 2],
+    socket: SocketFacts,
     turn: &Turn<'_>,
 ) -> ClientFacts<'a> {
     let now = turn.now.monotonic;
@@ -146,6 +165,7 @@ fn client_facts<'a>(
         age_s: now.since(client.since).as_secs(),
         idle_s: now.since(client.served_at).as_secs(),
         is_blocked: turn.server.waiters.has(client.id),
+        socket,
     }
 }
 
@@ -168,11 +188,12 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
         connections_max: turn.server.admission.connections_max,
         memory_max: config.memory_bytes_max,
         memory_policy: match config.evict {
-            config::Evict::None => "noeviction",
-            config::Evict::Ttl => "volatile-ttl",
-            config::Evict::Lru => "allkeys-lru",
-            config::Evict::Lfu => "allkeys-lfu",
-        },
+            config::Evict::None => EvictionPolicy::None,
+            config::Evict::Ttl => EvictionPolicy::Ttl,
+            config::Evict::Lru => EvictionPolicy::Lru,
+            config::Evict::Lfu => EvictionPolicy::Lfu,
+        }
+        .word(),
         value_bytes_max: config.limits.value_bytes_max,
         loading: turn.node.is_loading(),
     }
@@ -181,7 +202,8 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
 /// Returns the counters since `baseline`, and the current sizes.
 pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
     let status = turn.node.status();
-    let Baseline { connections, rejected, requests, reads, traffic_bytes } = *baseline;
+    let Baseline { connections, rejected, requests, reads, traffic_bytes, lazy_freed } = *baseline;
+    let [lazy_free_pending, lazy_freed_total] = turn.node.store().lazy_free_counts();
     let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffers.bytes());
     let listeners = |kind| turn.pubsub.subscribers.count(kind) as u64;
     StatsFacts {
@@ -190,9 +212,16 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         channels: listeners(SubscriptionKind::Channel),
         patterns: listeners(SubscriptionKind::Pattern),
         shard_channels: listeners(SubscriptionKind::ShardChannel),
-        blocked_clients: server.waiters.len() as u64,
+        blocked_clients: (server.waiters.len() + server.control.delayed(turn.now.monotonic)) as u64,
         tracking_clients: turn.pubsub.trackers.len() as u64,
         tracked_keys: turn.pubsub.trackers.keys() as u64,
+        tracked_items: turn.pubsub.trackers.items() as u64,
+        tracked_prefixes: turn.pubsub.trackers.prefixes() as u64,
+        buffer_memory: server.buffers.bytes() as u64,
+        lazy_free_pending,
+        // A snapshot from the leader replaces the store and its count.
+        lazy_freed: lazy_freed_total.saturating_sub(lazy_freed),
+        cached_scripts: cached_scripts(&turn.node.state().view(0)),
         snapshots: turn.group.snapshots,
         used_memory: used_memory as u64,
         used_memory_peak: used_memory.max(server.counters.memory_bytes_peak()) as u64,

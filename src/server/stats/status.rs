@@ -57,7 +57,9 @@ pub const ABOUT_NODE: [CommandNumber; 2] =
 #[cold]
 pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) -> Response<'t> {
     let mut reply = Vec::new();
-    with_facts(client, ["", ""], turn, None, true, |facts| describe_node(call, facts, &mut reply));
+    with_facts(client, Default::default(), turn, None, true, |facts| {
+        describe_node(call, facts, &mut reply)
+    });
     *turn.scratch = reply;
     Response::Reply { version: turn.node.applied(), reply: turn.scratch }
 }

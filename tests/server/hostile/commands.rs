@@ -48,7 +48,8 @@ fn no_command_ends_the_server_in_any_state_of_a_connection() {
     let server = Server::start(&[]);
     let names = names(&server);
     assert!(names.len() > 40 && names.iter().any(|name| name == "client id"), "{names:?}");
-    for name in &names {
+    // Ending the server is the purpose of SHUTDOWN.
+    for name in names.iter().filter(|name| *name != "shutdown") {
         for arguments in ["", " 1", " 1 1", " 1 1 1", &" 1".repeat(9)] {
             for state in STATES {
                 let line = format!("{name}{arguments}");

@@ -293,6 +293,13 @@ const WRITES: &str = "
     ZUNIONSTORE z3 2 z z2; ZINTERSTORE z3 2 z z2; ZDIFFSTORE z3 2 z2 z; ZPOPMIN z; ZPOPMAX z;
     BZPOPMIN z 0; BZPOPMAX z 0; ZMPOP 1 z MIN; BZMPOP 0 1 z MAX; ZREMRANGEBYRANK z 0 0;
     ZREMRANGEBYSCORE z 0 6; ZREMRANGEBYLEX z - +; SET z2 1; RENAME s3 z2; COPY z2 z3; DEL z3;
+    PFADD p a; PFADD p a; PFCOUNT p; PFMERGE p2 p; GEOADD g 13 38 a 15 37 b; GEOADD g 13 38 a;
+    GEORADIUS g 13 38 9 km STORE g2; GEORADIUSBYMEMBER g a 9 km STOREDIST g2;
+    GEOSEARCHSTORE g2 g FROMLONLAT 0 0 BYRADIUS 1 m; RESTORE r 0 x;
+    XADD x 1-1 f v; XADD x MAXLEN 1 2-1 f v; XADD x 3-1 f v; XADD x 4-1 f v; XGROUP CREATE x g 0;
+    XGROUP CREATECONSUMER x g c; XREADGROUP GROUP g d STREAMS x >; XCLAIM x g c 0 2-1;
+    XAUTOCLAIM x g e 0 0; XACK x g 2-1; XDEL x 2-1; XDEL x 2-1; XTRIM x MAXLEN 1; XSETID x 9-1;
+    XGROUP SETID x g 0; XGROUP DELCONSUMER x g c; XGROUP DESTROY x g;
     EVALSHA 0 0; FCALL f 0; FUNCTION FLUSH; FUNCTION DELETE x; FUNCTION LOAD x;
     FUNCTION RESTORE x; SELECT 3; SET other 1";
 
@@ -365,7 +372,8 @@ fn what_happens_to_keys_is_published_in_the_words_of_redis() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    // None is left out that Redis has.
+    // Every write of Redis is covered, unless kvorum refuses it.
+    names.extend(["migrate", "pfdebug", "restore-asking"].map(String::from));
     let (theirs, ours) = both("0 COMMAND LIST FILTERBY ACLCAT write");
     let words = |list: &str| list.split(' ').map(str::to_owned).collect::<BTreeSet<String>>();
     let (theirs, ours) = (words(&theirs[0][0]), words(&ours[0][0]));

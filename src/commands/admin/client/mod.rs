@@ -17,7 +17,7 @@ use crate::command_error::CommandError;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::TrackingMode;
 use crate::connection::{ConnectionState, Name, check_name};
-use crate::stats::facts::ClientFacts;
+use crate::stats::facts::{ClientFacts, SocketFacts};
 use crate::table::flag::Flag;
 use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
@@ -254,9 +254,11 @@ impl Filter {
     }
 }
 
-/// One line of `name=value` pairs. Only names that Redis has: some clients refuse others.
+/// One line of `name=value` pairs. Parsers expect exactly the fields of Redis, so those of buffers
+/// that kvorum does not have are 0.
 fn push_line(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
-    let ClientFacts { id, user, address, local_address, age_s, idle_s, is_blocked } = client;
+    let ClientFacts { id, user, address, local_address, age_s, idle_s, is_blocked, .. } = client;
+    let SocketFacts { descriptor, input_bytes, output_bytes, memory_bytes } = client.socket;
     let mode = session.tracking().map(|tracking| tracking.mode);
     let flags = [
         ('O', session.is_monitor()),
@@ -274,16 +276,21 @@ fn push_line(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionSt
     let count = |kind| session.subscriptions(kind).count();
     writeln!(
         text,
-        "id={id} addr={address} laddr={local_address} name={name} age={age_s} \
+        "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \
          idle={idle_s} flags={flags} db={database} sub={channels} psub={patterns} \
-         ssub={shard_channels} multi={queued} user={user} redir={redirect} resp={version} \
-         lib-name={library} lib-ver={library_version}",
+         ssub={shard_channels} multi={queued} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
+         multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} \
+         tot-mem={memory_bytes} events={events} cmd={command} user={user} redir={redirect} \
+         resp={version} lib-name={library} lib-ver={library_version}",
         name = session.name(),
         database = session.database(),
         channels = count(SubscriptionKind::Channel),
         patterns = count(SubscriptionKind::Pattern),
         shard_channels = count(SubscriptionKind::ShardChannel),
         queued = session.queued().map_or_else(|| "-1".to_owned(), |count| count.to_string()),
+        queued_bytes = session.queued_bytes(),
+        events = if output_bytes > 0 { "rw" } else { "r" },
+        command = session.command().name().unwrap_or("NULL"),
         redirect = redirected_to(session),
         version = session.version().number(),
         library = session.name_of(Name::Library),

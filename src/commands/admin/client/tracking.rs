@@ -13,10 +13,14 @@ use crate::data::string::options::word;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
 use crate::stats::facts::ClientFacts;
+use crate::table::flag::Flag;
 use crate::table::spec::{
     About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, token,
 };
 use crate::words::{integer, is};
+
+const MODE: About =
+    About { flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ChangesMode], ..CLIENT };
 
 pub(crate) const TRACKING: CommandSpec = CommandSpec {
     name: "client|tracking",
@@ -35,7 +39,7 @@ pub(crate) const TRACKING: CommandSpec = CommandSpec {
             optional(word("optout", "OPTOUT")),
             optional(word("noloop", "NOLOOP")),
         ],
-        ..CLIENT
+        ..MODE
     },
 };
 
@@ -47,7 +51,7 @@ pub(crate) const CACHING: CommandSpec = CommandSpec {
     about: About {
         since: "6.0.0",
         arguments: &[argument("mode", Kind::OneOf(&[word("yes", "YES"), word("no", "NO")]))],
-        ..CLIENT
+        ..MODE
     },
 };
 

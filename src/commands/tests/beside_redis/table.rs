@@ -1,4 +1,4 @@
-//! Compares the command table with Redis's: key specifications and unsupported commands.
+//! Compares the command table with Redis's: its commands, their metadata, and permissions.
 
 use kvorum_commands::acl::{User, check_command};
 use kvorum_protocol::cluster_version::NEWEST;
@@ -73,7 +73,11 @@ fn key_specifications_are_those_of_redis() {
             _ => &[" a b"],
         };
         for options in options {
-            let call = call_of(&mut redis, &name, options);
+            let call = match &*name {
+                "xread" => "xread COUNT 1 STREAMS a b 0 0".to_owned(),
+                "xreadgroup" => "xreadgroup GROUP g c NOACK STREAMS a b > >".to_owned(),
+                _ => call_of(&mut redis, &name, options),
+            };
             let command = words(&format!("COMMAND GETKEYSANDFLAGS {call}"));
             let [ours, theirs] = [node.ask(0, &command), redis.ask(&command)];
             assert_eq!(parsed(&ours), parsed(&theirs), "{call}");
@@ -91,7 +95,7 @@ fn metadata(name: &str, mut ask: impl FnMut(&[Vec<u8>]) -> Vec<u8>) -> Vec<Value
 #[test]
 fn collections_are_described_as_in_redis() {
     let (mut redis, mut node) = (Redis::start(), Node::new());
-    for category in ["list", "sortedset", "hash", "set"] {
+    for category in ["list", "sortedset", "hash", "set", "stream"] {
         for name in names(&redis.ask(&words(&format!("ACL CAT {category}")))) {
             let mut theirs = metadata(&name, |command| redis.ask(command));
             // Later versions of Redis add `WITHSCORE`, and allow blocking commands in scripts.
@@ -102,6 +106,39 @@ fn collections_are_described_as_in_redis() {
             flags.retain(|flag| *flag != Value::Simple("noscript".into()));
             assert_eq!(metadata(&name, |command| node.ask(0, command)), theirs, "{name}");
         }
+    }
+}
+
+#[test]
+fn every_command_of_redis_has_a_row() {
+    let ours = names(&Node::new().ask(0, &words("COMMAND LIST")));
+    let mut missing = names(&Redis::start().ask(&words("COMMAND LIST")));
+    assert!(missing.len() > 300, "{missing:?}");
+    missing.retain(|name| !ours.contains(name));
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
+fn administration_commands_are_described_and_refused_like_in_redis() {
+    let (mut redis, mut node) = (Redis::start(), Node::new());
+    let refused = "replicaof slaveof sync psync replconf migrate restore-asking pfdebug pfselftest \
+        module|load module|loadex module|unload config|rewrite memory|malloc-stats script|debug";
+    let served = "save bgrewriteaof shutdown failover lolwut module module|list module|help";
+    let mut cluster = names(&redis.ask(&words("COMMAND LIST FILTERBY PATTERN cluster*")));
+    cluster.push("asking".into());
+    let all = refused.split(' ').chain(served.split(' ')).chain(cluster.iter().map(|name| &**name));
+    for name in all {
+        let theirs = metadata(name, |command| redis.ask(command));
+        assert_eq!(metadata(name, |command| node.ask(0, command)), theirs, "{name}");
+    }
+    for name in cluster.iter().filter(|name| *name != "cluster") {
+        let call = words(&call_of(&mut redis, name, ""));
+        assert_eq!(node.ask(0, &call), redis.ask(&call), "{name}");
+    }
+    for name in refused.split(' ') {
+        let reply = String::from_utf8(node.ask(0, &words(&call_of(&mut redis, name, "")))).unwrap();
+        let (reason, remedy) = reply.rsplit_once("; ").unwrap_or_default();
+        assert!(reason.contains(" not supported: ") && remedy.len() > 10, "{name}: {reply}");
     }
 }
 
@@ -136,11 +173,8 @@ fn scripts_are_told_what_their_user_may_do_as_in_redis() {
         .map(String::from)
         .to_vec();
     for name in names(&redis.ask(&words("COMMAND LIST"))) {
-        // Their keys follow keywords, which kvorum does not know for commands that it lacks.
-        if !["migrate", "xread", "xreadgroup"].contains(&&*name) {
-            let options = if name == "bitfield" { " GET u8 0" } else { " 1 1" };
-            calls.push(call_of(&mut redis, &name, options));
-        }
+        let options = if name == "bitfield" { " GET u8 0" } else { " 1 1" };
+        calls.push(call_of(&mut redis, &name, options));
     }
     for rules in [
         "~* &* +@all",

@@ -56,8 +56,8 @@ fn listed(cluster_version: u16) -> Vec<String> {
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
-    assert_eq!(listed(HARDENED), released.lines().collect::<Vec<_>>());
-    for version in [COUNTED_LOOPS, HARDENED] {
+    assert_eq!(listed(COLLECTIONS), released.lines().collect::<Vec<_>>());
+    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS] {
         let (known, mut newer) = (listed(version), listed(NEWEST));
         newer.retain(|name| !known.contains(name));
         // A name that no release has shows the replies to expect.
@@ -134,6 +134,19 @@ fn scripts_get_the_permissions_of_redis_from_version_4() {
     assert!(flags(COUNTED_LOOPS).contains("+RW\r\n+access") && flags(HARDENED).contains("+OW"));
 }
 
+#[test]
+fn scripts_get_no_statistics_of_the_node() {
+    for version in [COLLECTIONS, NEWEST] {
+        let replies = ["LATENCY LATEST", "LATENCY HISTOGRAM", "LATENCY RESET"];
+        let replies = replies.map(|call| in_script(version, None, call));
+        assert_eq!(replies, ["*0\r\n", "%0\r\n", ":0\r\n"]);
+    }
+    assert!(in_script(COLLECTIONS, None, "DEBUG x").ends_with("and not the others\r\n"));
+    for call in ["LOLWUT", "INFO", "CLUSTER RESET", "SHUTDOWN"] {
+        assert!(in_script(NEWEST, None, call).contains("not allowed from script"), "{call}");
+    }
+}
+
 /// Returns everything that a log entry can learn about commands and permissions.
 fn observable_table(version: u16) -> String {
     let mut text = ["COMMAND", "COMMAND DOCS", "COMMAND COUNT", "ACL CAT"]
@@ -164,11 +177,11 @@ fn observable_table(version: u16) -> String {
 const COLLECTION_COMMANDS: &str = "hset hget hlen hdel hgetdel hexpire sadd spop smove sinter \
     sintercard sinterstore zadd zunionstore zrangestore zmpop lpush lmove blpop sort sort_ro";
 
-/// The digests were taken before the table had any command of version 5.
+/// The digests were taken from the releases of these versions.
 #[test]
 fn released_versions_describe_commands_and_permissions_unchanged() {
-    let digests = [COUNTED_LOOPS, HARDENED].map(|version| {
+    let digests = [COUNTED_LOOPS, HARDENED, COLLECTIONS].map(|version| {
         format!("{:016x}", xxhash_rust::xxh3::xxh3_64(observable_table(version).as_bytes()))
     });
-    assert_eq!(digests, ["f990846031da8dae", "a2f9d92562197f57"]);
+    assert_eq!(digests, ["f990846031da8dae", "a2f9d92562197f57", "e5dff896f46f80cb"]);
 }

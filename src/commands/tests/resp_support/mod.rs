@@ -7,7 +7,8 @@ use kvorum_commands::acl::Denials;
 use kvorum_commands::keyspace::KeyCount;
 use kvorum_commands::{
     ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys, LeaderFacts,
-    LogLevel, NodeRole, ReplicaFacts, ServerFacts, SlowLog, SnapshotFacts, StatsFacts, UserFacts,
+    LocalSettings, LogLevel, NodeRole, ReplicaFacts, ServerFacts, SlowLog, SnapshotFacts,
+    SocketFacts, StatsFacts, UserFacts,
 };
 use kvorum_protocol::{ClusterId, LogIndex, NodeId, Notices, Quorum, Term};
 
@@ -88,12 +89,16 @@ pub fn facts() -> Facts<'static> {
         client_output_max: 256 << 20,
         notices: Notices::default(),
         script_steps_max: kvorum_protocol::limits::SCRIPT_STEPS_DEFAULT,
+        forwarded_writes: None,
+        bind: "10.0.0.1",
+        settings: &SETTINGS,
         log_level: LogLevel::Notice,
         subscription_room_bytes: 1 << 20,
     }
 }
 
 static COMMANDS: LazyLock<CommandStats> = LazyLock::new(CommandStats::default);
+static SETTINGS: LazyLock<LocalSettings> = LazyLock::new(LocalSettings::default);
 static HOT_KEYS: LazyLock<HotKeys> = LazyLock::new(HotKeys::default);
 static DENIALS: LazyLock<Denials> = LazyLock::new(Denials::default);
 
@@ -108,6 +113,7 @@ fn client(id: u64) -> ClientFacts<'static> {
         age_s: 60,
         idle_s: 1,
         is_blocked: false,
+        socket: SocketFacts { descriptor: 9, ..SocketFacts::default() },
     }
 }
 
@@ -128,7 +134,11 @@ pub enum Value {
 }
 
 /// Whether a command is answered with one reply; or, when it subscribes, with one for each name.
+/// `SHUTDOWN` has no reply.
 pub fn is_answered(command: &[Vec<u8>], reply: &[u8]) -> bool {
+    if reply.is_empty() {
+        return command[0].eq_ignore_ascii_case(b"shutdown");
+    }
     let subscribes = command[0].to_ascii_lowercase().ends_with(b"subscribe");
     let names = if subscribes && !reply.starts_with(b"-") { command.len() - 1 } else { 1 };
     let rest = (0..names.max(1)).try_fold(reply, |reply, _| Some(read_reply(reply)?.1));

@@ -2,7 +2,7 @@
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
 
 use kvorum_commands::{
-    After, Facts, Role, ServerEffect, Setting, code_of_refusal, credentials, execute,
+    After, Facts, Role, ServerEffect, Setting, SocketFacts, code_of_refusal, credentials, execute,
     is_subscription, replicate_call, role_of,
 };
 use kvorum_protocol::resp::{Arguments, Shape, encode};
@@ -13,7 +13,7 @@ use crate::server::auth::Login;
 use crate::server::connection::TOO_MANY_OF_USER;
 use crate::server::frontends::detect::rejection;
 use crate::server::request::{
-    ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect,
+    ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect, collect_script_calls,
 };
 use crate::server::stats::with_facts;
 
@@ -49,25 +49,39 @@ impl RespFrontend {
             }
             return Ok(());
         }
-        let login = login.map(|login| login == Login::Done);
-        let [peer, local] = &self.addresses;
-        let addresses = [peer.as_str(), local.as_str()];
-        let state = &mut self.state;
-        let wants_process = [&b"INFO"[..], b"MEMORY"];
-        let wants_process = wants_process.iter().any(|name| args.get(0).eq_ignore_ascii_case(name));
-        let start = out.len();
-        let run = |facts: &Facts<'_>| execute(state, args, facts, out);
-        let after = with_facts(client, addresses, turn, login, wants_process, run);
-        if let Some(code) = code_of_refusal(&out[start..]) {
-            turn.server.latencies.refuse_with(code);
-        }
+        let (login, start) = (login.map(|login| login == Login::Done), out.len());
+        let done = self.execute_here(client, turn, args, login, out);
+        self.errors.note_reply(self.state.command(), &out[start..]);
         // Subscription confirmations are pushes, which `CLIENT REPLY` does not suppress.
-        let is_push = matches!(
-            after,
-            After::Effect(ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..))
-        );
+        let is_push = confirms_subscriptions(args) && !out[start..].starts_with(b"-");
         if !self.state.wants_reply() && !is_push {
             out.truncate(start);
+        }
+        done
+    }
+
+    /// Executes a command while no reply is pending. `login` is whether its password is correct.
+    pub(super) fn execute_here(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        login: Option<bool>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        // The command may report or reset the statistics of those before it.
+        self.errors.report(&mut turn.server.observers.commands);
+        collect_script_calls(turn.now, turn.node, turn.server, turn.pubsub);
+        let [peer, local] = &self.addresses;
+        let (descriptor, input_bytes, start) = (self.descriptor, self.input_bytes, out.len());
+        let memory_bytes = input_bytes + out.capacity();
+        let socket = SocketFacts { descriptor, input_bytes, output_bytes: 0, memory_bytes };
+        let wants_process = [&b"INFO"[..], b"MEMORY"];
+        let wants_process = wants_process.iter().any(|name| args.get(0).eq_ignore_ascii_case(name));
+        let run = |facts: &Facts<'_>| execute(&mut self.state, args, facts, out);
+        let after = with_facts(client, ([peer, local], socket), turn, login, wants_process, run);
+        if let Some(code) = code_of_refusal(&out[start..]) {
+            turn.server.latencies.refuse_with(code);
         }
         if role_of(args.get(0)) == Role::Reset {
             client.access = turn.server.users.anonymous_access();
@@ -82,6 +96,17 @@ impl RespFrontend {
             After::Effect(effect) => apply_effect(client, turn, effect),
             After::Snapshot => {
                 turn.group.save_snapshot();
+                Ok(())
+            }
+            After::Transfer(address) => {
+                out.truncate(start);
+                let mut members = turn.node.members().members().iter();
+                let to = members.find(|member| Some(&member.client) == address.as_ref());
+                let request = Request::Transfer { to: to.map(|member| member.id) };
+                let options = RequestOptions { is_authorized: true, ..RequestOptions::default() };
+                client.execute(turn, 0, &request, &options, |response, _| {
+                    encode(out, self.state.version(), Shape::Done, response);
+                });
                 Ok(())
             }
             After::Close => Err(Pause::Close),
@@ -131,13 +156,18 @@ impl RespFrontend {
         let outcome = client.execute(turn, tag, &write, &options, |refusal, _| {
             version.inspect(|version| encode(out, *version, Shape::Written, refusal));
         });
-        self.replies.settle(outcome, (version, Shape::Written))?;
+        self.replies.settle_command(outcome, (version, Shape::Written), self.state.command())?;
         if outcome == Outcome::Waiting {
             apply_effect(client, turn, ServerEffect::Configure(own))
         } else {
             Ok(())
         }
     }
+}
+
+/// Whether a command subscribes or unsubscribes.
+fn confirms_subscriptions(args: Arguments<'_>) -> bool {
+    args.get(0).last_chunk().is_some_and(|end: &[u8; 9]| end.eq_ignore_ascii_case(b"subscribe"))
 }
 
 /// Whether a `CONFIG SET` goes through the log. While a member runs an older release,

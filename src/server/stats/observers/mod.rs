@@ -95,14 +95,6 @@ impl Observers {
         self.sees_all() || request >= self.next_sample
     }
 
-    /// Records the apply times of sampled writes.
-    #[inline]
-    pub fn note_applied(&mut self, timed: &mut Vec<(CommandNumber, Duration)>) {
-        for (command, took) in timed.drain(..) {
-            self.commands.time(command, Work::Apply, took);
-        }
-    }
-
     /// Marks the start of serving a connection. `now` is the turn's time.
     #[inline]
     pub fn begin(&mut self, now: Instant) {

@@ -6,6 +6,9 @@
 
 use std::net::SocketAddr;
 
+use kvorum_commands::{Observed, ScriptCalls};
+use kvorum_protocol::resp::Args;
+
 use super::Executed;
 
 /// The limit on monitor output per turn.
@@ -50,17 +53,30 @@ impl Monitors {
 
     /// Buffers a command until the end of the turn.
     pub(super) fn observe(&mut self, at_ms: u64, address: SocketAddr, executed: &Executed<'_>) {
+        if !self.is_empty() {
+            self.add_line(at_ms, executed.command, executed.database, &address.to_string());
+        }
+    }
+
+    /// Buffers the commands that a script has called. Their address is `lua`, as in Redis.
+    pub fn observe_script(&mut self, at_ms: u64, calls: &ScriptCalls) {
         if self.is_empty() {
             return;
         }
+        for call in calls.iter() {
+            self.add_line(at_ms, Observed::new(Args::new().load(call)), call.database(), "lua");
+        }
+        self.lost += u64::from(calls.is_truncated());
+    }
+
+    fn add_line(&mut self, at_ms: u64, command: Observed<'_>, database: u8, address: &str) {
         if self.lines.len() > TURN_BYTES_MAX {
             self.lost += 1;
             return;
         }
         let start = self.lines.len();
         self.lines.push(b'+');
-        let (address, database) = (address.to_string(), executed.database);
-        executed.command.monitor_line(at_ms * 1000, database, &address, &mut self.lines);
+        command.monitor_line(at_ms * 1000, database, address, &mut self.lines);
         if self.lines.len() == start + 1 {
             self.lines.truncate(start);
             return;

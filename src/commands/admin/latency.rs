@@ -1,0 +1,197 @@
+//! `LATENCY`: the distribution of execution times, and the history of slow commands.
+
+use std::fmt::Write as _;
+
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::command::help;
+use super::diagnosis::{ADMIN, HELP};
+use crate::command_error::CommandError;
+use crate::dispatch::After;
+use crate::effects::ServerEffect;
+use crate::stats::latency::Spike;
+use crate::table::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
+};
+use crate::words::is;
+
+/// The only latency event. Redis's others concern forks, expiry and writes to its files, none of
+/// which blocks a node.
+const EVENT: &str = "command";
+
+const LATENCY: About = About { since: "2.8.13", ..ADMIN };
+const EVENT_NAME: Argument = argument("event", Kind::String);
+
+pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "latency|latest",
+        arity: 2,
+        run: Handler::Report(latest, empty_array),
+        summary: "Returns the latest and the highest latency spike.",
+        about: LATENCY,
+    },
+    CommandSpec {
+        name: "latency|history",
+        arity: 3,
+        run: Handler::Report(history, empty_array),
+        summary: "Returns the recent latency spikes of an event.",
+        about: About { arguments: &[EVENT_NAME], ..LATENCY },
+    },
+    CommandSpec {
+        name: "latency|reset",
+        arity: -2,
+        run: Handler::Report(reset, zero),
+        summary: "Clears the latency spikes.",
+        about: About { arguments: &[optional(many(EVENT_NAME))], ..LATENCY },
+    },
+    CommandSpec {
+        name: "latency|graph",
+        arity: 3,
+        run: Handler::Report(graph, |args, _| Err(CommandError::NoSamples(args.get(2)))),
+        summary: "Returns a bar chart of the recent latency spikes of an event.",
+        about: About { arguments: &[EVENT_NAME], ..LATENCY },
+    },
+    CommandSpec {
+        name: "latency|histogram",
+        arity: -2,
+        run: Handler::Report(histogram, empty_map),
+        summary: "Returns the distribution of each command's execution time.",
+        about: About {
+            since: "7.0.0",
+            arguments: &[optional(many(argument("command", Kind::String)))],
+            ..LATENCY
+        },
+    },
+    CommandSpec {
+        name: "latency|doctor",
+        arity: 2,
+        run: Handler::Report(doctor, former_advice),
+        summary: "Returns advice on finding the cause of latency.",
+        about: LATENCY,
+    },
+    CommandSpec {
+        name: "latency|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { since: "2.8.13", ..HELP },
+    },
+];
+
+/// Returns the spikes of an event, the oldest first.
+fn spikes(event: &[u8], context: &CommandContext<'_>) -> Vec<Spike> {
+    let spikes = context.facts.slow_log.latency.spikes.iter();
+    spikes.filter(|_| event == EVENT.as_bytes()).copied().collect()
+}
+
+fn latest<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let (monitor, reply) = (&context.facts.slow_log.latency, &mut context.reply);
+    reply.array(monitor.spikes.len().min(1));
+    if let Some(spike) = monitor.spikes.back() {
+        reply.array(4);
+        reply.bulk(EVENT.as_bytes());
+        [spike.unix_time_s, spike.took_ms, monitor.max_ms].iter().for_each(|n| reply.unsigned(*n));
+    }
+    Ok(())
+}
+
+fn history<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let spikes = spikes(args.get(2), context);
+    context.reply.array(spikes.len());
+    for spike in spikes {
+        context.reply.array(2);
+        context.reply.unsigned(spike.unix_time_s);
+        context.reply.unsigned(spike.took_ms);
+    }
+    Ok(())
+}
+
+/// Replies with the number of events whose spikes are cleared.
+fn reset<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let is_named = args.len() == 2 || args.from(2).any(|event| event == EVENT.as_bytes());
+    let clears = is_named && !context.facts.slow_log.latency.spikes.is_empty();
+    if clears {
+        context.after = After::Effect(ServerEffect::ResetLatency);
+    }
+    context.reply.unsigned(clears.into());
+    Ok(())
+}
+
+fn graph<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    const BAR_MAX: u64 = 50;
+    let spikes = spikes(args.get(2), context);
+    let high = spikes.iter().map(|spike| spike.took_ms).max();
+    let high = high.ok_or(CommandError::NoSamples(args.get(2)))?;
+    let now_s = context.facts.server.unix_time_us / 1_000_000;
+    let mut text = format!("{EVENT} - high {high} ms\n");
+    for Spike { unix_time_s, took_ms } in spikes {
+        let bar: String = (0..(took_ms * BAR_MAX).div_ceil(high)).map(|_| '#').collect();
+        let age_s = now_s.saturating_sub(unix_time_s);
+        writeln!(text, "{age_s:>7} s ago {took_ms:>6} ms {bar}").expect("a String has no limit");
+    }
+    context.reply.verbatim(&text);
+    Ok(())
+}
+
+/// `LATENCY HISTOGRAM [command ...]`. A command's name includes its subcommands.
+fn histogram<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let is_asked = |name: &str| {
+        let parent = name.split_once('|').map_or(name, |(parent, _)| parent);
+        args.len() == 2 || args.from(2).any(|word| is(word, name) || is(word, parent))
+    };
+    let used = context.facts.commands.used();
+    let used: Vec<_> = used.filter(|used| used.calls > 0 && is_asked(used.name)).collect();
+    let reply = &mut context.reply;
+    reply.map(used.len());
+    for command in used {
+        reply.bulk(command.name.as_bytes());
+        reply.map(2);
+        reply.bulk(b"calls");
+        reply.unsigned(command.calls);
+        reply.bulk(b"histogram_usec");
+        reply.map(command.histogram.len());
+        for (bound_us, calls) in command.histogram {
+            reply.unsigned(bound_us);
+            reply.unsigned(calls);
+        }
+    }
+    Ok(())
+}
+
+fn doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let monitor = &context.facts.slow_log.latency;
+    let finding = match (monitor.threshold_ms, monitor.spikes.len()) {
+        (0, _) => "Latency monitoring is off: set latency-monitor-threshold.".to_owned(),
+        (threshold, 0) => format!("No command has taken {threshold} ms or more."),
+        (_, count) => format!("Latency spikes: {count}; the highest took {} ms.", monitor.max_ms),
+    };
+    context.reply.verbatim(&format!(
+        "{finding}\nSLOWLOG GET lists slow commands. The metrics of --http-listen show the latency \
+         of the disk and of the other members.\n"
+    ));
+    Ok(())
+}
+
+fn empty_array<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.array(0);
+    Ok(())
+}
+
+fn empty_map<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.map(0);
+    Ok(())
+}
+
+fn zero<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(0);
+    Ok(())
+}
+
+/// Scripts of released cluster versions can read this text, so it must not change.
+fn former_advice<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.verbatim(
+        "kvorum keeps no history of delays. SLOWLOG GET has the commands that took long, and the \
+         metrics of --http-listen how long the disk and the other members take.\n",
+    );
+    Ok(())
+}

@@ -1,0 +1,280 @@
+//! The commands of Redis that kvorum refuses: Redis's replication, Redis Cluster, modules and
+//! debugging aids. Each has Redis's metadata, and an error that names kvorum's alternative.
+
+use kvorum_protocol::resp::Arguments;
+
+use super::command::help;
+use super::lifecycle::{ADMIN, HOST, PORT};
+use crate::command_error::CommandError;
+use crate::stats::facts::NodeRole;
+use crate::table::flag::Flag::{
+    Admin, AllowBusy, Asking, DenyOom, Fast, Loading, MovableKeys, NoAsyncLoading, NoMulti,
+    NoScript, Stale, Write,
+};
+use crate::table::key_spec::{KeySpec, KeyUse};
+use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets};
+use crate::words::is;
+
+/// Builds the handler that replies with this error.
+macro_rules! refusal {
+    ($text:expr) => {
+        Handler::Barrier(|_, _| Err(CommandError::Words($text)))
+    };
+}
+
+const fn unsupported(name: &'static str, arity: i8, run: Handler, about: About) -> CommandSpec {
+    CommandSpec {
+        name,
+        arity,
+        run,
+        summary: "Not supported: the error names the alternative.",
+        about,
+    }
+}
+
+const fn cluster(name: &'static str, arity: i8, since: &'static str, about: About) -> CommandSpec {
+    let run = refusal!("ERR This instance has cluster support disabled");
+    let summary = "Not supported: every node stores every key, so use a standalone client.";
+    CommandSpec { name, arity, run, summary, about: About { since, ..about } }
+}
+
+const PARENT: About =
+    About { flags: &[], categories: &["@slow"], complexity: "Depends on the subcommand.", ..ADMIN };
+
+const REPLICAOF: About =
+    About { flags: &[Admin, NoScript, Stale, NoAsyncLoading], arguments: &[HOST, PORT], ..ADMIN };
+
+const SYNC: About = About { flags: &[Admin, NoScript, NoAsyncLoading, NoMulti], ..ADMIN };
+
+const NO_REPLICATION: Handler = refusal!(
+    "ERR Redis's replication protocol is not supported: nodes replicate with Raft; add a replica \
+     with `kvorum member add`, or copy the data with `kvorum backup` or `kvorum export`"
+);
+
+const HYPERLOGLOG: About = About { since: "2.8.9", group: "hyperloglog", ..ADMIN };
+
+const NO_HYPERLOGLOG_DEBUGGING: Handler = refusal!(
+    "ERR PFDEBUG and PFSELFTEST are not supported: they test Redis's internals; use GET to read \
+     the registers of a HyperLogLog"
+);
+
+const DANGEROUS_WRITE: &[&str] = &["@keyspace", "@write", "@slow", "@dangerous"];
+
+pub(crate) const ROWS: &[CommandSpec] = &[
+    unsupported(
+        "replicaof",
+        3,
+        Handler::Barrier(replica_of),
+        About { since: "5.0.0", ..REPLICAOF },
+    ),
+    unsupported("slaveof", 3, Handler::Barrier(replica_of), REPLICAOF),
+    unsupported("sync", 1, NO_REPLICATION, SYNC),
+    unsupported("psync", -3, NO_REPLICATION, About { since: "2.8.0", ..SYNC }),
+    unsupported(
+        "replconf",
+        -1,
+        NO_REPLICATION,
+        About { flags: &[Admin, NoScript, Loading, Stale, AllowBusy], since: "3.0.0", ..ADMIN },
+    ),
+    unsupported(
+        "migrate",
+        -6,
+        refusal!(
+            "ERR MIGRATE is not supported: a log entry cannot depend on another server; use DUMP \
+             and RESTORE, or `kvorum export` and `kvorum import`"
+        ),
+        About {
+            flags: &[Write, MovableKeys],
+            categories: DANGEROUS_WRITE,
+            keys: &[
+                KeySpec::one(3, KeyUse::ReadDelete),
+                KeySpec::after("KEYS", -2, migrated_keys, KeyUse::ReadDelete).rest(1),
+            ],
+            since: "2.6.0",
+            group: "generic",
+            secrets: Some(Secrets::From(6)),
+            ..ADMIN
+        },
+    ),
+    unsupported(
+        "restore-asking",
+        -4,
+        refusal!("ERR RESTORE-ASKING is not supported: it is part of Redis Cluster; use RESTORE"),
+        About {
+            flags: &[Write, DenyOom, Asking],
+            categories: DANGEROUS_WRITE,
+            keys: &[KeySpec::one(1, KeyUse::Overwrite)],
+            since: "3.0.0",
+            ..ADMIN
+        },
+    ),
+    unsupported(
+        "pfdebug",
+        3,
+        NO_HYPERLOGLOG_DEBUGGING,
+        About {
+            flags: &[Write, DenyOom, Admin],
+            categories: &["@write", "@hyperloglog", "@admin", "@slow", "@dangerous"],
+            keys: &[KeySpec::one(2, KeyUse::ReadCached)],
+            ..HYPERLOGLOG
+        },
+    ),
+    unsupported(
+        "pfselftest",
+        1,
+        NO_HYPERLOGLOG_DEBUGGING,
+        About {
+            flags: &[Admin],
+            categories: &["@hyperloglog", "@admin", "@slow", "@dangerous"],
+            ..HYPERLOGLOG
+        },
+    ),
+    cluster(
+        "asking",
+        1,
+        "3.0.0",
+        About { flags: &[Fast], categories: &["@fast", "@connection"], ..CLUSTER },
+    ),
+    CommandSpec {
+        run: Handler::Subcommand,
+        ..cluster(
+            "cluster",
+            -2,
+            "3.0.0",
+            About { group: "cluster", subcommands: CLUSTER_SUBCOMMANDS, ..PARENT },
+        )
+    },
+    CommandSpec {
+        name: "module",
+        arity: -2,
+        run: Handler::Subcommand,
+        summary: "Commands about modules, which kvorum does not load.",
+        about: About { since: "4.0.0", subcommands: MODULE_SUBCOMMANDS, ..PARENT },
+    },
+];
+
+const CLUSTER: About = About { flags: &[Stale], categories: &["@slow"], group: "cluster", ..ADMIN };
+const INSPECT: About = About { flags: &[Admin, Stale], group: "cluster", ..ADMIN };
+const CHANGE: About = About { flags: &[Admin, Stale, NoAsyncLoading], ..INSPECT };
+
+const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
+    cluster("cluster|addslots", -3, "3.0.0", CHANGE),
+    cluster("cluster|addslotsrange", -4, "7.0.0", CHANGE),
+    cluster("cluster|bumpepoch", 2, "3.0.0", CHANGE),
+    cluster("cluster|count-failure-reports", 3, "3.0.0", INSPECT),
+    cluster("cluster|countkeysinslot", 3, "3.0.0", CLUSTER),
+    cluster("cluster|delslots", -3, "3.0.0", CHANGE),
+    cluster("cluster|delslotsrange", -4, "7.0.0", CHANGE),
+    cluster("cluster|failover", -2, "3.0.0", CHANGE),
+    cluster("cluster|flushslots", 2, "3.0.0", CHANGE),
+    cluster("cluster|forget", 3, "3.0.0", CHANGE),
+    cluster("cluster|getkeysinslot", 4, "3.0.0", CLUSTER),
+    cluster("cluster|help", 2, "5.0.0", About { flags: &[Loading, Stale], ..CLUSTER }),
+    cluster("cluster|info", 2, "3.0.0", CLUSTER),
+    cluster("cluster|keyslot", 3, "3.0.0", CLUSTER),
+    cluster("cluster|links", 2, "7.0.0", CLUSTER),
+    cluster("cluster|meet", -4, "3.0.0", CHANGE),
+    cluster("cluster|myid", 2, "3.0.0", CLUSTER),
+    cluster("cluster|nodes", 2, "3.0.0", CLUSTER),
+    cluster("cluster|replicas", 3, "5.0.0", INSPECT),
+    cluster("cluster|replicate", 3, "3.0.0", CHANGE),
+    cluster("cluster|reset", -2, "3.0.0", About { flags: &[Admin, NoScript, Stale], ..CHANGE }),
+    cluster("cluster|saveconfig", 2, "3.0.0", CHANGE),
+    cluster("cluster|set-config-epoch", 3, "3.0.0", CHANGE),
+    cluster("cluster|setslot", -4, "3.0.0", CHANGE),
+    cluster("cluster|shards", 2, "7.0.0", CLUSTER),
+    cluster("cluster|slaves", 3, "3.0.0", INSPECT),
+    cluster("cluster|slots", 2, "3.0.0", CLUSTER),
+];
+
+const NO_MODULES: Handler = refusal!(
+    "ERR modules are not supported: native code could make the nodes diverge; use Lua with \
+     FUNCTION LOAD"
+);
+
+const MODULE_SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "module|list",
+        arity: 2,
+        run: Handler::Barrier(list_modules),
+        summary: "Returns an empty list of modules.",
+        about: About { flags: &[Admin, NoScript], since: "4.0.0", ..ADMIN },
+    },
+    unsupported("module|load", -3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
+    unsupported("module|loadex", -3, NO_MODULES, About { since: "7.0.0", ..ADMIN }),
+    unsupported("module|unload", 3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
+    CommandSpec {
+        name: "module|help",
+        arity: 2,
+        run: Handler::Barrier(|args, context| help(args, &mut context.reply)),
+        summary: "Lists the subcommands.",
+        about: About { flags: &[Loading, Stale], categories: &["@slow"], since: "5.0.0", ..ADMIN },
+    },
+];
+
+pub(super) const CONFIG_REWRITE: CommandSpec = unsupported(
+    "config|rewrite",
+    2,
+    refusal!(
+        "ERR CONFIG REWRITE is not supported: a node never writes its configuration; edit the \
+         file of --config, or the node's flags"
+    ),
+    About { flags: &[Admin, NoScript, Loading, Stale], since: "2.8.0", ..ADMIN },
+);
+
+pub(super) const MALLOC_STATS: CommandSpec = unsupported(
+    "memory|malloc-stats",
+    2,
+    refusal!(
+        "ERR MEMORY MALLOC-STATS is not supported: it reports on Redis's allocator; use MEMORY \
+         STATS or INFO memory"
+    ),
+    About { flags: &[], categories: &["@slow"], since: "4.0.0", ..ADMIN },
+);
+
+pub(crate) const SCRIPT_DEBUG: CommandSpec = unsupported(
+    "script|debug",
+    3,
+    Handler::Barrier(debug_scripts),
+    About {
+        flags: &[NoScript],
+        categories: &["@slow", "@scripting"],
+        since: "3.2.0",
+        group: "scripting",
+        ..ADMIN
+    },
+);
+
+/// Returns the position after the `KEYS` option of `MIGRATE`.
+fn migrated_keys(args: Arguments<'_>) -> Option<usize> {
+    (6..args.len()).find(|at| is(args.get(*at), "KEYS")).map(|at| at + 1)
+}
+
+/// `REPLICAOF NO ONE` succeeds on the leader, which already is what the command asks for.
+fn replica_of<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let is_leader = context.facts.cluster.role == NodeRole::Leader;
+    if !(is_leader && is(args.get(1), "NO") && is(args.get(2), "ONE")) {
+        return Err(CommandError::Words(
+            "ERR REPLICAOF is not supported: the voters elect the leader; add a replica with \
+             `kvorum member add`, or send FAILOVER to the leader",
+        ));
+    }
+    context.reply.simple("OK");
+    Ok(())
+}
+
+fn list_modules<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.array(0);
+    Ok(())
+}
+
+fn debug_scripts<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    if !is(args.get(2), "NO") {
+        return Err(CommandError::Words(
+            "ERR SCRIPT DEBUG is not supported: a script runs on every node and cannot pause; use \
+             MONITOR to see the commands that it calls",
+        ));
+    }
+    context.reply.simple("OK");
+    Ok(())
+}

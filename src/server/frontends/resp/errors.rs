@@ -1,0 +1,59 @@
+//! Collects a connection's error replies for `INFO errorstats` and `failed_calls`. Replies are
+//! encoded where the statistics are out of reach, so errors wait here until the turn ends.
+
+use kvorum_commands::{CommandNumber, CommandStats, ErrorReply};
+use kvorum_protocol::Response;
+use kvorum_protocol::resp::{Shape, Version, elements, encode};
+
+/// The errors that are not counted yet.
+#[derive(Debug, Default)]
+pub struct Errors(Vec<ErrorReply>);
+
+/// Whether a response is an error, or may be the reply of a transaction that contains one.
+#[inline]
+pub fn may_have_errors(response: &Response<'_>) -> bool {
+    match response {
+        Response::Reply { reply, .. } => matches!(reply, [b'-' | b'*', ..]),
+        other => matches!(other, Response::Error { .. } | Response::NotLeader { .. }),
+    }
+}
+
+impl Errors {
+    /// Records an encoded reply if it is an error.
+    pub fn note_reply(&mut self, command: CommandNumber, reply: &[u8]) {
+        self.0.extend(ErrorReply::of(command, reply, false));
+    }
+
+    /// Records the errors in a response. A transaction with errors is one failed call.
+    #[inline(never)]
+    pub fn note_response(
+        &mut self,
+        mut command: CommandNumber,
+        shape: Shape,
+        response: &Response<'_>,
+    ) {
+        match *response {
+            Response::Reply { reply, .. } if shape == Shape::Exec => {
+                let errors =
+                    elements(reply).into_iter().flatten().filter(|it| it.starts_with(b"-"));
+                for error in errors {
+                    self.0.extend(ErrorReply::of(std::mem::take(&mut command), error, true));
+                }
+            }
+            Response::Reply { reply, .. } => self.0.extend(ErrorReply::of(command, reply, true)),
+            _ => {
+                let mut reply = Vec::new();
+                encode(&mut reply, Version::Resp2, shape, response);
+                self.note_reply(command, &reply);
+            }
+        }
+    }
+
+    /// Moves the errors to the statistics.
+    #[inline]
+    pub fn report(&mut self, stats: &mut CommandStats) {
+        if !self.0.is_empty() {
+            std::mem::take(&mut self.0).iter().for_each(|error| stats.note_error(error, 1));
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Executes `WATCH` and `EXEC`.
+//!
+//! Node-local commands, such as `INFO`, are not part of a transaction's request. An `EXEC` that has
+//! some stays in the input while its request runs. When the response has arrived, the connection
+//! executes them, and merges their replies into it.
+
+use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version, elements, encode};
+use kvorum_protocol::{LogIndex, Request, Response};
+
+use super::RespFrontend;
+use super::errors::may_have_errors;
+use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
+use crate::server::stats::observers::observe_request;
+
+/// An `EXEC` whose node-local commands have yet to run.
+#[derive(Debug)]
+pub struct OpenExec {
+    local: Vec<LocalCommand>,
+    /// The neutral reply to the other commands, or the error that replaces it.
+    reply: Vec<u8>,
+    /// Invalidations, which must follow the reply.
+    pub invalidations: Vec<u8>,
+}
+
+impl RespFrontend {
+    /// Executes `EXEC` or `WATCH`, which change the connection's state.
+    pub(super) fn transaction(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        request: &Request<'_>,
+        shape: Shape,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let (version, tag, command) =
+            (self.reply_version(), self.replies.next_tag(), self.state.command());
+        if shape == Shape::Watch {
+            self.state.watch(args);
+        } else if !self.state.local_commands().is_empty() {
+            if !self.replies.is_empty() {
+                return Err(Pause::Replies);
+            }
+            let (local, reply) = (self.state.local_commands().to_vec(), Vec::new());
+            self.exec = Some(Box::new(OpenExec { local, reply, invalidations: Vec::new() }));
+        }
+        let RespFrontend { replies, state, exec, errors, .. } = self;
+        let emit = |response: &Response<'_>, _: Option<&_>| {
+            if shape == Shape::Exec {
+                state.end_transaction();
+            }
+            if may_have_errors(response) {
+                errors.note_response(command, shape, response);
+            }
+            replies.reply(out, |out| encode_reply(state, exec, version, shape, response, out));
+        };
+        // Authorize `EXEC` again: permissions may have changed since its commands were queued.
+        let options =
+            RequestOptions { is_authorized: shape == Shape::Watch, ..RequestOptions::default() };
+        let outcome = client.execute(turn, tag, request, &options, emit);
+        match (shape, outcome) {
+            (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
+            (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
+                if outcome == Outcome::Waiting {
+                    self.state.end_transaction();
+                }
+                if turn.server.observers.sees_all() {
+                    // Report its commands, and then the `EXEC` itself, as Redis does.
+                    observe_request(turn, client, "resp", request, outcome == Outcome::Waiting);
+                }
+            }
+            _ => self.exec = None,
+        }
+        self.replies.settle_command(outcome, (version, shape), command)?;
+        if self.exec.is_some() { Err(Pause::Replies) } else { Ok(()) }
+    }
+
+    /// Completes the open `EXEC`, whose arguments are `args`.
+    #[cold]
+    pub(super) fn finish_exec(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let exec = self.exec.take_if(|_| self.replies.is_empty()).ok_or(Pause::Replies)?;
+        let (version, start, mut done) = (self.state.version(), out.len(), Ok(()));
+        turn.server.scratch.reply.clear();
+        if let Some(mut replies) = elements(&exec.reply) {
+            let (count, mut local) =
+                (replies.len() + exec.local.len(), exec.local.iter().peekable());
+            Reply::new(out, version).array(count);
+            for position in 0..count {
+                if let Some(command) = local.next_if(|command| command.position == position) {
+                    let is_full = out.len() - start > REPLY_BYTES_MAX;
+                    done = done.and(self.execute_queued(client, turn, command, is_full, out));
+                } else {
+                    print(out, version, replies.next().expect("each command has a reply"));
+                }
+            }
+        } else {
+            print(out, version, &exec.reply);
+        }
+        if !self.state.wants_reply() {
+            out.truncate(start);
+        }
+        self.end_command(client, turn, args, &out[start..]);
+        out.extend_from_slice(&exec.invalidations);
+        done
+    }
+
+    fn execute_queued(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        command: &LocalCommand,
+        is_reply_full: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let (mut args, start, mut done) = (Args::new(), out.len(), Ok(()));
+        let (args, number) = (args.load(command.call()), CommandNumber::of_call(command.call()));
+        let mut reply = Reply::new(out, self.state.version());
+        if client.authorize(turn, args, true).is_some() {
+            reply.error(b"NOPERM the user has lost the permission for this command since MULTI");
+        } else if is_reply_full {
+            let text = format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");
+            reply.error(text.as_bytes());
+        } else {
+            done = self.execute_here(client, turn, args, None, out);
+        }
+        self.errors.note_reply(number, &out[start..]);
+        if turn.server.observers.sees_all() {
+            self.observe(client, turn, args, &out[start..]);
+        }
+        done
+    }
+}
+
+/// Appends a neutral reply.
+fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
+    encode(out, version, Shape::Exec, &Response::Reply { version: LogIndex(0), reply });
+}
+
+/// Encodes a response. Those to `WATCH` and `EXEC` also update the connection's state.
+#[inline]
+pub(super) fn encode_reply(
+    state: &mut ConnectionState,
+    exec: &mut Option<Box<OpenExec>>,
+    version: Option<Version>,
+    shape: Shape,
+    response: &Response<'_>,
+    out: &mut Vec<u8>,
+) {
+    let response = match shape {
+        Shape::Watch if state.watched(response) => &Response::Ok,
+        Shape::Exec => {
+            state.transaction_answered(response);
+            match (exec, response) {
+                (None, _) => response,
+                (Some(exec), Response::Reply { reply, .. }) => return exec.reply.extend(*reply),
+                (Some(exec), error) => {
+                    return encode(&mut exec.reply, Version::Resp3, shape, error);
+                }
+            }
+        }
+        _ => response,
+    };
+    if let Some(version) = version {
+        encode(out, version, shape, response);
+    }
+}

@@ -1,0 +1,66 @@
+//! Node-local commands inside `MULTI`.
+
+use super::ask;
+use crate::support::cluster::Cluster;
+use crate::support::redis::Redis;
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+
+/// Sends the commands as one pipeline, and returns all replies and pushes.
+fn pipeline(client: &mut Resp, commands: &str) -> Vec<String> {
+    commands.split(", ").for_each(|command| client.send(&command.split(' ').collect::<Vec<_>>()));
+    client.heard()
+}
+
+#[test]
+fn their_replies_are_merged_as_in_redis() {
+    let (redis, server) = (Redis::start(&[]), Server::start(&[]));
+    let [mut ours, mut theirs] =
+        [server.address(), &redis.address().to_string()].map(Resp::connect);
+    for version in ["2", "3"] {
+        for client in [&mut ours, &mut theirs] {
+            ask(client, &format!("HELLO {version}"));
+        }
+        for commands in [
+            "MULTI, CLIENT SETNAME a, CLIENT GETNAME, EXEC, CLIENT GETNAME",
+            "SET k 1, MULTI, ZADD z 1 m, CONFIG GET databases, ZRANGE z 0 -1 WITHSCORES, LLEN k, \
+             CONFIG SET maxmemory x, LPOP none 1, INFO cluster, EXEC, GET k",
+            "WATCH k, SET k 2, MULTI, CLIENT SETNAME b, SET k 3, EXEC, CLIENT GETNAME",
+            "MULTI, CLIENT SETNAME c, SAVE, EXEC, CLIENT GETNAME",
+            "MULTI, CLIENT SETNAME d, DISCARD, MULTI, EXEC, CLIENT GETNAME",
+            "CLIENT REPLY OFF, MULTI, CLIENT SETNAME e, INCR k, EXEC, CLIENT REPLY ON, GET k",
+            "MULTI, SELECT 1, CLIENT GETNAME, EXEC, GET k, SELECT 0",
+        ] {
+            assert_eq!(
+                pipeline(&mut ours, commands),
+                pipeline(&mut theirs, commands),
+                "{commands}"
+            );
+        }
+    }
+}
+
+#[test]
+fn they_see_the_transaction_and_precede_its_invalidations() {
+    let server = Server::start(&[]);
+    let client = &mut Resp::connect(server.address());
+    pipeline(client, "HELLO 3, CLIENT TRACKING ON");
+    let replies = pipeline(client, "MULTI, GET k, SET k v, INFO keyspace, EXEC");
+    assert!(replies[4].starts_with("*3 _ +OK =") && replies[4].contains("keys=1"), "{replies:?}");
+    assert_eq!(replies[5..], [">2 $10 invalidate *1 $1 k "]);
+    for command in ["SUBSCRIBE c", "CLIENT TRACKING OFF", "CONFIG SET notify-keyspace-events K"] {
+        let replies = pipeline(client, &format!("MULTI, {command}, EXEC"));
+        assert!(replies[2].starts_with("-EXECABORT"), "{command}: {replies:?}");
+    }
+}
+
+#[test]
+fn they_run_at_the_node_of_the_client_unless_the_transaction_is_refused() {
+    let cluster = Cluster::start_with(1, 1, &["--follower-writes", "redirect"]);
+    cluster.wait_until_applied(&[1, 2]);
+    let client = &mut Resp::connect(cluster.address(2));
+    let replies = pipeline(client, "READONLY, MULTI, GET k, INFO kvorum, EXEC");
+    assert!(replies[4].contains("node_role:learner"), "{replies:?}");
+    let replies = pipeline(client, "MULTI, SET k v, CLIENT SETNAME a, EXEC, CLIENT GETNAME");
+    assert!(replies[3].starts_with('-') && replies[4] == "$-1 ", "{replies:?}");
+}
