@@ -10,6 +10,7 @@
 //! cargo test --test chaos` repeats each scenario for ten minutes.
 
 mod anything;
+mod balancer;
 mod crashes;
 mod cuts;
 mod disks;
