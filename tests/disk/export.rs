@@ -353,3 +353,75 @@ fn an_import_fails_if_its_temporary_key_disappears() {
     assert!(error.contains("temporary key"), "{error}");
     assert_eq!(ask(&mut redis, "DBSIZE"), ":0 ");
 }
+
+#[test]
+fn an_export_that_is_cut_off_within_a_collection_is_not_imported() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
+    (0..40).for_each(|n| drop(ask(&mut redis, &format!("HSET large {n} {value}"))));
+    let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
+    assert!(text.lines().all(|line| line.contains(r#","total":40,"#)));
+    let (cut, _) = text.trim_end().rsplit_once('\n').unwrap();
+    assert!(import(&target, "", cut).contains(" of 40 elements"));
+    assert_eq!(lines(&target, "export -"), [""; 0]);
+    // A released command line does not ask for the field, and its import would reject it.
+    let first = ask(&mut redis, "EXPORT BEGIN; EXPORT NEXT");
+    assert!(first.contains(r#""offset":0,"hash""#));
+}
+
+#[test]
+fn streams_survive_an_export_and_an_import() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let mut redis = Resp::connect(source.address());
+    ask(&mut redis, "XADD s 5-0 item tea item 2; XADD s 7-0 a b; XGROUP CREATE s g 0; XDEL s 7-0");
+    ask(&mut redis, "XGROUP SETID s g 5-0 ENTRIESREAD 1; XGROUP CREATE s unread 0");
+    ask(&mut redis, "XCLAIM s g c 0 5-0 TIME 1000 RETRYCOUNT 3 FORCE; XGROUP CREATECONSUMER s g d");
+    ask(&mut redis, &format!("PEXPIREAT s {LATER}; XADD empty MAXLEN 0 3-1 a b"));
+    ask(&mut redis, "XGROUP CREATE unused g 0 MKSTREAM; XGROUP DESTROY unused g");
+    let text = lines(&source, "export -").join("\n");
+    assert_eq!(import(&target, "", &text), "imported 3 pairs\n");
+    let expected = serde_json::json!([
+        [{"last_id": "3-1", "entries_added": 1, "max_deleted_id": "0-0"}],
+        [
+            {"last_id": "7-0", "entries_added": 2, "max_deleted_id": "7-0"},
+            {"id": "5-0", "fields": [["item", "tea"], ["item", "2"]]},
+            {"group": "g", "last_delivered_id": "5-0", "entries_read": 1},
+            {"group": "unread", "last_delivered_id": "0-0"},
+            {"group": "g", "consumer": "c"},
+            {"group": "g", "consumer": "d"},
+            {"group": "g", "consumer": "c", "pending": "5-0", "delivered_at_ms": 1000,
+                "deliveries": 3},
+        ],
+        [{"last_id": "0-0", "entries_added": 0, "max_deleted_id": "0-0"}],
+    ]);
+    for server in [&source, &target] {
+        let lines = lines(server, "export -");
+        assert!(lines[1].ends_with(&format!(r#""expires_at_ms":{LATER}}}"#)), "{lines:?}");
+        let streams = lines.iter().map(|line| {
+            let mut stream = line.parse::<serde_json::Value>().unwrap()["stream"].take();
+            for element in stream.as_array_mut().unwrap() {
+                let element = element.as_object_mut().unwrap();
+                element.retain(|name, _| name != "seen_at_ms" && name != "active_at_ms");
+            }
+            stream
+        });
+        assert_eq!(streams.collect::<serde_json::Value>(), expected);
+    }
+}
+
+#[test]
+fn a_large_stream_takes_several_lines_and_loses_only_pending_entries_that_were_deleted() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let (mut redis, value) = (Resp::connect(source.address()), "v".repeat(100_000));
+    (1..=40).for_each(|n| drop(ask(&mut redis, &format!("XADD s {n}-0 f {value}"))));
+    ask(&mut redis, "XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 3 STREAMS s >; XDEL s 2-0");
+    let text = String::from_utf8(run(&source, "export -").stdout).unwrap();
+    assert!(text.lines().count() > 1);
+    assert_eq!(import(&target, "", &text), "imported 1 pairs\n");
+    let mut copy = Resp::connect(target.address());
+    assert!(ask(&mut copy, "XRANGE s - +") == ask(&mut redis, "XRANGE s - +"));
+    ask(&mut redis, "XACK s g 2-0");
+    for command in ["XINFO GROUPS s", "XPENDING s g"] {
+        assert_eq!(ask(&mut copy, command), ask(&mut redis, command));
+    }
+}

@@ -39,7 +39,7 @@ pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
     let options = ExportOptions {
         includes_leased: flags.include_leased,
         omits_expiry: flags.no_expiry,
-        includes_totals: false,
+        includes_totals: true,
     };
     let mut output = Output::create(&flags.file)?;
     if let Some(from) = &flags.from {
@@ -81,6 +81,10 @@ fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, S
             if code_of_refusal(&value) == Some(ErrorCode::UnknownCommand) =>
         {
             Ok(Source::Snapshot { refusal: None })
+        }
+        // Servers before cluster version 6 do not know the option.
+        Reply::Error { code: ErrorCode::BadRequest, .. } if options.includes_totals => {
+            begin(connection, ExportOptions { includes_totals: false, ..options })
         }
         Reply::Error { code: ErrorCode::Denied, message } => {
             let remedy = "an export needs read permission on all keys: %R~* +export";

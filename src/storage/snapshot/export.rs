@@ -7,8 +7,9 @@
 //! {"key":"user","hash":[["name","Ada"],["code","17",1800000000000]]}
 //! {"key":"tags","set":["red",{"base64":"/w=="}]}
 //! {"key":"scores","zset":[["ada",1.5],["bob","inf"]]}
-//! {"key":"jobs","offset":0,"list":["a","b"]}
-//! {"key":"jobs","offset":2,"list":["c"]}
+//! {"key":"jobs","offset":0,"total":3,"list":["a","b"]}
+//! {"key":"jobs","offset":2,"total":3,"list":["c"]}
+//! {"key":"log","offset":0,"total":2,"stream":[{"last_id":"5-0",...},{"id":"5-0",...}]}
 //! ```
 //!
 //! Bytes that are not UTF-8 are written in base64 (RFC 4648, with padding). `database` is left out
@@ -16,14 +17,17 @@
 //!
 //! A large collection has one line per piece, whose `offset` counts the elements on the earlier
 //! lines. Other keys can come between these lines, but not another large collection. A collection
-//! has no `value`, so a program that expects only strings rejects its lines.
+//! has no `value`, so a program that expects only strings rejects its lines. `total` counts the
+//! elements on all lines. It is written only on request, because released imports reject it.
 
-use std::collections::HashMap;
+mod stream;
+
+use std::collections::{HashMap, VecDeque};
 use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvorum_collections::{CollectionRef, Element, Field, Kind};
+use kvorum_collections::{CollectionRef, Element, Field, Kind, Piece};
 use kvorum_commands::ExportOptions;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
@@ -33,6 +37,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::{Chunk, Reader, SnapshotError};
 use crate::disk::Disk;
+use stream::Names;
 
 /// The line of a string in an export.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,27 +65,24 @@ impl Line<'_> {
         self.write_end(out)
     }
 
-    /// Like `write`, with elements in place of the value.
-    fn write_collection(
+    /// Like `write`, with the array that `write_elements` writes in place of the value.
+    fn write_collection<W: Write>(
         &self,
         kind: Kind,
-        offset: Option<usize>,
-        elements: &[Element<'_>],
-        out: &mut impl Write,
+        progress: Option<Progress>,
+        out: &mut W,
+        write_elements: impl FnOnce(&mut W) -> io::Result<()>,
     ) -> io::Result<()> {
         out.write_all(b"{")?;
         write_field("key", self.key, out)?;
-        if let Some(offset) = offset {
+        if let Some(Progress { offset, total }) = progress {
             write!(out, ",\"offset\":{offset}")?;
-        }
-        write!(out, ",\"{}\":[", kind.name())?;
-        for (at, &element) in elements.iter().enumerate() {
-            if at > 0 {
-                out.write_all(b",")?;
+            if let Some(total) = total {
+                write!(out, ",\"total\":{total}")?;
             }
-            write_element(element, out)?;
         }
-        out.write_all(b"]")?;
+        write!(out, ",\"{}\":", kind.name())?;
+        write_elements(out)?;
         self.write_end(out)
     }
 
@@ -93,6 +95,21 @@ impl Line<'_> {
         }
         out.write_all(b"}\n")
     }
+}
+
+fn write_array<T, W: Write>(
+    items: impl IntoIterator<Item = T>,
+    out: &mut W,
+    mut write_item: impl FnMut(T, &mut W) -> io::Result<()>,
+) -> io::Result<()> {
+    out.write_all(b"[")?;
+    for (at, item) in items.into_iter().enumerate() {
+        if at > 0 {
+            out.write_all(b",")?;
+        }
+        write_item(item, out)?;
+    }
+    out.write_all(b"]")
 }
 
 fn write_element(element: Element<'_>, out: &mut impl Write) -> io::Result<()> {
@@ -138,6 +155,15 @@ fn write_field(name: &str, bytes: &[u8], out: &mut impl Write) -> io::Result<()>
     }
 }
 
+/// How much of a large collection is exported.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// The number of elements on the earlier lines.
+    offset: usize,
+    /// The number of elements on all lines, if it was requested.
+    total: Option<usize>,
+}
+
 /// An export in progress. It holds one chunk of the snapshot in memory.
 pub struct Export<'a> {
     reader: Reader<'a>,
@@ -147,8 +173,11 @@ pub struct Export<'a> {
     time: LogTimeMs,
     /// When each lease expires. Empty unless leased keys are exported.
     leases: HashMap<LogIndex, LogTimeMs>,
-    /// The number of elements exported so far from the current large collection.
-    offset: usize,
+    /// The totals of the remaining large collections. Empty unless they were requested.
+    totals: VecDeque<usize>,
+    /// The current large collection.
+    progress: Progress,
+    names: Names,
 }
 
 impl<'a> Export<'a> {
@@ -164,18 +193,26 @@ impl<'a> Export<'a> {
         now: Option<LogTimeMs>,
     ) -> Result<Export<'a>, SnapshotError> {
         let reader = Reader::open(disk, name, None)?;
-        let mut leases = HashMap::new();
-        if options.includes_leased {
-            // A lease can come after its keys in the file.
-            let mut first_pass = Reader::open(disk, name, None)?;
-            while let Some(chunk) = first_pass.next_chunk()? {
-                let items = items(&chunk).filter(|item| item.fields.database == LEASES);
-                leases.extend(items.filter_map(|item| id_of(item.key).zip(item.fields.deadline)));
-            }
-        }
         let (metadata, time) = (reader.head().metadata, reader.head().end.time);
         let time = time.max(now.unwrap_or_default());
-        Ok(Export { reader, metadata, options, time, leases, offset: 0 })
+        let (mut leases, mut totals) = (HashMap::new(), VecDeque::new());
+        if options.includes_leased || options.includes_totals {
+            // A lease can come after its keys in the file, and no piece states a total.
+            let mut first_pass = Reader::open(disk, name, None)?;
+            while let Some(chunk) = first_pass.next_chunk()? {
+                for item in items(&chunk) {
+                    if options.includes_leased && item.fields.database == LEASES {
+                        leases.extend(id_of(item.key).zip(item.fields.deadline));
+                    }
+                    if let Some(piece) = item.piece().filter(|_| options.includes_totals) {
+                        let earlier = if item.is_key() { None } else { totals.pop_back() };
+                        totals.push_back(earlier.unwrap_or(0) + count(piece, time, options));
+                    }
+                }
+            }
+        }
+        let (progress, names) = Default::default();
+        Ok(Export { reader, metadata, options, time, leases, totals, progress, names })
     }
 
     /// Appends the lines of the next chunk, which may be none. Returns false after the last chunk.
@@ -186,6 +223,9 @@ impl<'a> Export<'a> {
         let Some(chunk) = self.reader.next_chunk()? else { return Ok(false) };
         for item in items(&chunk) {
             let EncodedItem { fields, key, value, .. } = item;
+            if matches!(fields.form, Form::Large(_)) {
+                self.progress = Progress { offset: 0, total: self.totals.pop_front() };
+            }
             // Users, scripts and leases are in databases that have no number.
             let Some(database) = self.metadata.database_at(fields.database) else { continue };
             let lease_expiry = match fields.lease.map(|id| self.leases.get(&id)) {
@@ -198,32 +238,40 @@ impl<'a> Export<'a> {
             }
             let expires_at = expires_at.filter(|_| !self.options.omits_expiry);
             let line = Line { database, key, value, expires_at };
-            let (kind, offset) = match fields.form {
-                Form::String => {
-                    line.write(out).expect("writing to a Vec cannot fail");
-                    continue;
-                }
-                Form::Packed(kind) => (kind, None),
-                Form::Large(kind) => (kind, Some(0)),
-                Form::Continuation(kind) => (kind, Some(self.offset)),
+            let Some(kind) = fields.form.kind() else {
+                line.write(out).expect("writing to a Vec cannot fail");
+                continue;
             };
             let exported = |element| exported(element, self.time, self.options);
-            let elements: Vec<_> = match item.piece() {
+            let piece = item.piece();
+            let parts: Vec<_> = piece.into_iter().flat_map(Piece::stream_parts).collect();
+            let elements: Vec<_> = match piece {
                 Some(piece) => piece.elements().filter_map(exported).collect(),
                 None => {
                     CollectionRef::Packed(kind, value).elements().filter_map(exported).collect()
                 }
             };
-            if let Some(offset) = offset {
-                self.offset = offset + elements.len();
+            let (progress, count) = (piece.map(|_| self.progress), parts.len() + elements.len());
+            if count == 0 {
+                continue;
             }
-            if !elements.is_empty() {
-                line.write_collection(kind, offset, &elements, out)
-                    .expect("writing to a Vec cannot fail");
-            }
+            self.progress.offset += piece.map_or(0, |_| count);
+            let written = line.write_collection(kind, progress, out, |out| match kind {
+                Kind::Stream => {
+                    write_array(parts, out, |part, out| self.names.write_part(part, out))
+                }
+                _ => write_array(elements, out, write_element),
+            });
+            written.expect("writing to a Vec cannot fail");
         }
         Ok(true)
     }
+}
+
+/// Returns the number of elements that are exported from a piece.
+fn count(piece: Piece<'_>, time: LogTimeMs, options: ExportOptions) -> usize {
+    let elements = piece.elements().filter_map(|element| exported(element, time, options));
+    elements.count() + piece.stream_parts().count()
 }
 
 /// Returns an element as it is exported, or `None` for a field that has expired by `time`.
