@@ -56,7 +56,7 @@ pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
 pub use data::keys::delete_one;
-pub use data::pop::{Blocking, blocking_of};
+pub use data::pop::{Blocking, Pop, blocking_of};
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
 pub use dispatch::{Action, After, Wait, describe_node, dispatch, execute};

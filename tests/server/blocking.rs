@@ -330,7 +330,7 @@ fn a_binary_call_waits_and_a_retry_in_a_session_returns_the_first_reply() {
             assert_eq!(waiter.join().unwrap(), popped("k", "a"));
         });
     }
-    assert_eq!(call(&mut connection, first, "BLPOP k 0.001"), popped("k", "a"));
+    assert_eq!(call(&mut connection, first, "BLPOP k 0"), popped("k", "a"));
     node.ask("RPUSH k b");
     assert_eq!(call(&mut connection, first, "BLPOP k 0"), popped("k", "a"));
     assert_eq!(node.ask("LLEN k"), ":1 ");

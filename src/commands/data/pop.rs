@@ -4,7 +4,8 @@
 //! Redis does in a transaction. The server does the waiting, guided by [`blocking_of`].
 
 use kvorum_collections::Kind;
-use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::{Args, Arguments, Reply};
 
 use super::collection::{Checked, find, put_element};
 use super::list::ranks::End::{Back, Front};
@@ -18,7 +19,8 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::resolve;
 use crate::table::spec::{
-    self, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional, token,
+    self, About, Answered, Argument, CommandSpec, Handler, KEY, WriteFn, argument, many, optional,
+    token,
 };
 use crate::words::is;
 
@@ -196,6 +198,64 @@ pub fn blocking_of(args: Arguments<'_>) -> Option<Result<Blocking<'_>, Vec<u8>>>
         error.write(&mut Reply::neutral(&mut out, usize::MAX));
         out
     }))
+}
+
+/// A call that removes elements and returns them, so that they are lost if its reply is.
+#[derive(Clone, Copy, Debug)]
+pub struct Pop<'a> {
+    call: Call<'a>,
+    run: WriteFn,
+}
+
+impl<'a> Pop<'a> {
+    /// Each of these builds its reply before it changes a key, and the reply is the same on all
+    /// nodes. Sessions store these replies, so a change of the list needs a new cluster version.
+    const NAMES: [&'static str; 17] = [
+        "lpop",
+        "rpop",
+        "lmove",
+        "rpoplpush",
+        "lmpop",
+        "spop",
+        "zpopmin",
+        "zpopmax",
+        "zmpop",
+        "blpop",
+        "brpop",
+        "blmove",
+        "brpoplpush",
+        "blmpop",
+        "bzpopmin",
+        "bzpopmax",
+        "bzmpop",
+    ];
+
+    /// Returns `None` for a call of another command, or with a wrong number of arguments.
+    #[must_use]
+    pub fn of(call: Call<'a>, args: &mut Args) -> Option<Pop<'a>> {
+        let row = resolve(args.load(call)).ok().filter(|row| Pop::NAMES.contains(&row.name))?;
+        let Handler::Write(run) = row.run else { return None };
+        Some(Pop { call, run })
+    }
+
+    /// Executes the call, and stores its neutral reply in `out`. Returns false, and changes no key,
+    /// if the elements take more than `capacity` bytes of the reply.
+    pub fn run(
+        self,
+        keys: &mut dyn KeyspaceMut,
+        capacity: usize,
+        args: &mut Args,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        keys.select(self.call.database());
+        out.clear();
+        let mut reply = Reply::neutral(out, capacity);
+        reply.cluster_version = keys.cluster_version();
+        let Err(error) = (self.run)(args.load(self.call), keys, &mut reply) else { return true };
+        out.clear();
+        error.write(&mut Reply::neutral(out, capacity));
+        !matches!(error, CommandError::ReplyTooLarge)
+    }
 }
 
 /// The first `count` of `args`.

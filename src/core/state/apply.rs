@@ -7,7 +7,7 @@ mod memory;
 mod seeded;
 
 use kvorum_commands::keyspace::KeyspaceMut;
-use kvorum_commands::{delete_one, run, run_slice, run_transaction};
+use kvorum_commands::{Pop, delete_one, run, run_slice, run_transaction};
 use kvorum_protocol::cluster_version::{FORWARDING, HARDENED};
 use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::limits::LEASES;
@@ -22,7 +22,7 @@ use crate::state::keyspace::KeyspaceWriter;
 use crate::state::metadata::StateMetadata;
 use crate::state::outcome::{Applied, Outcome};
 use crate::state::replies::Replies;
-use crate::state::sessions::Sessions;
+use crate::state::sessions::{Known, Sessions};
 use crate::state::store::{HashSecret, Store};
 
 pub use ahead::{Entry, for_each_entry};
@@ -83,8 +83,17 @@ fn apply_once(
     };
     if let Some(outcome) = known.outcome() {
         parts.history.note_nothing(version);
-        replies.recall(outcome.version, outcome.applied, parts.reply);
+        match known.kept_reply() {
+            Some(reply) => reply.clone_into(parts.reply),
+            None => replies.recall(outcome.version, outcome.applied, parts.reply),
+        }
         return outcome;
+    }
+    if known.keeps_pops(parts.metadata.version)
+        && let Op::Call(call) = entry.command.op
+        && let Some(pop) = Pop::of(call, parts.args)
+    {
+        return apply_pop(&mut parts, entry, known, pop);
     }
     let applied = change(&mut parts, entry);
     let outcome = Outcome { version, applied };
@@ -96,6 +105,22 @@ fn apply_once(
         replies.keep(version, parts.reply);
     }
     known.note(outcome);
+    outcome
+}
+
+/// Applies a pop whose reply its session keeps.
+fn apply_pop(parts: &mut Parts<'_>, entry: &Entry<'_>, known: Known<'_>, pop: Pop<'_>) -> Outcome {
+    let mut outcome = Outcome { version: entry.index, applied: Applied::MemoryFull };
+    if !memory::refuses(parts, entry) {
+        let (capacity, refusal) = known.reply_limit();
+        outcome.applied = parts.run(entry, |writer, args, reply| {
+            if !pop.run(writer, capacity, args, reply) {
+                refusal.clone_into(reply);
+            }
+        });
+        known.note_pop(outcome, parts.reply);
+    }
+    parts.hand_over_locks(entry.index);
     outcome
 }
 

@@ -14,6 +14,7 @@
 //! | elements of a large collection | all their bytes, but not the order of a list |
 //! | session | ID, window, last use, the first sequence number that is not too old |
 //! | outcome in a session | session ID, sequence number, the entry that took effect, its result |
+//! | kept reply of a pop | session ID; of the reply: length, first 16 bytes |
 //!
 //! # Detected
 //! Entries that one node skipped, applied twice, or applied at another index or to another key;

@@ -1,4 +1,5 @@
-//! A cache of the replies of session commands, for answering retries.
+//! A cache of the replies of session commands, for answering retries. A session with a window of 1
+//! keeps the reply of a pop itself.
 
 use std::collections::VecDeque;
 

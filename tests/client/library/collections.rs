@@ -1,16 +1,18 @@
 //! The handles of hashes, sets, sorted sets and lists.
 
+use std::fs;
 use std::thread;
 use std::time::Duration;
 
 use kvorum::client::ListEnd::{Back, Front};
-use kvorum::client::{Client, Reply, Value, WatchEvent, WatchFrom};
+use kvorum::client::{Client, Options, Reply, Value, WatchEvent, WatchFrom};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op, Request, SessionSequence};
 
 use super::{TIMEOUT, connect, options};
 use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::{deadline, until};
 
@@ -96,13 +98,52 @@ fn a_wrong_type_is_recognizable_and_listings_of_values_skip_collections() {
     assert!(matches!(events.next(), Some(WatchEvent::Set { key, .. }) if key == b"b"));
 }
 
+fn await_blocked(server: &Server, count: usize) {
+    let (mut client, line) =
+        (Resp::connect(server.address()), format!("blocked_clients:{count}\r"));
+    until("the pops are blocked", || {
+        client.ask(&["INFO", "clients"])[0].contains(&line).then_some(())
+    });
+}
+
 #[test]
-fn a_blocking_pop_of_an_empty_list_writes_nothing() {
-    let (server, client) = start();
-    client.set("key", "value").unwrap();
+fn blocking_pops_wait_at_the_server_in_order_and_do_not_delay_other_threads() {
+    let server = Server::start(&[]);
+    let options = Options { connections_max: 1, ..options() };
+    let client = Client::connect([server.address()], options).unwrap();
+    let (list, sorted) = (client.list_at("list"), client.sorted_set_at("sorted"));
+    thread::scope(|scope| {
+        let first = scope.spawn(|| list.blocking_pop(Back, Duration::MAX));
+        await_blocked(&server, 1);
+        let second = scope.spawn(|| list.blocking_move_to("other", Duration::MAX));
+        let lowest = scope.spawn(|| sorted.blocking_pop_min(Duration::MAX));
+        await_blocked(&server, 3);
+        // More writes than the window of a session.
+        let before = server.status_number("last");
+        (0..100).for_each(|_| _ = client.set("key", "value").unwrap());
+        assert_eq!(server.status_number("last"), before + 101, "and one that opens the session");
+        list.push_many(Back, &["a", "b", "c"]).unwrap();
+        client.command(&["ZADD", "sorted", "1", "a", "2", "b", "3", "c"]).unwrap();
+        assert_eq!(first.join().unwrap(), Ok(Some(bytes("c"))));
+        assert_eq!(second.join().unwrap(), Ok(Some(bytes("a"))));
+        assert_eq!(lowest.join().unwrap(), Ok(Some((bytes("a"), 1.0))));
+    });
+    assert_eq!(sorted.blocking_pop_max(Duration::ZERO), Ok(Some((bytes("c"), 3.0))));
     let last = server.status_number("last");
-    assert_eq!(client.list_at("jobs").blocking_pop(Front, Duration::from_millis(200)), Ok(None));
-    assert_eq!(server.status_number("last"), last);
+    assert_eq!(client.list_at("empty").blocking_pop(Front, Duration::from_millis(100)), Ok(None));
+    assert_eq!(server.status_number("last"), last + 1, "only the timeout is logged");
+}
+
+#[test]
+fn the_client_acknowledges_a_large_element() {
+    let (server, client) = start();
+    client.list_at("jobs").push(Back, vec![7; 1 << 20]).unwrap();
+    assert!(client.list_at("jobs").pop(Front).unwrap().is_some());
+    assert!(server.text().ask("SNAPSHOT").starts_with("SNAPSHOT "));
+    let files = fs::read_dir(server.data()).unwrap().map(|file| file.unwrap().path());
+    let snapshots = files.filter(|path| path.extension().is_some_and(|it| it == "kv"));
+    let largest = snapshots.map(|path| fs::metadata(path).unwrap().len()).max();
+    assert!(largest.unwrap() < 1 << 20, "the session still keeps the element");
 }
 
 #[test]
@@ -114,6 +155,7 @@ fn each_element_goes_to_one_blocking_pop_across_a_failover() {
     let mut popped = thread::scope(|scope| {
         let work = || [(); 2].map(|()| jobs.blocking_pop(Front, 4 * TIMEOUT).unwrap().unwrap());
         let workers: Vec<_> = (0..WORKERS).map(|_| scope.spawn(work)).collect();
+        await_blocked(cluster.node(cluster.leader()), WORKERS.into());
         for number in 0..2 * WORKERS {
             jobs.push(Back, vec![number; 1 << 20]).unwrap();
             if number == WORKERS {
@@ -129,7 +171,7 @@ fn each_element_goes_to_one_blocking_pop_across_a_failover() {
 
 /// Sends the requests of a client that lost the first reply.
 #[test]
-fn a_new_leader_answers_a_retried_pop_with_the_same_large_element() {
+fn a_retried_pop_returns_the_same_large_element_after_a_failover_and_a_snapshot() {
     let mut cluster = Cluster::start(3);
     let (client, element) = (connect(&cluster), vec![7; 1 << 20]);
     client.list_at("jobs").push_many(Back, &[&element[..], b"next"]).unwrap();
@@ -146,9 +188,19 @@ fn a_new_leader_answers_a_retried_pop_with_the_same_large_element() {
     Call::encode(0, [&b"LPOP"[..], b"jobs"].into_iter(), &mut call);
     let session = Some(SessionSequence { session: version.0, sequence: 1 });
     let pop = Command { session, op: Op::Call(Call::written(&call)) };
-    write(&cluster, pop);
+    let first = write(&cluster, pop);
+    let Reply::Value { value, .. } = &first else { panic!("{first:?}") };
+    assert!(Value::decode(value) == Some(Value::Bytes(element)));
     cluster.kill(cluster.leader());
-    let Reply::Value { value, .. } = write(&cluster, pop) else { panic!("no value") };
-    assert!(Value::decode(&value) == Some(Value::Bytes(element)));
+    assert!(write(&cluster, pop) == first, "at the next leader");
+
+    let survivors: Vec<usize> = cluster.running().collect();
+    cluster.wait_until_applied(&survivors);
+    for &id in &survivors {
+        assert!(cluster.text(id).ask("SNAPSHOT").starts_with("SNAPSHOT "));
+    }
+    survivors.iter().for_each(|&id| cluster.kill(id));
+    survivors.iter().for_each(|&id| cluster.start_node(id));
+    assert!(write(&cluster, pop) == first, "after loading a snapshot");
     assert_eq!(client.list_at("jobs").range(0, -1), Ok(vec![bytes("next")]));
 }

@@ -6,18 +6,22 @@
 //! | id | window | outcomes | last_used | last_time | first | per outcome
 //! |u64 |  u32   |   u32    |    u64    |    u64    |  u64  |
 //! +----+--------+----------+-----------+-----------+-------+------------ - -
-//! outcome   kind u8; unless it is 0, version u64; if it is 3, count u32; if it is 8, number i32
+//! outcome   kind u8; unless it is 0, version u64; if it is 3, count u32; if it is 8, number i32;
+//!           if it is 10, length u32 and the reply
 //! kinds     0 not received, 1 nothing, 2 written, 3 deleted, 4 session expired, 5 too old;
-//!           from cluster version 2 on, a command's reply: 6 OK, 7 null, 8 a number, 9 other
+//!           from cluster version 2 on, a command's reply: 6 OK, 7 null, 8 a number, 9 other;
+//!           from cluster version 6 on, 10 the kept reply of a pop
 //! ```
 
 use std::collections::vec_deque::VecDeque;
+use std::sync::Arc;
 
 use kvorum_protocol::limits::{SESSION_SLOTS_MAX, SESSION_WINDOW_MAX, SESSIONS_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::state::outcome::{Applied, Outcome};
 use crate::state::sessions::Session;
+use crate::state::sessions::pops::STORED_BYTES_MAX;
 
 const NONE: u8 = 0;
 const NOTHING: u8 = 1;
@@ -29,6 +33,7 @@ const REPLIED_OK: u8 = 6;
 const REPLIED_NULL: u8 = 7;
 const REPLIED_NUMBER: u8 = 8;
 const REPLIED: u8 = 9;
+const KEPT: u8 = 10;
 
 /// Size of the fields before the outcomes.
 const FIXED_BYTES: usize = 40;
@@ -37,9 +42,10 @@ const FIXED_BYTES: usize = 40;
 const OUTCOME_BYTES_MAX: usize = 13;
 
 /// Maximum encoded size of a session.
-pub const SESSION_BYTES_MAX: usize = FIXED_BYTES + SESSION_WINDOW_MAX as usize * OUTCOME_BYTES_MAX;
+pub const SESSION_BYTES_MAX: usize = FIXED_BYTES + OUTCOME_BYTES_MAX + STORED_BYTES_MAX;
+const _: () = assert!(SESSION_WINDOW_MAX as usize * OUTCOME_BYTES_MAX <= STORED_BYTES_MAX);
 
-/// Maximum encoded size of all sessions of a cluster.
+/// Maximum encoded size of all sessions of a cluster that keep no reply.
 pub const ALL_SESSIONS_BYTES_MAX: usize =
     SESSIONS_MAX * FIXED_BYTES + SESSION_SLOTS_MAX * OUTCOME_BYTES_MAX;
 
@@ -65,7 +71,10 @@ impl Session {
                 Applied::RepliedOk => (REPLIED_OK, None),
                 Applied::RepliedNull => (REPLIED_NULL, None),
                 Applied::RepliedNumber(number) => (REPLIED_NUMBER, Some(number.cast_unsigned())),
-                Applied::Replied => (REPLIED, None),
+                Applied::Replied => match &self.reply {
+                    Some(reply) => (KEPT, Some(u32::try_from(reply.len()).expect("it is bounded"))),
+                    None => (REPLIED, None),
+                },
                 Applied::SessionExpired => (SESSION_EXPIRED, None),
                 Applied::SequenceTooOld => (SEQUENCE_TOO_OLD, None),
                 Applied::MemoryFull => unreachable!("no session records it"),
@@ -74,6 +83,7 @@ impl Session {
             out.extend_from_slice(&version.0.to_le_bytes());
             out.extend(count.into_iter().flat_map(|count| count.to_le_bytes()));
         }
+        out.extend_from_slice(self.reply.as_deref().unwrap_or_default());
     }
 
     /// Decodes the session at the start of `bytes`. Returns its ID, the session and the remaining
@@ -99,17 +109,25 @@ impl Session {
             return Err(DecodeError::Invalid("age of a session"));
         }
         let mut outcomes = VecDeque::with_capacity((count as usize).min(rest.len()));
+        let mut reply = None;
         for _ in 0..count {
-            outcomes.push_back(decode_outcome(&mut rest)?);
+            outcomes.push_back(decode_outcome(&mut rest, &mut reply)?);
+        }
+        if reply.is_some() && window > 1 {
+            return Err(DecodeError::Invalid("reply of a session"));
         }
         if outcomes.iter().flatten().any(|outcome| outcome.version > last_used) {
             return Err(DecodeError::Invalid("age of a session"));
         }
-        Ok((id, Session { window, last_used, last_time, first, outcomes }, rest))
+        Ok((id, Session { window, last_used, last_time, first, outcomes, reply }, rest))
     }
 }
 
-fn decode_outcome(rest: &mut &[u8]) -> Result<Option<Outcome>, DecodeError> {
+/// Decodes an outcome, and stores the reply that it keeps, if any, in `reply`.
+fn decode_outcome(
+    rest: &mut &[u8],
+    reply: &mut Option<Arc<[u8]>>,
+) -> Result<Option<Outcome>, DecodeError> {
     let [kind] = take(rest)?;
     if kind == NONE {
         return Ok(None);
@@ -123,6 +141,14 @@ fn decode_outcome(rest: &mut &[u8]) -> Result<Option<Outcome>, DecodeError> {
         REPLIED_NULL => Applied::RepliedNull,
         REPLIED_NUMBER => Applied::RepliedNumber(take_u32(rest)?.cast_signed()),
         REPLIED => Applied::Replied,
+        KEPT => {
+            let length = take_u32(rest)? as usize;
+            if length > STORED_BYTES_MAX {
+                return Err(DecodeError::Invalid("reply of a session"));
+            }
+            *reply = Some(rest.split_off(..length).ok_or(DecodeError::Truncated)?.into());
+            Applied::Replied
+        }
         SESSION_EXPIRED => Applied::SessionExpired,
         SEQUENCE_TOO_OLD => Applied::SequenceTooOld,
         _ => return Err(DecodeError::Invalid("outcome of a session")),
@@ -161,7 +187,14 @@ mod tests {
             outcome(Applied::SequenceTooOld),
         ];
         let (last_used, last_time) = (LogIndex(9), LogTimeMs(77));
-        Session { window: 16, last_used, last_time, first: 4, outcomes: outcomes.into() }
+        Session {
+            window: 16,
+            last_used,
+            last_time,
+            first: 4,
+            outcomes: outcomes.into(),
+            reply: None,
+        }
     }
 
     fn encoded(id: LogIndex, session: &Session) -> Vec<u8> {

@@ -16,6 +16,7 @@
 use std::cmp::Reverse;
 use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::collections::vec_deque::VecDeque;
+use std::sync::Arc;
 
 use kvorum_protocol::limits::{SESSION_IDLE_MAX_MS, SESSION_SLOTS_MAX, SESSIONS_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs, SessionSequence};
@@ -30,6 +31,7 @@ pub use encoded::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 pub use walk::SessionSlice;
 
 mod encoded;
+mod pops;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
 mod table;
@@ -70,12 +72,26 @@ pub struct Session {
     /// The outcomes from `first` to the highest sequence number seen; `None` for writes not
     /// received. Length and capacity are at most `window`.
     pub outcomes: VecDeque<Option<Outcome>>,
+    /// The reply of the only outcome, if the session [keeps pops](Session::keeps_pops) and that
+    /// write is one.
+    pub reply: Option<Arc<[u8]>>,
 }
 
 impl Session {
     fn new(window: u32, index: LogIndex, time: LogTimeMs) -> Session {
         let (last_used, last_time) = (index, time);
-        Session { window, last_used, last_time, first: 1, outcomes: VecDeque::new() }
+        Session { window, last_used, last_time, first: 1, outcomes: VecDeque::new(), reply: None }
+    }
+
+    /// Whether a write with this sequence number would be applied.
+    #[must_use]
+    pub fn is_new(&self, sequence: u64) -> bool {
+        let Some(ahead) = sequence.checked_sub(self.first) else { return false };
+        usize::try_from(ahead).ok().and_then(|at| *self.outcomes.get(at)?).is_none()
+    }
+
+    fn reply_bytes(&self) -> usize {
+        self.reply.as_ref().map_or(0, |reply| reply.len())
     }
 
     /// Returns the position of a sequence number's outcome, sliding the window forward if
@@ -120,6 +136,7 @@ impl Session {
         let mut sum = Sum::default();
         sum.add(digest::session(id, self));
         self.terms_of(id, self.outcomes.len()).for_each(|term| sum.add(term));
+        self.reply.iter().for_each(|reply| sum.add(pops::term(id, reply)));
         sum
     }
 
@@ -163,6 +180,8 @@ struct Sums {
     slots: usize,
     /// Allocated capacity for outcomes.
     outcome_capacity: usize,
+    /// The size of the kept replies.
+    reply_bytes: usize,
     /// The part of all sessions in the state hash.
     digest: Sum,
 }
@@ -171,12 +190,14 @@ impl Sums {
     fn add(&mut self, id: LogIndex, session: &Session) {
         self.slots += session.window as usize;
         self.outcome_capacity += session.outcomes.capacity();
+        self.reply_bytes += session.reply_bytes();
         self.digest = self.digest.and(session.digest(id));
     }
 
     fn subtract(&mut self, id: LogIndex, session: &Session) {
         self.slots -= session.window as usize;
         self.outcome_capacity -= session.outcomes.capacity();
+        self.reply_bytes -= session.reply_bytes();
         self.digest = self.digest.without(session.digest(id));
     }
 }
@@ -184,8 +205,10 @@ impl Sums {
 /// The outcome slot of one session write.
 pub struct Known<'a> {
     name: SessionSequence,
-    outcome: &'a mut Option<Outcome>,
-    digest: &'a mut Sum,
+    session: &'a mut Session,
+    /// The position in the session's outcomes.
+    at: usize,
+    sums: &'a mut Sums,
 }
 
 impl Known<'_> {
@@ -193,15 +216,15 @@ impl Known<'_> {
     #[inline]
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
-        *self.outcome
+        self.session.outcomes[self.at]
     }
 
     /// Records the outcome of the write's first application.
     #[inline]
     pub fn note(self, outcome: Outcome) {
-        debug_assert!(self.outcome.is_none(), "a write has one outcome");
-        self.digest.add(digest::outcome(self.name, &outcome));
-        *self.outcome = Some(outcome);
+        debug_assert!(self.outcome().is_none(), "a write has one outcome");
+        self.sums.digest.add(digest::outcome(self.name, &outcome));
+        self.session.outcomes[self.at] = Some(outcome);
     }
 }
 
@@ -236,6 +259,7 @@ impl Sessions {
         self.table.bytes()
             + self.by_use.capacity() * size_of::<Use>()
             + self.sums.outcome_capacity * size_of::<Option<Outcome>>()
+            + self.sums.reply_bytes
             + self.walk.as_ref().map_or(0, Walk::bytes)
     }
 
@@ -255,7 +279,7 @@ impl Sessions {
     /// Opens a session whose ID is `index`. Removes expired sessions, and evicts others if
     /// necessary.
     pub fn open(&mut self, index: LogIndex, time: LogTimeMs, window: u32) {
-        self.free_capacity(time, window as usize);
+        self.free_capacity(time, Some(window as usize));
         self.load(index, Session::new(window, index, time));
     }
 
@@ -265,6 +289,12 @@ impl Sessions {
         let (index, time) = (session.last_used, session.last_time);
         self.by_use.push(Reverse(Use { index, time, session: id }));
         self.table.insert(id, session);
+    }
+
+    /// Returns the session with this ID, which may have expired.
+    #[must_use]
+    pub fn get(&self, id: LogIndex) -> Option<&Session> {
+        self.table.slot_of(id).map(|slot| self.table.at(slot))
     }
 
     /// Returns all sessions with their IDs, in the order in which they were opened.
@@ -287,6 +317,9 @@ impl Sessions {
         index: LogIndex,
         time: LogTimeMs,
     ) -> Result<Known<'_>, Applied> {
+        if self.sums.reply_bytes > pops::CROWDED_BYTES {
+            self.free_capacity(time, None);
+        }
         let id = LogIndex(name.session);
         let slot = self.table.slot_of(id).ok_or(Applied::SessionExpired)?;
         if self.bounds.is_over(self.table.at(slot).last_time, time) {
@@ -303,10 +336,14 @@ impl Sessions {
         let sums = &mut self.sums;
         let at = session.slot(name, &mut sums.digest, at_cut).ok_or(Applied::SequenceTooOld)?;
         sums.outcome_capacity += session.outcomes.capacity() - outcome_capacity;
+        if let Some(acknowledged) = session.reply.take_if(|_| session.outcomes[at].is_none()) {
+            sums.reply_bytes -= acknowledged.len();
+            sums.digest.subtract(pops::term(id, &acknowledged));
+        }
         (session.last_used, session.last_time) = (index, time);
         sums.digest.subtract(before);
         sums.digest.add(digest::session(id, session));
-        Ok(Known { name, outcome: &mut session.outcomes[at], digest: &mut sums.digest })
+        Ok(Known { name, session, at, sums })
     }
 
     /// Removes a session.
@@ -318,14 +355,16 @@ impl Sessions {
         }
     }
 
-    /// Removes the sessions that have expired at `time`, and evicts others until a new one with
-    /// this window fits.
-    fn free_capacity(&mut self, time: LogTimeMs, window: usize) {
+    /// Removes the sessions that have expired at `time`. If a new session has a `window`, evicts
+    /// others until it fits.
+    fn free_capacity(&mut self, time: LogTimeMs, window: Option<usize>) {
         loop {
             let Some(mut front) = self.by_use.peek_mut() else { return };
             let Reverse(queued) = *front;
-            let is_full = self.table.len() >= self.bounds.sessions
-                || self.sums.slots + window > self.bounds.slots;
+            let is_full = window.is_some_and(|window| {
+                self.table.len() >= self.bounds.sessions
+                    || self.sums.slots + window > self.bounds.slots
+            });
             if !is_full && !self.bounds.is_over(queued.time, time) {
                 return;
             }

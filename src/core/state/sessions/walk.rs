@@ -4,10 +4,10 @@
 //! A walk visits each slot of the table once, and skips sessions whose ID is after the cut. An
 //! unvisited session can change in only two ways:
 //!
-//! - It is **used**. Four numbers change, and are saved before the first use. The new outcome's
-//!   version shows that it is newer than the cut. Outcomes that slide out of the window are kept
-//!   until the walk arrives. The time and memory of a use thus depend on what it changes, not on
-//!   the window size.
+//! - It is **used**. Four numbers and the kept reply are saved before the first use. The new
+//!   outcome's version shows that it is newer than the cut. Outcomes that slide out of the window
+//!   are kept until the walk arrives. The time and memory of a use thus depend on what it changes,
+//!   not on the window size.
 //! - It **ends**. It is set aside unchanged, and written from there.
 //!
 //! ```text
@@ -18,6 +18,7 @@
 //! ```
 
 use std::collections::vec_deque::VecDeque;
+use std::sync::Arc;
 
 use foldhash::quality::FixedState;
 use hashbrown::HashMap;
@@ -54,6 +55,7 @@ pub(super) struct Before {
     len: usize,
     /// The leading outcomes, which have since slid out of the window.
     left: VecDeque<Option<Outcome>>,
+    reply: Option<Arc<[u8]>>,
 }
 
 /// The pre-image of a session in use. It receives the outcomes that slide out of the window.
@@ -206,18 +208,25 @@ impl Before {
     fn of(session: &Session) -> Before {
         let &Session { last_used, last_time, first, .. } = session;
         let len = session.outcomes.len();
-        Before { last_used, last_time, first, len, left: VecDeque::new() }
+        Before {
+            last_used,
+            last_time,
+            first,
+            len,
+            left: VecDeque::new(),
+            reply: session.reply.clone(),
+        }
     }
 
     /// Reconstructs the session `now` as it was at the cut.
     fn restore(self, now: &Session, cut: LogIndex) -> Session {
-        let Before { last_used, last_time, first, len, left: mut outcomes } = self;
+        let Before { last_used, last_time, first, len, left: mut outcomes, reply } = self;
         // The outcomes from the cut that are still in the window are at its front.
         outcomes.extend(now.outcomes.iter().copied().take(len - outcomes.len()));
         for outcome in &mut outcomes {
             *outcome = outcome.filter(|outcome| outcome.version <= cut);
         }
-        Session { window: now.window, last_used, last_time, first, outcomes }
+        Session { window: now.window, last_used, last_time, first, outcomes, reply }
     }
 }
 

@@ -43,6 +43,7 @@ use std::time::Duration;
 use kvorum_commands::{blocking_of, each_push};
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::resp::{Args, WRONG_TYPE};
 use kvorum_protocol::{
     Command, ErrorCode, LogIndex, Op, Quorum, Request, Response, SessionSequence, What,
@@ -72,9 +73,12 @@ const BYTES_MAX: usize = 256 << 20;
 /// The approximate memory of a waiter, and of each of its keys, beyond their bytes.
 const OVERHEAD_BYTES: usize = 320;
 
-/// The longest wait in a session. A retry whose first attempt has taken the last element waits like
-/// a new command, so this limits the delay of its reply.
+/// The longest wait in a session. A retry that arrives before its first attempt is applied waits
+/// like a new command, so this limits the delay of its reply.
 const SESSION_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The longest wait in a session that keeps its pops. The entry at its end renews the session.
+const POP_SESSION_WAIT_MAX: Duration = Duration::from_millis(SESSION_IDLE_MAX_MS / 6);
 
 /// The retry interval of pops for which the log has no capacity.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -367,7 +371,7 @@ impl ClientState {
                            256 MiB; wait on fewer keys, or try again later";
             return Err(Response::Error { code: ErrorCode::Busy, message });
         }
-        let wait_max = if command.session.is_some() { SESSION_WAIT_MAX } else { Duration::MAX };
+        let wait_max = command.session.map_or(Duration::MAX, |name| wait_max(turn.node, name));
         let wait = blocking.timeout_ms.map_or(Duration::MAX, Duration::from_millis).min(wait_max);
         let pop = Pop {
             connection: self.id,
@@ -394,6 +398,16 @@ impl ClientState {
         }
         waiters.pop_ready(now, node, stamp);
         Ok(waits(turn))
+    }
+}
+
+/// Returns how long a write of a session may wait.
+fn wait_max(node: &Node, name: SessionSequence) -> Duration {
+    match node.sessions().get(LogIndex(name.session)).filter(|it| it.is_new(name.sequence)) {
+        Some(session) if session.keeps_pops(node.state().metadata.version) => POP_SESSION_WAIT_MAX,
+        Some(_) => SESSION_WAIT_MAX,
+        // The reply is the first one or an error, whatever the keys hold.
+        None => Duration::ZERO,
     }
 }
 
