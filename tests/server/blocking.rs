@@ -335,3 +335,113 @@ fn a_binary_call_waits_and_a_retry_in_a_session_returns_the_first_reply() {
     assert_eq!(call(&mut connection, first, "BLPOP k 0"), popped("k", "a"));
     assert_eq!(node.ask("LLEN k"), ":1 ");
 }
+
+/// Returns the reply to a read of the entry `id` of the stream `key`, which has the field `f v`.
+fn entry(key: &str, id: &str) -> String {
+    format!("*1 *2 ${} {key} *1 *2 ${} {id} *2 $1 f $1 v ", key.len(), id.len())
+}
+
+#[test]
+fn xread_resolves_its_ids_once_and_an_entry_wakes_every_reader() {
+    let mut node = Node::start(&[]);
+    node.ask("XADD s 1-1 f v");
+    let before = node.last_index();
+    assert_eq!(node.ask("XREAD BLOCK 1 STREAMS s $"), NULL);
+    assert_eq!(node.ask("XREAD BLOCK 0 STREAMS s 0"), entry("s", "1-1"));
+    assert_eq!(node.ask("XREAD BLOCK 0 STREAMS s +"), entry("s", "1-1"));
+    let readers = ["s $", "s $", "absent s $ 1-1"];
+    let mut readers = readers.map(|it| node.block(&format!("XREAD BLOCK 0 STREAMS {it}")));
+    let mut later = node.block("XREAD BLOCK 0 STREAMS s 2-1");
+    let mut first = node.block("XREAD COUNT 1 BLOCK 0 STREAMS new +");
+    node.ask("XADD s 2-1 f v");
+    readers.iter_mut().for_each(|reader| assert_eq!(reader.next(), entry("s", "2-1")));
+    assert_eq!((node.blocked(), node.last_index()), (2, before + 1));
+
+    ["MULTI", "XADD new 1-1 f v", "XADD new 1-2 f v", "EXEC"]
+        .into_iter()
+        .for_each(|it| _ = node.ask(it));
+    assert_eq!(first.next(), entry("new", "1-1"));
+
+    node.ask("SET s string");
+    assert_eq!(node.ask("XREAD BLOCK 0 STREAMS absent s $ $"), WRONG_TYPE);
+    node.ask("DEL s");
+    node.ask("XADD s 3-1 f v");
+    assert_eq!(later.next(), entry("s", "3-1"));
+}
+
+#[test]
+fn xread_can_be_unblocked_denied_and_tracked() {
+    let mut node = Node::start(&[]);
+    node.ask("ACL SETUSER reader on nopass +@all %R~s");
+    let mut client = node.connect();
+    for line in ["HELLO 3 AUTH reader any", "CLIENT TRACKING ON"] {
+        ask(&mut client, line);
+    }
+    let id = ask(&mut client, "CLIENT ID").trim_matches([':', ' ']).to_owned();
+    node.block_on(&mut client, "XREAD BLOCK 0 STREAMS s $");
+    assert_eq!(node.ask(&format!("CLIENT UNBLOCK {id}")), ":1 ");
+    assert_eq!(client.next(), "_ ");
+
+    let invalidation = ">2 $10 invalidate *1 $1 s ";
+    node.block_on(&mut client, "XREAD BLOCK 0 STREAMS s $");
+    node.ask("XADD s 1-1 f v");
+    assert_eq!(client.next(), invalidation);
+    assert!(client.next().starts_with("%1 $1 s "));
+    node.ask("XADD s 1-2 f v");
+    assert_eq!(client.heard(), [invalidation], "the reply is tracked too");
+    ask(&mut client, "CLIENT TRACKING OFF");
+
+    node.block_on(&mut client, "XREAD BLOCK 0 STREAMS s $");
+    node.ask("ACL SETUSER reader resetkeys");
+    assert!(client.next().starts_with("-NOPERM "));
+}
+
+#[test]
+fn consumers_of_an_idle_stream_write_nothing_and_are_served_in_order() {
+    let mut node = Node::start(&[]);
+    node.ask("XGROUP CREATE s g $ MKSTREAM");
+    node.ask("XGROUP CREATE s other $");
+    let read =
+        |consumer: &str, ms: u32| format!("XREADGROUP GROUP {consumer} BLOCK {ms} STREAMS s >");
+    let (consumers, before) = (["g a", "g b", "other a"], node.last_index());
+    for consumer in [consumers; 3].concat() {
+        assert_eq!(node.ask(&read(consumer, 1)), NULL);
+    }
+    let [mut a, mut b, mut other] = consumers.map(|consumer| node.block(&read(consumer, 0)));
+    assert_eq!(node.last_index(), before + 3, "only the creation of each consumer");
+
+    // The pipelined read is admitted before the entry is applied, and still comes too late.
+    let mut producer = node.server.raw();
+    let commands = ["XADD s 1-1 f v", "XREADGROUP GROUP g late STREAMS s >"];
+    producer.send(commands.map(|it| spell(&it.split(' ').collect::<Vec<_>>())).concat().as_bytes());
+    assert_eq!(producer.bytes(14), b"$3\r\n1-1\r\n*-1\r\n");
+    assert_eq!([a.next(), other.next()], [entry("s", "1-1"), entry("s", "1-1")]);
+    assert_eq!(node.last_index(), before + 7);
+
+    node.ask("XGROUP SETID s g 0");
+    assert_eq!(b.next(), entry("s", "1-1"));
+    assert_eq!(node.ask("XREADGROUP GROUP g idle BLOCK 0 STREAMS s 0"), "*1 *2 $1 s *0 ");
+}
+
+#[test]
+fn a_consumer_gets_an_error_when_its_stream_or_group_is_removed() {
+    let mut node = Node::start(&[]);
+    let no_stream = "-UNBLOCKED the stream key no longer exists ";
+    let no_group = "-NOGROUP the consumer group this client was blocked on no longer exists ";
+    for (line, error) in [
+        ("DEL s", no_stream),
+        ("SET s string", no_stream),
+        ("PEXPIRE s 1", no_stream),
+        ("FLUSHALL", no_stream),
+        ("SWAPDB 0 1", no_stream),
+        ("XGROUP DESTROY s g", no_group),
+    ] {
+        let read = "XREADGROUP GROUP g a BLOCK 0 STREAMS s >";
+        assert!(node.ask(read).starts_with("-NOGROUP No such key"));
+        node.ask("XGROUP CREATE s g $ MKSTREAM");
+        let mut consumers = [node.block(read), node.block(read)];
+        node.ask(line);
+        consumers.iter_mut().for_each(|consumer| assert_eq!(consumer.next(), error, "{line}"));
+        node.ask("FLUSHALL");
+    }
+}

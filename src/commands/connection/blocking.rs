@@ -17,13 +17,14 @@ impl CommandNumber {
 }
 
 /// Calls `each` with the type, the key and the number of elements that a command is likely to add
-/// to a list or a sorted set. This is a hint: the command may add fewer, and other commands add
-/// too.
+/// to a list, a sorted set or a stream. This is a hint: the command may add fewer, and other
+/// commands add too.
 pub fn each_push<'a>(args: Arguments<'a>, mut each: impl FnMut(Kind, &'a [u8], usize)) {
     let Some(row) = resolve(args).ok().filter(|row| row.grows_data()) else { return };
     let (kind, words_per_element) = match row.about.group {
         "list" => (Kind::List, 1),
         "sorted-set" => (Kind::SortedSet, 2),
+        "stream" if row.name == "xadd" => return each(Kind::Stream, args.get(1), 1),
         _ => return,
     };
     for (at, usage) in row.keys(args) {

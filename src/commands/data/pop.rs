@@ -174,9 +174,12 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 pub struct Blocking<'a> {
     /// The longest wait, in milliseconds. `None` waits indefinitely.
     pub timeout_ms: Option<u64>,
-    /// The kind of collection that the command pops from.
+    /// The kind of collection that the command waits on.
     pub kind: Kind,
-    keys: Keys<'a>,
+    /// The group and the consumer of `XREADGROUP`.
+    pub consumer: Option<(&'a [u8], &'a [u8])>,
+    /// No keys if the arguments do not make the command wait.
+    pub(crate) keys: Keys<'a>,
 }
 
 impl<'a> Blocking<'a> {
@@ -192,8 +195,11 @@ impl<'a> Blocking<'a> {
 /// The error reply, if the timeout or another argument of a blocking command is invalid.
 #[must_use]
 pub fn blocking_of(args: Arguments<'_>) -> Option<Result<Blocking<'_>, Vec<u8>>> {
-    let blocking = resolve(args).ok()?.about.blocking?;
-    Some(blocking(args).map_err(|error| {
+    let blocking = resolve(args).ok()?.about.blocking?(args);
+    if blocking.as_ref().is_ok_and(|blocking| blocking.keys.count == 0) {
+        return None;
+    }
+    Some(blocking.map_err(|error| {
         let mut out = Vec::new();
         error.write(&mut Reply::neutral(&mut out, usize::MAX));
         out
@@ -260,9 +266,9 @@ impl<'a> Pop<'a> {
 
 /// The first `count` of `args`.
 #[derive(Clone, Copy, Debug)]
-struct Keys<'a> {
-    args: Arguments<'a>,
-    count: usize,
+pub(crate) struct Keys<'a> {
+    pub(crate) args: Arguments<'a>,
+    pub(crate) count: usize,
 }
 
 impl<'a> Keys<'a> {
@@ -289,7 +295,12 @@ fn timeout(word: &[u8]) -> Checked<Option<u64>> {
 /// Parses `key [key ...] timeout`.
 fn wait_for_any(args: Arguments<'_>, kind: Kind) -> Checked<Blocking<'_>> {
     let timeout_ms = timeout(args.get(args.len() - 1))?;
-    Ok(Blocking { timeout_ms, kind, keys: Keys { args: args.rest(1), count: args.len() - 2 } })
+    Ok(Blocking {
+        timeout_ms,
+        kind,
+        consumer: None,
+        keys: Keys { args: args.rest(1), count: args.len() - 2 },
+    })
 }
 
 /// Parses `source destination ... timeout`.
@@ -301,7 +312,7 @@ fn wait_for_source(args: Arguments<'_>) -> Checked<Blocking<'_>> {
 /// Parses `timeout numkeys key [key ...] where [COUNT count]`. Redis checks the timeout last.
 fn wait_for_many(args: Arguments<'_>, kind: Kind) -> Checked<Blocking<'_>> {
     let keys = Many::parse(args.rest(2), kind)?.keys;
-    Ok(Blocking { timeout_ms: timeout(args.get(1))?, kind, keys })
+    Ok(Blocking { timeout_ms: timeout(args.get(1))?, kind, consumer: None, keys })
 }
 
 /// Finds the first key that exists and appends it to the reply, as the first of `len` values.

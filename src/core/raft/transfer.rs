@@ -77,7 +77,8 @@ impl Node {
 
     /// Whether a transfer is in progress, so that writes must wait.
     #[inline]
-    pub(crate) fn is_transferring(&self) -> bool {
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.transfer.is_some())
     }
 

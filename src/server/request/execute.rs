@@ -11,7 +11,7 @@ use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 
 use super::backups::{SnapshotForm, version_of_old_client};
-use super::blocking::follow_pushes;
+use super::blocking::{follow_pushes, may_wait};
 use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use crate::core::state::store::{Item, KeyHash};
@@ -229,6 +229,12 @@ impl ClientState {
                     Err(refusal) => refusal.response(turn.node.members()),
                 }
             }
+            Request::Read(Read::Call(call)) if options.command.blocks() && may_wait(*call) => {
+                match self.block(turn, tag, (&Command::new(Op::Call(*call)), *call), options) {
+                    Ok(outcome) => return outcome,
+                    Err(response) => response,
+                }
+            }
             Request::Read(read) => match self.read(turn, tag, read, options) {
                 Ok(ReadOutcome::Ready(response, item)) => {
                     // Most requests end here: the response goes straight to the frontend.
@@ -385,20 +391,16 @@ impl ClientState {
         let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
         let refusal = match turn.node.write(turn.now, to, command, &options) {
-            WriteOutcome::Waiting(index) => {
+            outcome @ (WriteOutcome::Waiting(_) | WriteOutcome::Forwarded) => {
+                if let WriteOutcome::Waiting(index) = outcome {
+                    self.last_write = index;
+                }
                 self.admission_deadline = None;
-                self.last_write = index;
                 self.unapplied_value_bytes =
                     self.unapplied_value_bytes.max(command.op.value_bytes());
                 if !turn.server.waiters.is_empty() {
                     follow_pushes(turn, command);
                 }
-                return Ok(waits(turn));
-            }
-            WriteOutcome::Forwarded => {
-                self.admission_deadline = None;
-                self.unapplied_value_bytes =
-                    self.unapplied_value_bytes.max(command.op.value_bytes());
                 return Ok(waits(turn));
             }
             WriteOutcome::Later => match self.await_admission(turn, options.timeout) {

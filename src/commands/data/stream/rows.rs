@@ -228,6 +228,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         about: About {
             flags: &[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys],
             categories: &["@read", "@stream", "@slow", "@blocking"],
+            blocking: Some(super::blocking::wait_for_entries),
             keys: &[KeySpec::after("STREAMS", 1, read::first_key, KeyUse::Read).rest(2)],
             arguments: &[COUNT, BLOCK, SOURCES],
             ..RANGE
@@ -241,6 +242,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         about: About {
             flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
             categories: &["@write", "@stream", "@slow", "@blocking"],
+            blocking: Some(super::blocking::wait_for_entries),
             keys: &[KeySpec::after("STREAMS", 4, read::first_key, KeyUse::Read).rest(2)],
             arguments: &[
                 token("GROUP", "group-block", Kind::Block(&[GROUP, CONSUMER])),

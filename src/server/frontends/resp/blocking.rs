@@ -1,19 +1,30 @@
 //! Executes a blocking command, which is alone on its connection while it waits.
 
-use kvorum_protocol::Request;
 use kvorum_protocol::resp::{Shape, encode};
+use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 
 use super::RespFrontend;
+use crate::server::connection::Replies;
+use crate::server::request::blocking::may_wait;
 use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 
 impl RespFrontend {
+    /// Executes a command that can block, depending on its arguments.
     pub(super) fn block(
         &mut self,
         client: &mut ClientState,
         turn: &mut Turn<'_>,
         request: &Request<'_>,
-        out: &mut Vec<u8>,
+        out: &mut Replies<'_>,
     ) -> Result<(), Pause> {
+        let (call, shape) = match *request {
+            Request::Read(Read::Call(call)) => (call, Shape::Read),
+            Request::Write(Command { op: Op::Call(call), .. }) => (call, Shape::Written),
+            _ => unreachable!("a blocking command is a call"),
+        };
+        if !may_wait(call) {
+            return self.request(client, turn, request, None, shape, out);
+        }
         // The earlier commands decide whether this one waits.
         if !self.replies.is_empty() {
             return Err(Pause::Replies);
@@ -23,14 +34,19 @@ impl RespFrontend {
         }
         let (version, tag, command) =
             (self.reply_version(), self.replies.next_tag(), self.state.command());
-        let options = RequestOptions { command, is_authorized: true, ..RequestOptions::default() };
+        let level = (shape == Shape::Read && self.state.is_read_only()).then_some(Quorum::Count(1));
+        let options =
+            RequestOptions { level, command, is_authorized: true, ..RequestOptions::default() };
         let outcome = client.execute(turn, tag, request, &options, |refusal, _| {
-            version.inspect(|version| encode(out, *version, Shape::Written, refusal));
+            version.inspect(|version| encode(out, *version, shape, refusal));
         });
         if outcome == Outcome::Waiting {
             self.is_blocked = true;
             client.pause_until_answered();
+            if self.state.remembers_keys() {
+                turn.server.waiters.track(client.id);
+            }
         }
-        self.replies.settle(outcome, (version, Shape::Written))
+        self.replies.settle(outcome, (version, shape))
     }
 }

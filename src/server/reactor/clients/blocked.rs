@@ -1,10 +1,11 @@
 //! Answers [blocked commands](crate::server::request::blocking).
 
+use kvorum_commands::each_read_key;
 use kvorum_protocol::{ErrorCode, Response};
 
 use super::Clients;
 use crate::core::{Node, Now, Refusal, ReplyTo};
-use crate::server::request::blocking::{self, End, Pop};
+use crate::server::request::blocking::{self, Blocked, End};
 use crate::server::stats::latencies::reason_of;
 
 const NULL: &[u8] = b"*-1\r\n";
@@ -14,7 +15,7 @@ const UNBLOCKED_BY_ROLE: &[u8] = b"-UNBLOCKED force unblock from blocking operat
 const UNBLOCKED_BY_CLOSE: &[u8] = b"-UNBLOCKED the connection is closing\r\n";
 
 impl Clients {
-    /// Submits the pops of blocked commands, and answers those whose wait has ended. Runs after the
+    /// Runs the blocked commands that are ready, and answers those whose wait has ended. Runs after the
     /// users are reloaded, so that no pop is submitted with revoked permissions.
     #[inline]
     pub fn serve_blocked(&mut self, now: &Now, node: &mut Node) {
@@ -39,19 +40,20 @@ impl Clients {
 
     /// Takes the core's response to a waiter.
     pub(super) fn on_waiter_response(&mut self, to: ReplyTo, response: &Response<'_>, node: &Node) {
-        if let Some(pop) = self.server.waiters.on_response(to.tag, response, node) {
+        if let Some(blocked) = self.server.waiters.on_response(to.tag, response, node) {
             self.server.latencies.complete(to.stamp);
-            self.answer(&pop, response, node);
+            self.answer(&blocked, response, node);
         }
     }
 
     fn answer_ended(&mut self, node: &Node) {
-        for (pop, end) in self.server.waiters.take_ended() {
-            let Some(connection) = self.connections.get_mut(pop.connection) else { continue };
+        for (blocked, end) in self.server.waiters.take_ended() {
+            let Some(connection) = self.connections.get_mut(blocked.connection) else { continue };
             let is_resp = connection.frontend().resp().is_some();
             let reply = |reply| Response::Reply { version: node.applied(), reply };
             let response = match &end {
                 End::Timeout => reply(NULL),
+                End::Reply(bytes) => reply(bytes),
                 End::Unblocked => reply(UNBLOCKED),
                 End::NotLeader if is_resp => reply(UNBLOCKED_BY_ROLE),
                 End::Closed if is_resp => {
@@ -66,14 +68,21 @@ impl Clients {
                 End::Denied(message) => Response::Error { code: ErrorCode::Denied, message },
                 End::Refused(refusal) => refusal.response(node.members()),
             };
-            self.answer(&pop, &response, node);
+            self.answer(&blocked, &response, node);
         }
     }
 
-    fn answer(&mut self, pop: &Pop, response: &Response<'_>, node: &Node) {
-        let Some(connection) = self.connections.mark_dirty(pop.connection) else { return };
+    fn answer(&mut self, blocked: &Blocked, response: &Response<'_>, node: &Node) {
+        let Some(connection) = self.connections.mark_dirty(blocked.connection) else { return };
         self.server.latencies.refuse(reason_of(response));
-        connection.note_write(pop.index);
-        connection.complete(pop.tag, response, None, node.applied(), &mut self.pool);
+        connection.note_write(blocked.index);
+        if blocked.is_tracked {
+            // The change that ended the wait has invalidated the keys, which stopped their tracking.
+            let (trackers, after) = (&mut self.pubsub.trackers, connection.client().last_write);
+            each_read_key(&blocked.request(), &mut |key| {
+                trackers.track(blocked.connection, key, Some(after));
+            });
+        }
+        connection.complete(blocked.tag, response, None, node.applied(), &mut self.pool);
     }
 }

@@ -1,27 +1,33 @@
-//! Blocking commands, such as `BLPOP`.
+//! Blocking commands, such as `BLPOP`, `XREADGROUP` and `XREAD`.
 //!
 //! In the log, a blocking command is an ordinary write that replies with a null if there is nothing
-//! to pop. The leader holds the command in memory as a *waiter*, and submits it when one of its
-//! keys has an element. Waiters are not replicated. The leader's view of the keys only decides when
+//! to pop. The node holds the command in memory as a *waiter*, and submits it when one of its
+//! keys has an element. Waiters are not replicated. The node's view of the keys only decides when
 //! to submit: the log decides which client gets an element, so no element is delivered twice.
+//! `XREADGROUP` is a pop whose elements are the entries that its group has not delivered.
+//!
+//! `XREAD` shares the queues, but it is a [read](reads). It starts as `CatchingUp`, runs on the
+//! applied state, and needs no confirmation of its timeout.
 //!
 //! # States
 //!
 //! | state | event | result |
 //! |---|---|---|
-//! | `Waiting` | a key has more elements than pops in flight | `Popping` |
-//! | `Waiting` | a push to a key is admitted | `Popping`, speculatively |
-//! | `Waiting` | timeout, and a key has elements | `Popping`, for the last time |
+//! | `CatchingUp` | the read quorum is reached | `Waiting` |
+//! | `Waiting` | a key has more elements than pops in flight | `Running` |
+//! | `Waiting` | a push to a key is admitted | `Running`, speculatively |
+//! | `Waiting` | timeout, and a key has elements | `Running`, for the last time |
 //! | `Waiting` | timeout, and all keys are empty | `Confirming` |
+//! | `Waiting` | its stream or consumer group is removed | an error |
 //! | `Waiting` | another [`End`] | its reply |
-//! | `Popping` | timeout or another `End` | the end is recorded |
-//! | `Popping` | an element or an error | that reply, even if an end is recorded |
-//! | `Popping` | a null | the recorded end, or `Waiting` in its former position |
+//! | `Running` | timeout or another `End` | the end is recorded |
+//! | `Running` | an element or an error | that reply, even if an end is recorded |
+//! | `Running` | a null | the recorded end, or `Waiting` in its former position |
 //! | `Confirming` | the read succeeds | a null |
 //! | `Confirming` | the read fails | [`End::NotLeader`] |
 //!
-//! A new command starts as `Waiting`, after the earlier waiters of its keys. Only a waiter's own
-//! reply from the core ends `Popping`, so a timeout cannot lose an element.
+//! At the leader, a new write starts as `Waiting`, after the earlier waiters of its keys. Only a waiter's own
+//! reply from the core ends `Running`, so a timeout cannot lose an element.
 //!
 //! A speculative pop follows its push in the log, usually in the same batch, so the client gets its
 //! element after one commit. All other changes, such as those of scripts, `RENAME` and `SWAPDB`,
@@ -30,88 +36,108 @@
 //! `Confirming` makes the null linearizable without a log entry: the keys were empty at the
 //! timeout, and the read proves that no other node was the leader by then.
 //!
+//! # Forwarding
+//!
+//! The write of a [forwarding](crate::core::ReplyTo::forwards) connection waits at its own node,
+//! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
+//! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in flight
+//! after an election. Waiters are in order of arrival only within one node.
+//!
 //! # Sessions
 //!
 //! The state machine answers a repeated sequence number with the first reply. So a session's
 //! command is submitted exactly once, at the latest at its timeout, and even a null is final.
 
+mod admission;
 mod queues;
+mod reads;
+mod source;
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum_commands::{blocking_of, each_push};
-use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_commands::each_push;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::resp::{Args, WRONG_TYPE};
 use kvorum_protocol::{
-    Command, ErrorCode, LogIndex, Op, Quorum, Request, Response, SessionSequence, What,
+    Command, LogIndex, Op, Quorum, Read, Request, Response, SessionSequence, What,
 };
 
 use super::catch_up::barrier_read;
 use super::context::ServerContext;
-use super::execute::{ClientState, Outcome, RequestOptions, waits};
 use super::turn::Turn;
 use crate::core::state::history::{Notification, Position, Step};
-use crate::core::state::store::Item;
 use crate::core::{
     Instant, Node, Now, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
 };
 use crate::server::auth::Access;
 use crate::server::stats::latencies::Group;
 
+pub use admission::may_wait;
 pub use queues::End;
-use queues::{Queues, Source, State};
+use queues::{Queues, State};
 
 /// The connection id under which the core replies to waiters. No connection has this id.
 pub const WAITERS: u64 = u64::MAX - 3;
 
-/// The memory limit of all waiters together.
-const BYTES_MAX: usize = 256 << 20;
-
-/// The approximate memory of a waiter, and of each of its keys, beyond their bytes.
-const OVERHEAD_BYTES: usize = 320;
-
-/// The longest wait in a session. A retry that arrives before its first attempt is applied waits
-/// like a new command, so this limits the delay of its reply.
-const SESSION_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// The longest wait in a session that keeps its pops. The entry at its end renews the session.
-const POP_SESSION_WAIT_MAX: Duration = Duration::from_millis(SESSION_IDLE_MAX_MS / 6);
-
-/// The retry interval of pops for which the log has no capacity.
+/// The retry interval of commands that the core cannot take now.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A blocking command and its reply address.
 #[derive(Debug)]
-pub struct Pop {
+pub struct Blocked {
     /// The id of its connection.
     pub connection: u64,
     /// The tag under which its reply is expected.
     pub tag: u32,
     /// The index of its latest entry, or 0.
     pub index: LogIndex,
+    /// Whether its connection caches the reply, and so needs an invalidation for the next change.
+    pub is_tracked: bool,
+    is_read: bool,
+    /// Whether it waits on any node, and across a change of leader.
+    forwards: bool,
+    /// Whether this node has caught up since the timeout.
+    is_confirmed: bool,
     call: Rc<[u8]>,
     session: Option<SessionSequence>,
     options: Options,
     read_quorum: Option<Quorum>,
 }
 
-impl Pop {
+impl Blocked {
+    /// Returns the command as a request.
+    pub fn request(&self) -> Request<'_> {
+        if self.is_read {
+            Request::Read(Read::Call(self.call()))
+        } else {
+            Request::Write(self.command())
+        }
+    }
+
+    fn call(&self) -> Call<'_> {
+        Call::trusted(&self.call)
+    }
+
     fn command(&self) -> Command<'_> {
-        Command { session: self.session, op: Op::Call(Call::trusted(&self.call)) }
+        Command { session: self.session, op: Op::Call(self.call()) }
     }
 }
 
 /// All blocked commands of this node.
 #[derive(Debug, Default)]
 pub struct Waiters {
-    queues: Queues<Pop>,
+    queues: Queues<Blocked>,
     /// The history position up to which changes are noted. It is stale while nothing waits.
     position: Option<Position>,
-    /// The earliest time of the next attempt to submit pops.
+    /// The slots of the waiters that have caught up, and are enqueued by the next [`advance`].
+    caught_up: Vec<usize>,
+    /// The earliest time of the next attempt to run commands.
     retry_at: Instant,
+    /// Whether a waiter may depend on this node's leadership.
+    needs_leadership: bool,
+    /// When this node lost its leader, while commands are blocked.
+    leaderless_since: Option<Instant>,
     args: Args,
 }
 
@@ -145,10 +171,10 @@ impl Waiters {
             Instant::NEVER
         } else if self.queues.has_ended() {
             Instant::default()
-        } else if self.queues.has_ready() {
-            self.retry_at.min(self.queues.deadline())
+        } else if self.queues.has_ready() || !self.caught_up.is_empty() {
+            self.retry_at
         } else {
-            self.queues.deadline()
+            self.queues.deadline().max(self.retry_at)
         }
     }
 
@@ -162,15 +188,20 @@ impl Waiters {
     pub fn authorize(&mut self, connection: u64, access: &Access) {
         let slots: Vec<usize> = self.queues.of_connection(connection).collect();
         for slot in slots {
-            let request = Request::Write(self.queues.request(slot).command());
-            if let Some(denial) = access.denial_of(&request) {
+            if let Some(denial) = access.denial_of(&self.queues.request(slot).request()) {
                 self.queues.end(slot, End::Denied(denial.to_string()));
             }
         }
     }
 
-    /// Takes the commands that must be answered without an element.
-    pub fn take_ended(&mut self) -> Vec<(Pop, End)> {
+    /// Records that a connection caches the reply of its blocked command.
+    pub fn track(&mut self, connection: u64) {
+        let slots: Vec<usize> = self.queues.of_connection(connection).collect();
+        slots.into_iter().for_each(|slot| self.queues.request_mut(slot).is_tracked = true);
+    }
+
+    /// Takes the commands that must be answered without a response from the core.
+    pub fn take_ended(&mut self) -> Vec<(Blocked, End)> {
         self.queues.take_ended()
     }
 
@@ -185,21 +216,22 @@ impl Waiters {
 
     fn read_history(&mut self, node: &Node) {
         let Waiters { queues, position: Some(position), .. } = self else { return };
-        if !node.leads() {
-            return queues.end_all(&End::NotLeader);
+        if !node.leads() && std::mem::take(&mut self.needs_leadership) {
+            queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && !blocked.forwards);
         }
-        loop {
-            node.skip_sets(position, |_| false);
+        while !node.is_loading() {
+            node.skip_sets(position, |key| queues.has_key(key));
             let step = node.read_whole_history(position, |notification| match *notification {
-                Notification::Collection(event, kind) => {
-                    if let What::Set { key, .. } = event.what {
-                        queues.note_change(Source { database: event.database, kind, key });
-                    }
-                }
-                Notification::Event(event) if event.what == What::Replaced => {
-                    queues.note_unknown_changes()
-                }
-                _ => {}
+                Notification::Event(event) | Notification::Collection(event, _) => match event.what
+                {
+                    What::Set { key, .. }
+                    | What::Deleted(key)
+                    | What::Expired(key)
+                    | What::Evicted(key) => queues.note_change(event.database, key),
+                    What::Replaced => queues.note_unknown_changes(),
+                },
+                Notification::Skipped { database, key, .. } => queues.note_change(database, key),
+                Notification::Named { .. } | Notification::Published { .. } => {}
             });
             match step {
                 Step::Entry => {}
@@ -217,13 +249,33 @@ impl Waiters {
 
     /// Takes the core's response to the waiter under `tag`. Returns the command if that response is
     /// its reply.
-    pub fn on_response(&mut self, tag: u32, response: &Response<'_>, node: &Node) -> Option<Pop> {
+    pub fn on_response(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        node: &Node,
+    ) -> Option<Blocked> {
         let slot = tag as usize;
-        let State::Popping { is_speculative } = self.queues.state(slot) else {
-            let is_confirmed = node.leads() && matches!(response, Response::Number(_));
-            self.queues.finish(slot, if is_confirmed { End::Timeout } else { End::NotLeader });
-            return None;
+        let is_speculative = match self.queues.state(slot) {
+            State::Running { is_speculative } => is_speculative,
+            State::CatchingUp if matches!(response, Response::Reply { .. }) => {
+                self.caught_up.push(slot);
+                return None;
+            }
+            State::CatchingUp => return Some(self.queues.remove(slot)),
+            State::Confirming | State::Waiting => {
+                self.on_confirmation(slot, matches!(response, Response::Number(_)), node);
+                return None;
+            }
         };
+        let blocked = self.queues.request_mut(slot);
+        if blocked.forwards && !blocked.is_read {
+            // An index from an earlier leader may have been truncated.
+            blocked.index = match response {
+                Response::Reply { version, .. } => *version,
+                _ => LogIndex(0),
+            };
+        }
         let found_nothing = match response {
             Response::Reply { reply: b"*-1\r\n" | b"_\r\n", .. } => true,
             // A key of another type does not wake a waiter. If the error is due to the destination
@@ -240,26 +292,61 @@ impl Waiters {
         Some(self.queues.remove(slot))
     }
 
+    /// Takes the result of the read that confirms a timeout.
+    fn on_confirmation(&mut self, slot: usize, has_succeeded: bool, node: &Node) {
+        let blocked = self.queues.request_mut(slot);
+        if has_succeeded && blocked.forwards {
+            blocked.is_confirmed = true;
+            self.queues.repeat_timeout(slot);
+        } else {
+            let end = if has_succeeded && node.leads() { End::Timeout } else { End::NotLeader };
+            self.queues.finish(slot, end);
+        }
+    }
+
+    /// Ends the waits that need a leader once this node has had none for the quorum timeout. Their
+    /// clients would take the silence for an absence of elements.
+    fn end_if_isolated(&mut self, now: &Now, node: &Node) {
+        if node.leader().is_some() {
+            self.leaderless_since = None;
+            return;
+        }
+        let since = *self.leaderless_since.get_or_insert(now.monotonic);
+        if now.monotonic.since(since) >= node.config().quorum_timeout {
+            self.leaderless_since = None;
+            let default = node.config().read_quorum;
+            self.queues.end_if(&End::NotLeader, |blocked| !blocked.is_read);
+            self.queues.end_if(&End::Refused(Refusal::NoLeader), |blocked| {
+                blocked.is_read && blocked.read_quorum.unwrap_or(default) != Quorum::Count(1)
+            });
+        }
+    }
+
     /// Notes the elements that an admitted call pushes.
     fn expect(&mut self, call: Call<'_>) {
         let database = call.database();
         each_push(self.args.load(call), |kind, key, count| {
-            self.queues.expect(Source { database, kind, key }, count);
+            self.queues.expect(database, key, kind, count);
         });
         self.args.trim();
     }
 
-    /// Submits the pops for which there are elements.
-    fn pop_ready(&mut self, now: &Now, node: &mut Node, stamp: u32) {
-        while let Some((slot, state)) = self.queues.next_pop(|source| length(node, source)) {
-            if !self.submit(slot, state, now, node, stamp) {
+    /// Runs the commands for which there are elements.
+    fn run_ready(&mut self, now: &Now, node: &mut Node, stamp: u32) {
+        while !is_suspended(node)
+            && let Some((slot, state)) = self.queues.next_ready(|source| source.supply(node))
+        {
+            let loss = self.queues.sources(slot).find_map(|source| source.loss(node));
+            if let Some(error) = loss {
+                self.queues.finish(slot, End::Reply(error.into()));
+            } else if !self.submit(slot, state, now, node, stamp) {
                 self.retry_at = now.monotonic.after(RETRY_INTERVAL);
                 return;
             }
         }
     }
 
-    /// Submits a waiter's command. Returns false if the log has no capacity for it now.
+    /// Submits a waiter's command. Returns false if the core has no capacity for it now.
     fn submit(
         &mut self,
         slot: usize,
@@ -268,39 +355,52 @@ impl Waiters {
         node: &mut Node,
         stamp: u32,
     ) -> bool {
-        let pop = self.queues.request_mut(slot);
-        match node.write(now, reply_to(slot, stamp), &pop.command(), &pop.options) {
-            WriteOutcome::Waiting(index) => {
-                pop.index = index;
-                let call = Rc::clone(&pop.call);
-                self.queues.begin(slot, state);
-                // A move pushes to its destination.
-                self.expect(Call::trusted(&call));
-            }
-            WriteOutcome::Later => return false,
-            WriteOutcome::Refused(_) if !node.leads() => self.queues.finish(slot, End::NotLeader),
-            WriteOutcome::Refused(refusal) => self.queues.finish(slot, End::Refused(refusal)),
-            WriteOutcome::Forwarded => unreachable!("a follower does not forward a pop"),
+        let blocked = self.queues.request_mut(slot);
+        if blocked.is_read {
+            return self.read(slot, now, node, stamp);
         }
+        let to = reply_to(slot, stamp, blocked.forwards);
+        match node.write(now, to, &blocked.command(), &blocked.options) {
+            WriteOutcome::Waiting(index) => blocked.index = index,
+            WriteOutcome::Forwarded => {}
+            WriteOutcome::Later => return false,
+            WriteOutcome::Refused(refusal) => {
+                let is_deposed = !node.leads() && !blocked.forwards;
+                self.queues
+                    .finish(slot, if is_deposed { End::NotLeader } else { End::Refused(refusal) });
+                return true;
+            }
+        }
+        let call = Rc::clone(&blocked.call);
+        self.queues.begin(slot, state);
+        // A move pushes to its destination.
+        self.expect(Call::trusted(&call));
         true
     }
 
     /// Submits a waiter's command out of turn, or refuses it if the log has no capacity.
     fn submit_now(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
-        if !self.submit(slot, State::Popping { is_speculative: false }, now, node, stamp) {
+        if !self.submit(slot, State::Running { is_speculative: false }, now, node, stamp) {
             self.queues.finish(slot, End::Refused(Refusal::Busy));
         }
     }
 
     /// Starts the last step of a waiter that has timed out.
     fn time_out(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
-        let pop = self.queues.request(slot);
-        if pop.session.is_some() || self.queues.sources(slot).any(|it| length(node, it) > 0) {
+        let blocked = self.queues.request(slot);
+        if blocked.session.is_some() || self.queues.sources(slot).any(|it| it.supply(node) > 0) {
             return self.submit_now(slot, now, node, stamp);
         }
-        let options = Options { quorum: pop.read_quorum, ..pop.options };
-        let asker =
-            ReadContext { to: reply_to(slot, stamp), after: LogIndex(0), hash: None, options };
+        if blocked.is_read || blocked.is_confirmed {
+            return self.queues.finish(slot, End::Timeout);
+        }
+        let options = Options { quorum: blocked.read_quorum, ..blocked.options };
+        let asker = ReadContext {
+            to: reply_to(slot, stamp, blocked.forwards),
+            after: LogIndex(0),
+            hash: None,
+            options,
+        };
         if node.is_full_of_reads(asker.after) {
             return self.queues.finish(slot, End::Refused(Refusal::Busy));
         }
@@ -312,10 +412,18 @@ impl Waiters {
     }
 }
 
-/// Submits the pops for which there are elements, and handles timeouts.
+/// Runs the commands for which there are elements, and handles timeouts.
 pub fn advance(server: &mut ServerContext, now: &Now, node: &mut Node) {
     let (waiters, stamp) = (&mut server.waiters, server.latencies.stamp(Group::Write));
-    waiters.pop_ready(now, node, stamp);
+    waiters.end_if_isolated(now, node);
+    if is_suspended(node) {
+        waiters.retry_at = now.monotonic.after(RETRY_INTERVAL);
+        return;
+    }
+    for slot in std::mem::take(&mut waiters.caught_up) {
+        waiters.start(slot, now, node, stamp);
+    }
+    waiters.run_ready(now, node, stamp);
     while let Some(slot) = waiters.queues.next_timeout(now.monotonic) {
         waiters.time_out(slot, now, node, stamp);
     }
@@ -329,99 +437,15 @@ pub(super) fn follow_pushes(turn: &mut Turn<'_>, command: &Command<'_>) {
         Op::Transaction(transaction) => transaction.calls(true).for_each(|it| waiters.expect(it)),
         _ => return,
     }
-    waiters.pop_ready(turn.now, turn.node, turn.server.latencies.stamp(Group::Write));
+    waiters.run_ready(turn.now, turn.node, turn.server.latencies.stamp(Group::Write));
 }
 
-impl ClientState {
-    /// Whether a blocking command must wait until the leader has applied the connection's last
-    /// write, which it answers earlier if W is below a majority. The wait ends at the quorum
-    /// timeout.
-    pub fn awaits_own_writes(&mut self, turn: &Turn<'_>) -> bool {
-        turn.node.leads() && self.await_own_writes(turn, None) == Ok(false)
-    }
-
-    /// Makes a blocking command a waiter, whose reply comes under `tag`.
-    ///
-    /// # Errors
-    /// The response to a refused command, which is not applied.
-    pub(super) fn block<'t>(
-        &mut self,
-        turn: &'t mut Turn<'_>,
-        tag: u32,
-        (command, call): (&Command<'_>, Call<'_>),
-        options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
-        let mut args = Args::new();
-        let can_wait = turn.node.leads() && turn.node.supports(COLLECTIONS);
-        let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
-            // The command fails, with the error of any other write.
-            return self.write(turn, tag, command, options);
-        };
-        // The applied state must include the entries of earlier terms.
-        if !turn.node.is_ready() {
-            let admission = self.await_admission(turn, options.timeout);
-            return admission
-                .map(|()| Outcome::Later)
-                .map_err(|it| it.response(turn.node.members()));
-        }
-        self.admission_deadline = None;
-        let bytes = 2 * call.as_bytes().len() + (1 + blocking.keys().len()) * OVERHEAD_BYTES;
-        if turn.server.waiters.queues.bytes() + bytes > BYTES_MAX {
-            let message = "the blocked commands on this node have reached their memory limit of \
-                           256 MiB; wait on fewer keys, or try again later";
-            return Err(Response::Error { code: ErrorCode::Busy, message });
-        }
-        let wait_max = command.session.map_or(Duration::MAX, |name| wait_max(turn.node, name));
-        let wait = blocking.timeout_ms.map_or(Duration::MAX, Duration::from_millis).min(wait_max);
-        let pop = Pop {
-            connection: self.id,
-            tag,
-            index: LogIndex(0),
-            call: call.as_bytes().into(),
-            session: command.session,
-            options: self.write_options(options),
-            read_quorum: self.read_quorum,
-        };
-        let (database, kind) = (call.database(), blocking.kind);
-        let sources = || blocking.keys().map(|key| Source { database, kind, key });
-        let (now, node) = (turn.now, &mut *turn.node);
-        let (waiters, stamp) =
-            (&mut turn.server.waiters, turn.server.latencies.stamp(Group::Write));
-        if waiters.is_empty() {
-            waiters.position = Some(node.here());
-        }
-        let slot = waiters.queues.add(pop, self.id, now.monotonic.after(wait), sources(), bytes);
-        let first = sources().find_map(|source| item(node, source));
-        if first.is_some_and(|item| item.collection().is_none_or(|it| it.kind() != kind)) {
-            // Let the log confirm the WRONGTYPE error.
-            waiters.submit_now(slot, now, node, stamp);
-        }
-        waiters.pop_ready(now, node, stamp);
-        Ok(waits(turn))
-    }
+/// Whether the core cannot run commands for a short while, during which waiters do not advance.
+fn is_suspended(node: &Node) -> bool {
+    node.is_loading() || node.is_transferring() || node.is_forwarding_full()
 }
 
-/// Returns how long a write of a session may wait.
-fn wait_max(node: &Node, name: SessionSequence) -> Duration {
-    match node.sessions().get(LogIndex(name.session)).filter(|it| it.is_new(name.sequence)) {
-        Some(session) if session.keeps_pops(node.state().metadata.version) => POP_SESSION_WAIT_MAX,
-        Some(_) => SESSION_WAIT_MAX,
-        // The reply is the first one or an error, whatever the keys hold.
-        None => Duration::ZERO,
-    }
-}
-
-fn reply_to(slot: usize, stamp: u32) -> ReplyTo {
-    ReplyTo { stamp, ..ReplyTo::new(WAITERS, u32::try_from(slot).expect("bounded by BYTES_MAX")) }
-}
-
-/// Looks up a key in the applied state. Unlike a read, this does not count as a use of the key.
-fn item<'n>(node: &'n Node, source: Source<'_>) -> Option<&'n Item> {
-    node.store().item(node.state().metadata.db_index(source.database), source.key)
-}
-
-/// Returns the applied length of a collection, or 0 if the key has another type.
-fn length(node: &Node, source: Source<'_>) -> usize {
-    let collection = item(node, source).and_then(Item::collection);
-    collection.filter(|it| it.kind() == source.kind).map_or(0, |it| it.len())
+fn reply_to(slot: usize, stamp: u32, forwards: bool) -> ReplyTo {
+    let tag = u32::try_from(slot).expect("the memory of waiters is bounded");
+    ReplyTo { connection: WAITERS, tag, stamp, forwards }
 }

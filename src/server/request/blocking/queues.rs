@@ -1,46 +1,23 @@
 //! The queues of blocked commands, and the state of each. This module does not access the core or
-//! a connection: its caller reports events, and submits the pops that it selects.
+//! a connection: its caller reports events, and submits the commands that it selects.
 
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 use kvorum_collections::Kind;
 use slab::Slab;
 
+use super::source::{Source, Target};
 use crate::core::{Instant, Refusal};
 
-/// A key that commands wait on, with the type of collection that they pop from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Source<'a> {
-    /// The number of the database.
-    pub database: u8,
-    /// A list or a sorted set.
-    pub kind: Kind,
-    /// The key.
-    pub key: &'a [u8],
-}
+/// A [`Source`] that its queue and its waiters share.
+type Name = Rc<Source>;
 
-/// An encoded [`Source`]: the database, the type, and then the key.
-type Name = Rc<[u8]>;
-
-impl<'a> Source<'a> {
-    fn encode(self, out: &mut Vec<u8>) -> &[u8] {
-        out.clear();
-        out.extend([self.database, self.kind as u8]);
-        out.extend_from_slice(self.key);
-        out
-    }
-
-    fn decode(name: &'a [u8]) -> Source<'a> {
-        let kind = Kind::from_code(name[1]).expect("written by `encode`");
-        Source { database: name[0], kind, key: &name[2..] }
-    }
-}
-
-/// The reason why a wait ends without an element.
+/// The reason why a wait ends without a response from the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// The timeout has passed, or `CLIENT UNBLOCK` has simulated that.
@@ -53,21 +30,25 @@ pub enum End {
     Closed,
     /// The user has lost its permission for the command. Contains the error message.
     Denied(String),
-    /// The core has refused the pop.
+    /// The core has refused the command.
     Refused(Refusal),
+    /// The applied state has decided this neutral reply.
+    Reply(Cow<'static, [u8]>),
 }
 
 /// The state of a waiter. The [parent module](super) lists the transitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
+    /// It has no keys until a read has brought this node up to date.
+    CatchingUp,
     /// It is in the queues of its keys.
     Waiting,
-    /// Its command is in the log.
-    Popping {
+    /// Its command is in the core.
+    Running {
         /// It was submitted after a push that had not been applied yet.
         is_speculative: bool,
     },
-    /// It has timed out, and a read confirms that this node was still the leader.
+    /// It has timed out, and a read confirms that this node was up to date.
     Confirming,
 }
 
@@ -81,7 +62,7 @@ struct Waiter<T> {
     /// Its keys, without duplicates.
     names: Box<[Name]>,
     state: State,
-    /// The end that has occurred while its pop is in flight.
+    /// The end that has occurred while its request is in flight.
     end: Option<End>,
     bytes: usize,
 }
@@ -102,6 +83,8 @@ struct Queue {
 pub struct Queues<T> {
     waiters: Slab<Waiter<T>>,
     queues: HashMap<Name, Queue>,
+    /// The queues of each key, in any database.
+    by_key: BTreeMap<Box<[u8]>, BTreeSet<Name>>,
     /// The queues that may have an element for their first waiter, by that waiter's arrival.
     ready: BTreeSet<(u64, Name)>,
     by_connection: BTreeSet<(u64, usize)>,
@@ -110,7 +93,8 @@ pub struct Queues<T> {
     ended: Vec<(T, End)>,
     arrivals: u64,
     bytes: usize,
-    scratch: Vec<u8>,
+    /// The number of waiters that are catching up.
+    catching_up: usize,
 }
 
 impl<T> Default for Queues<T> {
@@ -118,21 +102,22 @@ impl<T> Default for Queues<T> {
         Queues {
             waiters: Slab::new(),
             queues: HashMap::new(),
+            by_key: BTreeMap::new(),
             ready: BTreeSet::new(),
             by_connection: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             ended: Vec::new(),
             arrivals: 0,
             bytes: 0,
-            scratch: Vec::new(),
+            catching_up: 0,
         }
     }
 }
 
 impl<T> Queues<T> {
-    /// Returns the number of waiters.
+    /// Returns the number of waiters that will see every change from now on.
     pub fn len(&self) -> usize {
-        self.waiters.len()
+        self.waiters.len() - self.catching_up
     }
 
     /// Whether there are no waiters.
@@ -167,44 +152,60 @@ impl<T> Queues<T> {
     }
 
     /// Returns the keys of a waiter.
-    pub fn sources(&self, slot: usize) -> impl Iterator<Item = Source<'_>> {
-        self.waiters[slot].names.iter().map(|name| Source::decode(name))
+    pub fn sources(&self, slot: usize) -> impl Iterator<Item = &Source> {
+        self.waiters[slot].names.iter().map(|name| &**name)
     }
 
-    /// Appends a waiter of `bytes` bytes to the queues of `sources`, and returns its slot.
-    pub fn add<'a>(
-        &mut self,
-        request: T,
-        connection: u64,
-        deadline: Instant,
-        sources: impl Iterator<Item = Source<'a>>,
-        bytes: usize,
-    ) -> usize {
+    /// Whether a command waits on this key in any database.
+    #[inline]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.by_key.contains_key(key)
+    }
+
+    /// Adds a waiter of `bytes` bytes that is catching up, and returns its slot.
+    pub fn add(&mut self, request: T, connection: u64, deadline: Instant, bytes: usize) -> usize {
         self.arrivals += 1;
-        let (arrival, slot) = (self.arrivals, self.waiters.vacant_key());
+        self.catching_up += 1;
+        self.bytes += bytes;
+        self.by_connection.insert((connection, self.waiters.vacant_key()));
+        let (arrival, names, state, end) = (self.arrivals, Box::default(), State::CatchingUp, None);
+        let waiter = Waiter { request, connection, arrival, deadline, names, state, end, bytes };
+        self.waiters.insert(waiter)
+    }
+
+    /// Appends a waiter that has caught up to the queues of `sources`. Returns false, and
+    /// removes the waiter, if its wait has ended meanwhile.
+    pub fn enqueue(&mut self, slot: usize, sources: impl Iterator<Item = Source>) -> bool {
+        let waiter = &mut self.waiters[slot];
+        if let Some(end) = waiter.end.take() {
+            self.finish(slot, end);
+            return false;
+        }
         let mut names = Vec::new();
-        for source in sources {
-            let name = Name::from(source.encode(&mut self.scratch));
-            let queue = self.queues.entry(Rc::clone(&name)).or_default();
-            if queue.waiting.insert(arrival, slot).is_none() {
+        for name in sources.map(Rc::new) {
+            let queue = self.queues.entry(Rc::clone(&name)).or_insert_with(|| {
+                self.by_key.entry(name.key.clone()).or_default().insert(Rc::clone(&name));
+                Queue::default()
+            });
+            if queue.waiting.insert(waiter.arrival, slot).is_none() {
                 queue.mark_ready(&name, &mut self.ready);
                 names.push(name);
             }
         }
-        self.by_connection.insert((connection, slot));
-        self.deadlines.insert((deadline, slot));
-        self.bytes += bytes;
-        let (names, state, end) = (names.into(), State::Waiting, None);
-        let waiter = Waiter { request, connection, arrival, deadline, names, state, end, bytes };
-        self.waiters.insert(waiter)
+        (waiter.names, waiter.state) = (names.into(), State::Waiting);
+        self.catching_up -= 1;
+        self.deadlines.insert((waiter.deadline, slot));
+        true
     }
 
     // Events
 
     /// Records that a key has changed.
-    pub fn note_change(&mut self, source: Source<'_>) {
-        if let Some((name, queue)) = self.queues.get_key_value(source.encode(&mut self.scratch)) {
-            queue.mark_ready(name, &mut self.ready);
+    pub fn note_change(&mut self, database: u8, key: &[u8]) {
+        for name in self.by_key.get(key).into_iter().flatten() {
+            if name.database == database {
+                self.queues[name].mark_ready(name, &mut self.ready);
+            }
         }
     }
 
@@ -214,19 +215,25 @@ impl<T> Queues<T> {
     }
 
     /// Records that a push of `count` elements is admitted, so that pops may follow it in the log.
-    pub fn expect(&mut self, source: Source<'_>, count: usize) {
-        if let Some(queue) = self.queues.get_mut(source.encode(&mut self.scratch)) {
-            queue.expected = queue.waiting.len().min(queue.expected + count);
-            self.note_change(source);
+    pub fn expect(&mut self, database: u8, key: &[u8], kind: Kind, count: usize) {
+        for name in self.by_key.get(key).into_iter().flatten() {
+            let is_read = matches!(name.target, Target::After(_));
+            if name.database == database && name.target.kind() == kind && !is_read {
+                let queue = self.queues.get_mut(name).expect("it is listed under its key");
+                queue.expected = queue.waiting.len().min(queue.expected + count);
+                queue.mark_ready(name, &mut self.ready);
+            }
         }
     }
 
-    /// Ends a wait. If a pop is in flight, the end takes effect only if that pop finds nothing.
+    /// Ends a wait. If a request is in flight, the end takes effect only if that finds nothing.
     pub fn end(&mut self, slot: usize, end: End) {
         let waiter = &mut self.waiters[slot];
         match waiter.state {
             State::Waiting => self.finish(slot, end),
-            State::Popping { .. } | State::Confirming => _ = waiter.end.get_or_insert(end),
+            // A timeout may run the command once more, which any other end must prevent.
+            _ if matches!(waiter.end, None | Some(End::Timeout)) => waiter.end = Some(end),
+            _ => {}
         }
     }
 
@@ -236,22 +243,23 @@ impl<T> Queues<T> {
         slots.into_iter().for_each(|slot| self.end(slot, end.clone()));
     }
 
-    /// Ends all waits.
-    pub fn end_all(&mut self, end: &End) {
-        let slots: Vec<usize> = self.waiters.iter().map(|(slot, _)| slot).collect();
+    /// Ends the waits of the requests that `selects` accepts.
+    pub fn end_if(&mut self, end: &End, selects: impl Fn(&T) -> bool) {
+        let selected = self.waiters.iter().filter(|(_, waiter)| selects(&waiter.request));
+        let slots: Vec<usize> = selected.map(|(slot, _)| slot).collect();
         slots.into_iter().for_each(|slot| self.end(slot, end.clone()));
     }
 
     // Work for the caller
 
-    /// Whether [`next_pop`](Queues::next_pop) has a queue to check.
+    /// Whether [`next_ready`](Queues::next_ready) has a queue to check.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Returns the oldest waiter for which there is an element, and the state that its pop starts.
-    /// `len` returns the applied length of a collection.
-    pub fn next_pop(&mut self, len: impl Fn(Source<'_>) -> usize) -> Option<(usize, State)> {
+    /// Returns the oldest waiter for which there is an element, and the state to run it in.
+    /// `supply` returns how many waiters of a source the applied state can serve.
+    pub fn next_ready(&mut self, supply: impl Fn(&Source) -> usize) -> Option<(usize, State)> {
         while let Some((arrival, name)) = self.ready.pop_first() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             let Some((&first, &slot)) = queue.waiting.first_key_value() else {
@@ -263,11 +271,11 @@ impl<T> Queues<T> {
                 continue;
             }
             let is_speculative = queue.expected > 0;
-            if is_speculative || len(Source::decode(&name)) > queue.in_flight {
+            if is_speculative || supply(&name) > queue.in_flight {
                 queue.expected = queue.expected.saturating_sub(1);
                 // The queue stays ready for its next waiter, or for a retry of this one.
                 self.ready.insert((arrival, name));
-                return Some((slot, State::Popping { is_speculative }));
+                return Some((slot, State::Running { is_speculative }));
             }
         }
         None
@@ -333,6 +341,14 @@ impl<T> Queues<T> {
         }
     }
 
+    /// Like `resume`, but a waiter that has timed out does so again.
+    pub fn repeat_timeout(&mut self, slot: usize) {
+        let waiter = &mut self.waiters[slot];
+        waiter.end.take_if(|end| *end == End::Timeout);
+        self.deadlines.insert((waiter.deadline, slot));
+        self.resume(slot);
+    }
+
     /// Removes a waiter without an element. It must have no request in flight.
     pub fn finish(&mut self, slot: usize, end: End) {
         let request = self.remove(slot);
@@ -345,6 +361,7 @@ impl<T> Queues<T> {
         self.by_connection.remove(&(waiter.connection, slot));
         self.deadlines.remove(&(waiter.deadline, slot));
         self.bytes -= waiter.bytes;
+        self.catching_up -= usize::from(waiter.state == State::CatchingUp);
         for name in &waiter.names {
             let queue = self.queues.get_mut(name).expect("it has this waiter");
             if queue.waiting.remove(&waiter.arrival).is_none() {
@@ -354,6 +371,11 @@ impl<T> Queues<T> {
             }
             if queue.waiting.is_empty() && queue.in_flight == 0 {
                 self.queues.remove(name);
+                let of_key = self.by_key.get_mut(&name.key).expect("it lists every queue");
+                of_key.remove(name);
+                if of_key.is_empty() {
+                    self.by_key.remove(&name.key);
+                }
             }
         }
         if self.waiters.is_empty() {

@@ -3,22 +3,24 @@ use super::*;
 /// Waiters whose request is a letter.
 type Letters = Queues<char>;
 
-fn list(key: &str) -> Source<'_> {
-    Source { database: 0, kind: Kind::List, key: key.as_bytes() }
+fn list(key: &str) -> Source {
+    Source { database: 0, key: key.as_bytes().into(), target: Target::List }
 }
 
 /// Adds a waiter on a connection of its own, which times out at instant 10.
 fn add(queues: &mut Letters, letter: char, keys: &[&str]) -> usize {
-    queues.add(letter, letter.into(), Instant(10), keys.iter().map(|key| list(key)), 100)
+    let slot = queues.add(letter, letter.into(), Instant(10), 100);
+    queues.enqueue(slot, keys.iter().map(|key| list(key)));
+    slot
 }
 
 /// Begins all possible pops while the lists have these lengths, and returns their letters.
 fn pop(queues: &mut Letters, lengths: &[(&str, usize)]) -> String {
-    let len = |source: Source<'_>| {
-        lengths.iter().find(|(key, _)| list(key) == source).map_or(0, |(_, len)| *len)
+    let len = |source: &Source| {
+        lengths.iter().find(|(key, _)| list(key) == *source).map_or(0, |(_, len)| *len)
     };
     let mut letters = String::new();
-    while let Some((slot, state)) = queues.next_pop(len) {
+    while let Some((slot, state)) = queues.next_ready(len) {
         queues.begin(slot, state);
         letters.push(*queues.request(slot));
     }
@@ -33,10 +35,10 @@ fn each_element_wakes_one_waiter_in_order_of_arrival() {
     }
     assert_eq!(pop(&mut queues, &[]), "");
     assert!(!queues.has_ready(), "idle waiters need no work");
-    queues.note_change(Source { kind: Kind::SortedSet, ..list("k") });
-    queues.note_change(Source { database: 1, ..list("k") });
+    queues.expect(0, b"k", Kind::SortedSet, 1);
+    queues.note_change(1, b"k");
     assert!(!queues.has_ready(), "another type or database wakes no waiter");
-    queues.note_change(list("k"));
+    queues.note_change(0, b"k");
     assert_eq!(pop(&mut queues, &[("k", 2)]), "ab");
     add(&mut queues, 'd', &["k"]);
     assert_eq!(pop(&mut queues, &[("k", 2)]), "", "both elements are claimed");
@@ -50,8 +52,8 @@ fn the_oldest_waiter_is_first_whichever_key_changed_first() {
     add(&mut queues, 'a', &["y"]);
     add(&mut queues, 'b', &["y", "x"]);
     assert_eq!(pop(&mut queues, &[]), "");
-    queues.expect(list("x"), 1);
-    queues.expect(list("y"), 1);
+    queues.expect(0, b"x", Kind::List, 1);
+    queues.expect(0, b"y", Kind::List, 1);
     assert_eq!(pop(&mut queues, &[]), "ab");
 }
 
@@ -60,12 +62,12 @@ fn a_pop_that_finds_nothing_keeps_its_position() {
     let mut queues = Letters::default();
     let first = add(&mut queues, 'a', &["k"]);
     add(&mut queues, 'b', &["k"]);
-    queues.expect(list("k"), 1);
+    queues.expect(0, b"k", Kind::List, 1);
     assert_eq!(pop(&mut queues, &[]), "a");
-    assert_eq!(queues.state(first), State::Popping { is_speculative: true });
+    assert_eq!(queues.state(first), State::Running { is_speculative: true });
     queues.resume(first);
     assert_eq!(pop(&mut queues, &[("k", 1)]), "a");
-    assert_eq!(queues.state(first), State::Popping { is_speculative: false });
+    assert_eq!(queues.state(first), State::Running { is_speculative: false });
 }
 
 #[test]
@@ -98,12 +100,25 @@ fn an_ended_waiter_gets_no_pop_and_leaves_nothing_behind() {
     let mut queues = Letters::default();
     add(&mut queues, 'a', &["k", "other"]);
     let second = add(&mut queues, 'b', &["k"]);
-    queues.expect(list("k"), 1);
+    queues.expect(0, b"k", Kind::List, 1);
     queues.end_connection('a'.into(), &End::Closed);
     assert_eq!(pop(&mut queues, &[]), "b");
-    queues.end_all(&End::NotLeader);
+    queues.end_if(&End::NotLeader, |_| true);
     queues.resume(second);
     assert_eq!(queues.take_ended(), [('a', End::Closed), ('b', End::NotLeader)]);
     assert!(queues.is_empty() && queues.queues.is_empty() && queues.by_connection.is_empty());
+    assert!(queues.by_key.is_empty());
     assert_eq!((queues.bytes(), queues.deadline(), queues.has_ready()), (0, Instant::NEVER, false));
+}
+
+#[test]
+fn a_waiter_that_catches_up_does_not_count_or_time_out_and_keeps_its_end() {
+    let mut queues = Letters::default();
+    let slot = queues.add('a', 1, Instant(10), 100);
+    assert_eq!((queues.len(), queues.next_timeout(Instant(10))), (0, None));
+    queues.end(slot, End::Closed);
+    assert!(!queues.has_ended(), "the core has yet to respond to its slot");
+    queues.enqueue(slot, [list("k")].into_iter());
+    assert_eq!(queues.take_ended(), [('a', End::Closed)]);
+    assert_eq!((queues.len(), queues.has_key(b"k")), (0, false));
 }
