@@ -1,5 +1,5 @@
-//! Job queues, unmodified, on three nodes. Jobs that were enqueued before the leader is killed run
-//! after it. `tests/run` installs the libraries.
+//! Job queues, unmodified, on three nodes. Producers and workers use one follower while the leader
+//! is killed, and every job runs. `tests/run` installs the libraries.
 
 use std::process::{Child, Command, Stdio};
 
@@ -38,25 +38,19 @@ fn jobs_survive_their_leader(enqueue: &str, work: &str) {
         let output = command(&line, address).output_in_time().expect("the interpreter starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.leader();
-    enqueue(0, cluster.address(leader));
-    cluster.kill(leader);
+    let mut cluster = Cluster::start_with(3, 0, &["--follower-writes", "forward"]);
+    let address = &cluster.address(cluster.followers()[0]).to_owned();
+    enqueue(0, address);
 
-    let address = cluster.address(cluster.leader());
     let mut work = command(work, address);
     let _worker = Worker(work.stdout(Stdio::null()).spawn().expect("the worker starts"));
     let mut client = Resp::connect(address);
-    let mut await_jobs = |count: usize| {
-        let expected = format!(":{count} ");
-        until("the jobs have run", || {
-            (client.ask(&["SCARD", "done"]) == [&*expected]).then_some(())
-        });
-    };
-    await_jobs(JOBS);
-    // The worker is blocked in a pop now, or is about to be.
+    // The worker is in the middle of its jobs, or blocked in a pop.
+    until("a job has run", || (client.ask(&["EXISTS", "done"]) == [":1 "]).then_some(()));
+    cluster.kill(cluster.leader());
     enqueue(JOBS, address);
-    await_jobs(2 * JOBS);
+    let all = format!(":{} ", 2 * JOBS);
+    until("all jobs have run", || (client.ask(&["SCARD", "done"]) == [&*all]).then_some(()));
 }
 
 #[test]
@@ -74,4 +68,15 @@ fn sidekiq_jobs_survive_their_leader() {
 fn huey_jobs_survive_their_leader() {
     let work = "python3 -m huey.bin.huey_consumer huey_jobs.huey --quiet";
     jobs_survive_their_leader("python3 huey_jobs.py", work);
+}
+
+#[test]
+fn rq_jobs_survive_their_leader() {
+    let work = "python3 -m rq.cli worker --config rq_jobs --quiet";
+    jobs_survive_their_leader("python3 rq_jobs.py", work);
+}
+
+#[test]
+fn bullmq_jobs_survive_their_leader() {
+    jobs_survive_their_leader("node bullmq_jobs.js", "node bullmq_jobs.js");
 }
