@@ -185,7 +185,7 @@ def locks(r):
 
 
 def refusals(r):
-    fails(lambda: r.pfadd("key", "value"), "unknown command")
+    fails(lambda: r.execute_command("NOSUCH", "key"), "unknown command")
     fails(lambda: r.select(16), "out of range")
     fails(lambda: r.execute_command("GET"), "wrong number of arguments for 'get' command")
     fails(lambda: r.execute_command("CLIENT", "NOPE"), "unknown subcommand")

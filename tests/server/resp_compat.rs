@@ -153,7 +153,7 @@ fn what_is_not_there_is_an_error_and_the_connection_goes_on() {
     let server = Server::start();
     let mut redis = server.connect("resp3");
     let commands: [&[&str]; 5] = [
-        &["PFADD", "key", "value"],
+        &["NOSUCH", "key", "value"],
         &["DEBUG", "SLEEP", "1"],
         &["CLIENT", "MAINT_NOTIFICATIONS", "ON"],
         &["AUTH", "password"],

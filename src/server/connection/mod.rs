@@ -432,6 +432,9 @@ impl Connection {
 
     /// Sends the replies that [`complete`](Connection::complete) has queued.
     pub fn deliver(&mut self, pool: &mut OutboxPool) -> Next {
+        if let Some(pushes) = self.frontend.take_held() {
+            self.append(pool, &[&pushes]);
+        }
         if let Some(next) = self.send(pool) {
             return next;
         }

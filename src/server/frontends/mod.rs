@@ -250,6 +250,12 @@ impl Frontend {
         detect::rejection(self.resp().is_some() || detect::looks_like_resp(first), code, reason)
     }
 
+    /// Takes the pushes that were held back until the end of this round of replies.
+    #[inline]
+    pub fn take_held(&mut self) -> Option<Vec<u8>> {
+        if let Frontend::Resp(resp) = self { resp.take_held() } else { None }
+    }
+
     /// Counts the RESP error replies since the last call.
     #[inline]
     pub fn report_errors(&mut self, stats: &mut CommandStats) {

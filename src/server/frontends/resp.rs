@@ -57,6 +57,9 @@ pub struct RespFrontend {
     /// The length of the input, from the current command on.
     input_bytes: usize,
     exec: Option<Box<OpenExec>>,
+    /// Invalidations that follow the reply to `exec`, or a blocked command's reply if it arrives
+    /// before the next flush.
+    held: Vec<u8>,
     errors: Errors,
     /// Bytes of `MULTI`'s `OK` and the following `QUEUED` replies that the last `serve` put in the
     /// outbox.
@@ -140,13 +143,11 @@ impl Protocol for RespFrontend {
     }
 
     fn push(&mut self, push: &Push<'_>, out: &mut Vec<u8>) {
-        let RespFrontend { replies, state, is_blocked, exec, .. } = self;
-        match (push, exec) {
+        let RespFrontend { replies, state, is_blocked, exec, held, .. } = self;
+        match push {
             // Order it after the replies to reads that preceded the change.
-            (Push::Invalid { .. }, Some(exec)) => state.push(push, &mut exec.invalidations),
-            (Push::Invalid { .. }, None) if !*is_blocked => {
-                replies.reply(out, |out| state.push(push, out))
-            }
+            Push::Invalid { .. } if exec.is_some() || *is_blocked => state.push(push, held),
+            Push::Invalid { .. } => replies.reply(out, |out| state.push(push, out)),
             _ => state.push(push, out),
         }
     }
@@ -243,6 +244,7 @@ impl RespFrontend {
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
             exec: None,
+            held: Vec::new(),
             errors: Errors::default(),
             queued_bytes: 0,
             catch_up: CatchUp::Idle,
@@ -263,6 +265,12 @@ impl RespFrontend {
     /// Returns this node's address on the connection.
     pub fn local_address(&self) -> &str {
         &self.addresses[1]
+    }
+
+    /// Takes the invalidations that need not wait any longer.
+    #[inline]
+    pub fn take_held(&mut self) -> Option<Vec<u8>> {
+        (!self.held.is_empty() && self.exec.is_none()).then(|| std::mem::take(&mut self.held))
     }
 
     /// Counts the error replies since the last call.

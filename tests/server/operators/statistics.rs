@@ -5,6 +5,7 @@ use crate::support::cluster::Cluster;
 use crate::support::redis::Redis;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
+use crate::support::until;
 
 /// Returns the counts of calls and errors after a fixed series of commands.
 fn counts(address: &str) -> Vec<String> {
@@ -87,6 +88,21 @@ fn a_script_tracks_only_the_keys_that_it_reads() {
     let script = "local key = string.rep('k', 60000) for _ = 1, 100 do redis.call('GET', key) end";
     cache.send(&["EVAL_RO", script, "0"]);
     assert_eq!([cache.next(), cache.next()], ["_ ", ">2 $10 invalidate _ "]);
+}
+
+#[test]
+fn a_blocked_client_gets_its_reply_before_the_invalidation() {
+    let server = Server::start(&[]);
+    let [mut cache, mut writer] = [(); 2].map(|()| Resp::connect(server.address()));
+    for command in ["HELLO 3", "CLIENT TRACKING ON", "MGET k to"] {
+        ask(&mut cache, command);
+    }
+    cache.send(&["BLMOVE", "from", "to", "LEFT", "LEFT", "0"]);
+    until("the client blocks", || (info(&mut writer, "blocked_clients") == "1").then_some(()));
+    ask(&mut writer, "SET k 1");
+    assert_eq!(cache.next(), ">2 $10 invalidate *1 $1 k ");
+    ask(&mut writer, "RPUSH from x");
+    assert_eq!([cache.next(), cache.next()], ["$1 x ", ">2 $10 invalidate *1 $2 to "]);
 }
 
 #[test]

@@ -20,8 +20,6 @@ pub struct OpenExec {
     local: Vec<LocalCommand>,
     /// The neutral reply to the other commands, or the error that replaces it.
     reply: Vec<u8>,
-    /// Invalidations, which must follow the reply.
-    pub invalidations: Vec<u8>,
 }
 
 impl RespFrontend {
@@ -44,7 +42,7 @@ impl RespFrontend {
                 return Err(Pause::Replies);
             }
             let (local, reply) = (self.state.local_commands().to_vec(), Vec::new());
-            self.exec = Some(Box::new(OpenExec { local, reply, invalidations: Vec::new() }));
+            self.exec = Some(Box::new(OpenExec { local, reply }));
         }
         let RespFrontend { replies, state, exec, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
@@ -108,7 +106,7 @@ impl RespFrontend {
             out.truncate(start);
         }
         self.end_command(client, turn, args, &out[start..]);
-        out.extend_from_slice(&exec.invalidations);
+        out.extend(self.take_held().unwrap_or_default());
         done
     }
 
