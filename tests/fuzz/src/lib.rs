@@ -3,6 +3,7 @@
 //! A target takes bytes and panics if a property is violated. All targets are built with debug
 //! assertions and overflow checks, and [`bounded`] limits their allocations.
 
+pub mod cluster;
 pub mod reply;
 
 use std::alloc::System;
@@ -10,6 +11,7 @@ use std::fmt::Debug;
 use std::sync::Once;
 
 use cap::Cap;
+use crc::{CRC_64_REDIS, Crc};
 use kvorum_protocol::Limits;
 
 #[global_allocator]
@@ -87,4 +89,11 @@ pub fn put_checksums(stream: &mut [u8]) {
         *crc = crc32fast::hash(body).to_le_bytes();
         rest = behind;
     }
+}
+
+/// Appends the checksum that ends a payload of `RESTORE`.
+#[must_use]
+pub fn with_crc64(bytes: &[u8]) -> Vec<u8> {
+    static CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+    [bytes, &CHECKSUM.checksum(bytes).to_le_bytes()].concat()
 }

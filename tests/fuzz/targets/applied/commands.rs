@@ -2,10 +2,10 @@
 //! takes part.
 
 use kvorum_commands::data_commands;
+use kvorum_fuzz::cluster::Words;
 
 use crate::choices::Choices;
-
-pub type Words = Vec<Vec<u8>>;
+use crate::templates;
 
 const INTEGERS: &str = "0 1 2 3 -1 -2 7 8 15 16 63 64 65 255 256 1000 5000 65535 65536 -65536
     8388607 8388608 67108863 67108864 536870911 536870912 2147483647 2147483648 -2147483648
@@ -88,6 +88,9 @@ impl Commands {
 
     /// Draws a command. Most follow their syntax; some lack a word or have one too many.
     pub fn draw(&self, choices: &mut Choices<'_>) -> Words {
+        if choices.one_in(4) {
+            return templates::draw(choices);
+        }
         let among = if choices.one_in(8) { &self.all } else { &self.data };
         let (name, doc) = choices.pick(among);
         let mut words: Words = name.split('|').map(Into::into).collect();
@@ -134,7 +137,7 @@ pub fn key(choices: &mut Choices<'_>) -> Vec<u8> {
     }
 }
 
-fn integer(choices: &mut Choices<'_>) -> Vec<u8> {
+pub fn integer(choices: &mut Choices<'_>) -> Vec<u8> {
     match choices.below(4) {
         // Also the indexes of the first entries, which are versions and lease ids.
         0 => choices.below(12).to_string().into_bytes(),
