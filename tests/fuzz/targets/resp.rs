@@ -151,6 +151,10 @@ fn answer(session: &mut ConnectionState, args: Arguments<'_>) -> After {
             encode(&mut out, session.version(), shape, &failure);
         }
     }
+    // SHUTDOWN has no reply.
+    if after == After::Effect(kvorum_commands::ServerEffect::Shutdown) {
+        return After::Close;
+    }
     let replies = reply::count(&out);
     // These answer for each channel.
     let is_for_each = args.get(0).to_ascii_lowercase().ends_with(b"subscribe");
@@ -183,6 +187,7 @@ fn respond<'a>(request: &Request<'a>, list: &'a mut Vec<u8>) -> Response<'a> {
         Request::Read(Read::Call(_) | Read::Transaction(_)) => {
             Response::Reply { version, reply: b"*1\r\n_\r\n" }
         }
+        Request::Snapshot => Response::Number(version.0),
         other => panic!("RESP has no command for {other:?}"),
     }
 }
@@ -196,11 +201,15 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
         age_s: 1,
         idle_s: 0,
         is_blocked: false,
+        socket: Default::default(),
     };
     let nobody = |_: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {};
     tell(&Facts {
         script_steps_max: 5_000_000,
         client,
+        settings: &Default::default(),
+        bind: "",
+        forwarded_writes: None,
         other_clients: &nobody,
         cluster: ClusterFacts {
             cluster_id: ClusterId(1),
