@@ -51,3 +51,18 @@ fn insert(collection: &mut Collection, element: Element<'_>) -> bool {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::Error;
+    use crate::rdb::payload::Version;
+
+    #[test]
+    fn the_budget_bounds_the_number_of_elements() {
+        let list = payload::seal(b"\x01\x03\x01a\x01b\x01c".to_vec(), Version::REDIS_5);
+        assert!(decode(&list, &mut Budget::new(3, 0)).is_ok());
+        let over = decode(&list, &mut Budget::new(2, 0));
+        assert!(matches!(over, Err(Error::TooLarge { limit: 2, .. })));
+    }
+}
