@@ -1,5 +1,6 @@
 //! Executes the commands that a script calls, and enforces the restrictions on them.
 
+use kvorum_collections::Kind;
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
 use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -228,6 +229,12 @@ fn run_on_state<'a>(
     let state = row.run.state().filter(|_| row.is_for_scripts());
     let state =
         state.ok_or(CommandError::Words("ERR This Redis command is not allowed from script"))?;
+    if waits_for_stream(row, args) {
+        let text =
+            format!("ERR {} command is not allowed with BLOCK option from scripts", row.name);
+        reply.error(text.as_bytes());
+        return Ok(());
+    }
     match (state, keys) {
         (StateHandler::Answer(run), _) => run(args, reply),
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) => {
@@ -248,6 +255,12 @@ fn run_on_state<'a>(
             Err(CommandError::Words("ERR Write commands are not allowed from read-only scripts."))
         }
     }
+}
+
+/// Whether a command is an `XREAD` or `XREADGROUP` whose `BLOCK` option would make it wait.
+fn waits_for_stream(row: &CommandSpec, args: Arguments<'_>) -> bool {
+    let blocking = row.about.blocking.and_then(|parse| parse(args).ok());
+    blocking.is_some_and(|blocking| blocking.kind == Kind::Stream && blocking.keys().len() > 0)
 }
 
 /// Checks the length limits. Client input was checked earlier, but a script's arguments were not.

@@ -87,7 +87,7 @@ pub(crate) const NUMBERS: usize = {
 pub(crate) static BLOCKS: [bool; NUMBERS] = {
     let (mut blocks, mut slot) = ([false; NUMBERS], 0);
     while slot < SLOTS {
-        if let Some((_, number, row)) = INDEX_VALUE[slot] {
+        if let Some((_, number, row)) = INDEX[slot] {
             blocks[number as usize] = row.about.blocking.is_some();
         }
         slot += 1;
@@ -99,7 +99,7 @@ pub(crate) static BLOCKS: [bool; NUMBERS] = {
 pub(crate) const NUMBERED: [Option<&CommandSpec>; NUMBERS] = {
     let (mut rows, mut slot) = ([None; NUMBERS], 0);
     while slot < SLOTS {
-        if let Some((_, number, row)) = INDEX_VALUE[slot] {
+        if let Some((_, number, row)) = INDEX[slot] {
             rows[number as usize] = Some(row);
             let mut at = 0;
             while at < row.about.subcommands.len() {
@@ -129,8 +129,7 @@ const SLOTS: usize = (2 * COUNT).next_power_of_two();
 
 /// A hash table with linear probing, built at compile time. Each slot holds the [`head`] of a
 /// command's name, its number and its `CommandSpec`.
-static INDEX: [Option<(u64, u16, &CommandSpec)>; SLOTS] = INDEX_VALUE;
-const INDEX_VALUE: [Option<(u64, u16, &CommandSpec)>; SLOTS] = {
+static INDEX: [Option<(u64, u16, &CommandSpec)>; SLOTS] = {
     let mut index = [None; SLOTS];
     let (mut number, mut family) = (1, 0);
     while family < FAMILIES.len() {
@@ -201,7 +200,7 @@ pub(crate) fn by_number() -> impl Iterator<Item = &'static CommandSpec> {
 pub(crate) const fn number_of(name: &str) -> CommandNumber {
     let name = name.as_bytes();
     let mut slot = slot(head(name));
-    while let Some((_, number, row)) = INDEX_VALUE[slot] {
+    while let Some((_, number, row)) = INDEX[slot] {
         let (known, mut at) = (row.name.as_bytes(), 0);
         while known.len() == name.len()
             && at < name.len()

@@ -135,6 +135,13 @@ fn scripts_get_the_permissions_of_redis_from_version_4() {
 }
 
 #[test]
+fn a_script_cannot_wait_for_a_stream() {
+    assert_eq!(in_script(NEWEST, None, "XREAD STREAMS s 0"), "*-1\r\n");
+    let error = "-ERR xread command is not allowed with BLOCK option from scripts\r\n";
+    assert_eq!(in_script(NEWEST, None, "XREAD BLOCK 0 STREAMS s 0"), error);
+}
+
+#[test]
 fn scripts_get_no_statistics_of_the_node() {
     for version in [COLLECTIONS, NEWEST] {
         let replies = ["LATENCY LATEST", "LATENCY HISTOGRAM", "LATENCY RESET"];
