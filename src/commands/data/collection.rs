@@ -76,7 +76,7 @@ pub(crate) fn change<R>(
     result.expect("the keyspace calls the change once")
 }
 
-/// Like [`change`], and emits the keyspace event, followed by `del` if the last element was removed.
+/// Like [`change`], and emits the keyspace event, and then `del` if no element is left.
 pub(crate) fn update<R>(
     keys: &mut dyn KeyspaceMut,
     key: &[u8],

@@ -112,9 +112,11 @@ impl<'a> Read<'a> {
             }
             if !is_xreadgroup && (group.is_some() || skips_pending) {
                 return Err(Words(if skips_pending {
-                    "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead."
+                    "ERR The NOACK option is only supported by XREADGROUP. You called XREAD \
+                     instead."
                 } else {
-                    "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
+                    "ERR The GROUP option is only supported by XREADGROUP. You called XREAD \
+                     instead."
                 }));
             }
         };
@@ -157,7 +159,8 @@ impl<'a> Read<'a> {
         let history = match id {
             b">" => None,
             b"$" | b"+" => return Err(CommandError::MeaninglessId(id[0].into())),
-            _ => Some(id::exact(id)?),
+            // Redis takes the greatest id for `>`.
+            _ => Some(id::exact(id)?).filter(|&id| id != StreamId::MAX),
         };
         check_name(consumer)?;
         Ok((stream, group, history))

@@ -90,11 +90,11 @@ fn with_groups(lens: &[u32], random: &mut SmallRng) -> Vec<Command> {
 }
 
 /// The fields of `XINFO` that describe one server's own structures, or features that kvorum lacks.
-const OWN_FIELDS: [&str; 5] = ["radix-tree-nodes", "idmp-", "pids-", "iids-", "nacked-"];
+const OWN_FIELDS: [&str; 5] = ["radix-tree-", "idmp-", "pids-", "iids-", "nacked-"];
 
-/// Rounds times and idle times to about a day, and drops `OWN_FIELDS`.
+/// Reduces times to their magnitude and idle times to about days, and drops `OWN_FIELDS`.
 fn rounded(value: Value) -> Value {
-    let is_own = |name: &Value| matches!(name, Value::Bulk(name) if OWN_FIELDS.iter().any(|it| name.starts_with(it.as_bytes())));
+    let is_own = |name: &[u8]| OWN_FIELDS.iter().any(|own| name.starts_with(own.as_bytes()));
     match value {
         Value::Integer(number @ 100_000_000..) => Value::Integer(number.ilog10().into()),
         Value::Map(fields) => {
@@ -105,9 +105,13 @@ fn rounded(value: Value) -> Value {
             let (mut items, mut kept) = (items.into_iter(), Vec::new());
             while let Some(item) = items.next() {
                 match item {
-                    name if is_own(&name) => drop(items.next()),
+                    Value::Bulk(name) if is_own(&name) => drop(items.next()),
                     Value::Bulk(name) if name == b"idle" || name == b"inactive" => {
                         kept.extend(items.next().map(rounded_idle));
+                    }
+                    // `XSETID` can make the lag in Redis negative.
+                    Value::Integer(..0) if kept.last() == Some(&Value::Bulk("lag".into())) => {
+                        kept.push(Value::Integer(0));
                     }
                     item => kept.push(rounded(item)),
                 }

@@ -1,4 +1,4 @@
-//! Behaviour of streams that a comparison with Redis cannot show: time, events, versions and limits.
+//! What a comparison with Redis cannot show: time, events, versions and limits.
 
 use kvorum_collections::stream::{ENTRY_BYTES_MAX, NAME_BYTES_MAX};
 use kvorum_commands::keyspace::Keyspace;
