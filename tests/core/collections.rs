@@ -2,7 +2,7 @@
 
 use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Op;
-use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED};
+use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED, STREAMS};
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 
@@ -58,4 +58,36 @@ fn a_scan_does_not_use_up_the_reply_limit_of_a_transaction() {
     replica.apply(Op::Transaction(Transaction::decode(&bytes).unwrap()));
     assert!(replica.state.reply.len() > REPLY_BYTES_MAX, "the page is complete");
     assert!(replica.state.reply.ends_with(b"$7\r\nelement\r\n"));
+}
+
+#[test]
+fn stream_commands_start_with_their_cluster_version() {
+    let mut replica = Replica::at_version(COLLECTIONS);
+    assert!(replica.say("XADD s 1 f v").starts_with("-ERR unknown command"));
+    replica.raise(STREAMS);
+    assert_eq!(replica.say("XADD s 1 f v"), "$3 1-0");
+}
+
+#[test]
+fn a_script_gets_the_reply_of_xread_in_its_resp_version() {
+    let mut replica = Replica::at_version(STREAMS);
+    replica.say("XADD s 1 f v");
+    let read = "redis.call('XREAD','STREAMS','s','s',0,0)";
+    assert_eq!(replica.say(&format!("EVAL return({read}[2][2][1][1]) 0")), "$3 1-0");
+    assert_eq!(
+        replica.say(&format!("EVAL redis.setresp(3)return({read}.map.s[1][1]) 0")),
+        "$3 1-0"
+    );
+}
+
+#[test]
+fn a_script_that_exceeds_its_steps_leaves_a_stream_unchanged() {
+    let mut replica = Replica::at_version(STREAMS);
+    replica.say("XADD s 1 f v");
+    replica.say("XGROUP CREATE s g 0");
+    let before = replica.say("XINFO STREAM s FULL");
+    let script = "redis.call('XADD','s','*','f','v')\
+        redis.call('XREADGROUP','GROUP','g','c','STREAMS','s','>')string.rep('x',2^40)";
+    assert!(replica.say(&format!("EVAL {script} 0")).starts_with('-'));
+    assert_eq!(replica.say("XINFO STREAM s FULL"), before);
 }

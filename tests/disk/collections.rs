@@ -61,7 +61,9 @@ impl Setup {
     fn import(&self, text: &str) -> String {
         fs::write(self.directory.path().join("input"), text).unwrap();
         let output = self.run("import input");
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        // A slow import reports its progress.
+        text.split_inclusive('\n').filter(|line| !line.starts_with("import: ")).collect()
     }
 }
 
@@ -144,6 +146,30 @@ fn backup_restore_and_the_log_tools_handle_a_large_collection() {
     setup.output(&format!("restore {data} --data second --skip-entry {skipped}"));
     elements.push(b"kept".into());
     assert!(restored("second") == elements);
+}
+
+#[test]
+fn a_stream_of_many_pieces_survives_backup_and_restore() {
+    const FILL: &str =
+        "for i = 1, 3000 do redis.call('XADD', 's', '*', 'f', ('v'):rep(i % 300)) end
+        redis.call('XGROUP', 'CREATE', 's', 'g', 0)
+        redis.call('XGROUP', 'CREATE', 'empty', 'g', 0, 'MKSTREAM')
+        for i = 1, 40 do
+            redis.call('XREADGROUP', 'GROUP', 'g', i, 'COUNT', 70, 'STREAMS', 's', '>')
+        end
+        return redis.call('XTRIM', 's', 'MAXLEN', 2990)";
+    let setup = Setup::new(&[]);
+    let filled = connect(setup.server.address()).command(&["EVAL", FILL, "0"]).unwrap();
+    assert_eq!(filled.as_integer(), Some(10));
+    setup.output("backup backup");
+    setup.output("restore backup --data restored");
+    let restored = Server::start_in(&setup.directory.path().join("restored"), &[]);
+    for key in ["s", "empty"] {
+        let info = ["XINFO", "STREAM", key, "FULL", "COUNT", "0"];
+        let [before, after] =
+            [&setup.server, &restored].map(|it| connect(it.address()).command(&info).unwrap());
+        assert!(before == after, "{key}");
+    }
 }
 
 #[test]

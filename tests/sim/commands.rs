@@ -1,8 +1,11 @@
 //! The workload for the third kind of keys: expiring numbers that clients change with commands and
 //! transactions. Replies are checked against the committed entries ([`crate::invariants`]).
 
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
+use kvorum::core::state::store::Store;
+use kvorum_collections::stream::StreamId;
 use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
 
@@ -20,6 +23,9 @@ const LIFETIMES_MS: [u64; 6] = [1, 20, 100, 300, 1000, 5000];
 
 /// The key of a list that clients use as a job queue.
 pub const QUEUE: &str = "queue";
+
+/// The key of a stream that clients use as a job queue, with one consumer group.
+pub const STREAM: &str = "stream";
 
 /// What a node says of a write whose reply it does not know any more.
 const GONE: &str = "-REPLYGONE ";
@@ -125,6 +131,65 @@ impl fmt::Display for Commands {
     }
 }
 
+/// The model of the stream at [`STREAM`]. No read or watch reports it.
+#[derive(Debug, Default)]
+pub struct StreamModel {
+    last_id: StreamId,
+    has_group: bool,
+    /// The entries that the group has not read.
+    unread: VecDeque<(StreamId, String)>,
+    pending: BTreeSet<StreamId>,
+}
+
+impl StreamModel {
+    /// Runs a command of an entry with this log time, and returns the reply.
+    pub fn run(&mut self, words: &[&str], time: LogTimeMs) -> String {
+        let bulk = |text: &dyn fmt::Display| format!("${}\r\n{text}\r\n", text.to_string().len());
+        let no_group = format!("-NOGROUP No such key '{STREAM}' or consumer group 'g'");
+        match (words[0], self.has_group) {
+            ("XADD", _) => {
+                self.last_id = self.last_id.next().unwrap().max(StreamId { ms: time.0, seq: 0 });
+                self.unread.push_back((self.last_id, words[4].to_owned()));
+                bulk(&self.last_id)
+            }
+            ("XGROUP", false) => {
+                self.has_group = true;
+                "+OK\r\n".to_owned()
+            }
+            ("XGROUP", true) => "-BUSYGROUP Consumer Group name already exists\r\n".to_owned(),
+            ("XREADGROUP", false) => no_group + " in XREADGROUP with GROUP option\r\n",
+            (_, false) => no_group + "\r\n",
+            ("XREADGROUP", true) => {
+                let Some((id, job)) = self.unread.pop_front() else { return "*-1\r\n".to_owned() };
+                self.pending.insert(id);
+                let (key, id, name, job) = (bulk(&STREAM), bulk(&id), bulk(&"job"), bulk(&job));
+                format!("%01\r\n{key}*1\r\n*2\r\n{id}*2\r\n{name}{job}")
+            }
+            (_, true) => {
+                let mut ids = self.pending.iter();
+                let claimed = ids.next().map_or("0\r\n".into(), |id| format!("1\r\n{}", bulk(id)));
+                format!("*3\r\n{}*{claimed}*0\r\n", bulk(ids.next().unwrap_or(&StreamId::MIN)))
+            }
+        }
+    }
+
+    /// Returns whether the key exists.
+    pub fn exists(&self) -> bool {
+        self.has_group || self.last_id != StreamId::MIN
+    }
+
+    /// Returns whether a node holds this stream.
+    pub fn is_in(&self, store: &Store) -> bool {
+        let stored = store.item(0, STREAM.as_bytes()).and_then(|item| item.collection()?.stream());
+        let Some(stream) = stored else { return !self.exists() };
+        let groups = stream.groups();
+        let pending = groups.flat_map(|it| stream.pending(it.key, StreamId::MIN..=StreamId::MAX));
+        stream.metadata().last_id == self.last_id
+            && stream.len() == self.unread.len() + self.pending.len()
+            && pending.map(|pending| pending.id).eq(self.pending.iter().copied())
+    }
+}
+
 /// The log time of leaders, as far as it decides what reads see.
 #[derive(Default)]
 pub struct LeaderTimes(Vec<(Time, LogTimeMs)>);
@@ -186,6 +251,7 @@ impl World {
             3 => &["SET", &value, "XX", "GET", "KEEPTTL"],
             4 => &["SET", &value],
             5 => &["INCR"],
+            6 if self.chance.happens(0.5) => return self.some_stream_write(&value),
             6 => return self.some_queue_write(&value),
             7 => &["PERSIST"],
             8 => &["PEXPIRE", &lifetime],
@@ -211,6 +277,16 @@ impl World {
             _ => &["LPOP", QUEUE],
         };
         words.iter().map(|word| (*word).to_owned()).collect()
+    }
+
+    fn some_stream_write(&mut self, value: &str) -> Vec<String> {
+        let line = match self.chance.below(8) {
+            0 | 1 => format!("XGROUP CREATE {STREAM} g 0 MKSTREAM"),
+            2..5 => format!("XADD {STREAM} * job {value}"),
+            5 | 6 => format!("XREADGROUP GROUP g c COUNT 1 STREAMS {STREAM} >"),
+            _ => format!("XAUTOCLAIM {STREAM} g d 0 - COUNT 1 JUSTID"),
+        };
+        line.split(' ').map(str::to_owned).collect()
     }
 
     /// A node answers commands: with what they have done, or what there was to read.

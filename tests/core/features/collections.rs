@@ -1,7 +1,7 @@
-//! The commands on hashes, sets, sorted sets and lists, each with its effect on the model.
+//! The commands on hashes, sets, sorted sets, lists and streams, with their effects on the model.
 
 use super::families::{Row, bulk, flag, integer, number};
-use super::model::{Model, Value};
+use super::model::{Group, Model, Reply, Value};
 
 /// Returns the collection of the variant `$kind` at a key: an empty one if the key is absent. The
 /// command fails if the key has another type.
@@ -93,3 +93,55 @@ pub const COLLECTIONS: &[Row] = &[
         bulk(popped)
     }),
 ];
+
+pub const STREAMS: &[Row] = &[
+    ("XADD K MAXLEN 3 0-* E V", |model, words| {
+        let mut stream = get!(model, words[1], Stream);
+        let id = stream.last + 1;
+        stream.last = id;
+        stream.entries.insert(id, (words[5].into(), words[6].into()));
+        stream.entries.retain(|&other, _| other + 3 > id);
+        update(model, words[1], Value::Stream(stream), true);
+        bulk(Some(format!("0-{id}")))
+    }),
+    ("XTRIM K MAXLEN 0", |model, words| {
+        let mut stream = get!(model, words[1], Stream);
+        let removed = std::mem::take(&mut stream.entries).len();
+        update(model, words[1], Value::Stream(stream), removed > 0);
+        integer(removed)
+    }),
+    ("XGROUP CREATE K g 0 MKSTREAM", |model, words| {
+        let mut stream = get!(model, words[2], Stream);
+        stream.group.replace(Group::default()).map_or(Ok(()), |_| Err(()))?;
+        update(model, words[2], Value::Stream(stream), true);
+        Ok("+OK".into())
+    }),
+    ("XREADGROUP GROUP g c COUNT 1 STREAMS K >", |model, words| read_group(model, words[7])),
+    ("XREADGROUP COUNT 1 GROUP g c STREAMS K >", |model, words| read_group(model, words[7])),
+    ("XACK K g 0-1 0-2", |model, words| {
+        let mut stream = get!(model, words[1], Stream);
+        let acknowledged = stream
+            .group
+            .as_mut()
+            .map_or(0, |group| [1, 2].iter().filter(|id| group.pending.remove(id)).count());
+        update(model, words[1], Value::Stream(stream), acknowledged > 0);
+        integer(acknowledged)
+    }),
+];
+
+fn read_group(model: &mut Model, key: &str) -> Reply {
+    let mut stream = get!(model, key, Stream);
+    let group = stream.group.as_mut().ok_or(())?;
+    let mut reply = "*-1".to_owned();
+    if let Some((&id, (name, value))) = stream.entries.range(group.last + 1..).next() {
+        group.last = id;
+        group.pending.insert(id);
+        let texts = [key, &format!("0-{id}"), name, value].map(|it| format!("${} {it}", it.len()));
+        reply = format!("%01 {} *1 *2 {} *2 {} {}", texts[0], texts[1], texts[2], texts[3]);
+    } else if group.seen_at.is_some_and(|at| model.time < at + 1000) {
+        return Ok(reply);
+    }
+    group.seen_at = Some(model.time);
+    update(model, key, Value::Stream(stream), true);
+    Ok(reply)
+}

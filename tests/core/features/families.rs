@@ -4,15 +4,22 @@
 //! milliseconds, `D` for a database and `L` for a lease. A new data type adds its rows to
 //! [`FAMILIES`]; the test then runs them alone, in transactions and in scripts, as every user.
 
-use super::collections::COLLECTIONS;
+use super::collections::{COLLECTIONS, STREAMS};
 use super::model::{Key, Lease, Model, Name, Reply, Value};
 
 /// A template, and a function that gets the words of the command.
 pub type Row = (&'static str, fn(&mut Model, &[&str]) -> Reply);
 
 /// Each family with its share of the draws.
-pub const FAMILIES: [(u32, &[Row]); 6] =
-    [(9, COLLECTIONS), (5, STRINGS), (6, KEYS), (1, DATABASES), (1, SWAPS), (7, LEASES)];
+pub const FAMILIES: [(u32, &[Row]); 7] = [
+    (9, COLLECTIONS),
+    (6, STREAMS),
+    (5, STRINGS),
+    (6, KEYS),
+    (1, DATABASES),
+    (1, SWAPS),
+    (7, LEASES),
+];
 
 const STRINGS: &[Row] = &[
     ("SET K V", |model, words| set(model, words[1], words[2], None)),

@@ -9,12 +9,13 @@ use kvorum::core::state::store::leases::id_of;
 use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, Export};
 use kvorum_collections::CollectionRef;
+use kvorum_collections::stream::{self, StreamId};
 use kvorum_commands::ExportOptions;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, NodeId, Term};
 
 use super::DATABASES;
-use super::model::{Key, Model, Name, Value};
+use super::model::{Group, Key, Model, Name, Stream, Value};
 use crate::support::memory_disk::MemoryDisk;
 
 fn text(bytes: &[u8]) -> String {
@@ -30,10 +31,25 @@ fn value_of(collection: CollectionRef<'_>) -> Value {
     } else if let Some(set) = collection.sorted_set() {
         let members = set.range(0..set.len());
         Value::SortedSet(members.map(|(member, score)| (text(member), score as u64)).collect())
+    } else if let Some(stream) = collection.stream() {
+        Value::Stream(stream_of(stream))
     } else {
-        let list = collection.list().expect("there are four types");
+        let list = collection.list().expect("there are five types");
         Value::List(list.range(0..list.len()).map(text).collect())
     }
+}
+
+fn stream_of(stream: &stream::Stream) -> Stream {
+    let all = || StreamId::MIN..=StreamId::MAX;
+    let entries = stream.entries(all()).flat_map(|entry| {
+        entry.fields().map(move |(name, value)| (entry.id.seq, (text(name), text(&value))))
+    });
+    let group = stream.groups().next().map(|group| Group {
+        last: group.progress.last_id.seq,
+        seen_at: stream.consumers(group.key).next().map(|consumer| consumer.activity.seen_at),
+        pending: stream.pending(group.key, all()).map(|pending| pending.id.seq).collect(),
+    });
+    Stream { last: stream.metadata().last_id.seq, entries: entries.collect(), group }
 }
 
 fn key_of(item: &Item) -> Key {

@@ -16,12 +16,30 @@ pub enum Value {
     Set(BTreeSet<String>),
     SortedSet(BTreeMap<String, u64>),
     List(Vec<String>),
+    Stream(Stream),
+}
+
+/// A stream whose ids are `0-1`, `0-2` and so on, and whose entries have one field.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stream {
+    pub last: u64,
+    pub entries: BTreeMap<u64, (String, String)>,
+    pub group: Option<Group>,
+}
+
+/// A consumer group with at most one consumer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    pub last: u64,
+    /// When the consumer was last seen, if it exists.
+    pub seen_at: Option<u64>,
+    pub pending: BTreeSet<u64>,
 }
 
 impl Value {
     pub fn is_empty_collection(&self) -> bool {
         match self {
-            Value::String(_) => false,
+            Value::String(_) | Value::Stream(_) => false,
             Value::Hash(fields) => fields.is_empty(),
             Value::Set(members) => members.is_empty(),
             Value::SortedSet(members) => members.is_empty(),

@@ -98,6 +98,16 @@ const COMMANDS: &[&str] = &[
     "LTRIM K 1 -3",
     "BLPOP K K 0",
     "SORT K ALPHA STORE K",
+    "XADD K * V V",
+    "XADD stream MAXLEN ~ N * f V",
+    "XADD stream ACKED MAXLEN 150 * V V",
+    "XGROUP CREATE stream g 0 MKSTREAM",
+    "XREADGROUP GROUP g V COUNT N STREAMS stream >",
+    "XAUTOCLAIM stream g V N - COUNT 3",
+    "XGROUP DELCONSUMER stream g same",
+    "XTRIM stream MINID ~ N DELREF",
+    "XINFO STREAM stream FULL",
+    "COPY stream K REPLACE",
     "ACL SETUSER K on nopass ~* +@all -del",
     "ACL SETUSER K off ~key1* +eval -@write V",
     "ACL DELUSER K K",
@@ -135,6 +145,10 @@ const SCRIPTS: &[&str] = &[
      redis.call('COPY', KEYS[1], KEYS[2], 'REPLACE') return redis.call('SPOP', KEYS[2], 5)",
     "redis.pcall('RPUSH', KEYS[1], string.rep('e', 70)) redis.pcall('SPOP', KEYS[2])
      redis.pcall('HSETEX', KEYS[3], 'PX', 200, 'FIELDS', 1, 'f', ARGV[1]) redis.call('FLUSHDB')",
+    "redis.pcall('XGROUP', 'CREATE', 'stream', 'g', 0, 'MKSTREAM')
+     for i = 1, 130 do redis.call('XADD', 'stream', '*', 'f', ARGV[1]) end
+     local read = redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 9, 'STREAMS', 'stream', '>')
+     return redis.call('XACKDEL', 'stream', 'g', 'IDS', 1, read[1][2][5][1])",
     "this is no Lua",
 ];
 

@@ -10,7 +10,7 @@ use kvorum::core::state::store::{Item as Stored, Store};
 use kvorum::watch::Target;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::commands::{Check, Commands, QUEUE};
+use crate::commands::{Check, Commands, QUEUE, StreamModel};
 use crate::told::Told;
 
 /// A key that exists until its deadline.
@@ -59,6 +59,7 @@ pub struct Keys {
     changes: BTreeMap<String, Vec<(LogIndex, Option<Item>)>>,
     /// The list at [`QUEUE`] after the last entry. No read or watch reports it.
     queue: VecDeque<String>,
+    stream: StreamModel,
     /// The last index and the log time of each batch.
     times: Vec<(LogIndex, LogTimeMs)>,
 }
@@ -107,6 +108,7 @@ impl Keys {
                 format!(":{}\r\n", self.queue.len())
             }
             ["LPOP", QUEUE] => self.queue.pop_front().map_or("_\r\n".to_owned(), |job| bulk(&job)),
+            [name, ..] if name.starts_with('X') => self.stream.run(words, self.time_at(index)),
             ["DEL", key, other] => {
                 let deleted = [key, other].into_iter().filter(|key| self.delete(index, key));
                 format!(":{}\r\n", deleted.count())
@@ -232,7 +234,10 @@ impl Keys {
         if !queue.range(0..queue.len()).eq(self.queue.iter().map(String::as_bytes)) {
             return Some(format!("the queue of {} jobs is not {:?}", queue.len(), self.queue));
         }
-        let mut keys = usize::from(!queue.is_empty());
+        if !self.stream.is_in(store) {
+            return Some(format!("the stream is not {:?}", self.stream));
+        }
+        let mut keys = usize::from(!queue.is_empty()) + usize::from(self.stream.exists());
         for key in self.changes.keys() {
             let known = self.find(key, index, time);
             let stored = store.item(0, key.as_bytes());
