@@ -312,7 +312,8 @@ fn entries_take_no_more_memory_than_in_redis() {
                 .unwrap();
         }
         let allocated = stream.sealed.verify() as f64;
-        assert!(allocated / 20_000.0 < limit, "{names:?}: {}", allocated / 20_000.0);
+        println!("{names:?}: {:.1} bytes per entry", allocated / 20_000.0);
+        assert!(allocated / 20_000.0 < limit);
         assert!((0.85..1.15).contains(&(stream.heap_bytes() as f64 / allocated)), "{names:?}");
     }
 }
