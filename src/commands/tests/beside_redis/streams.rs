@@ -174,7 +174,10 @@ fn compare_with_redis_8(
             );
         }
         // `tests/run` counts this line, so the test harness must not capture it.
-        Err(_) => writeln!(std::io::stderr(), "SKIPPED {family}: needs Redis 8").unwrap(),
+        Err(_) => {
+            let line = format!("SKIPPED {family}: needs Redis 8, which tests/run installs\n");
+            std::io::stderr().write_all(line.as_bytes()).unwrap();
+        }
     }
 }
 
