@@ -362,6 +362,11 @@ fn xread_resolves_its_ids_once_and_an_entry_wakes_every_reader() {
         .for_each(|it| _ = node.ask(it));
     assert_eq!(first.next(), entry("new", "1-1"));
 
+    let mut reader = node.block("XREAD BLOCK 0 STREAMS large $");
+    let value = "v".repeat(4 << 20);
+    node.control.ask(&["XADD", "large", "1-1", "f", &value]);
+    assert!(reader.next().ends_with(&format!(" {value} ")), "a long reply");
+
     node.ask("SET s string");
     assert_eq!(node.ask("XREAD BLOCK 0 STREAMS absent s $ $"), WRONG_TYPE);
     node.ask("DEL s");

@@ -25,7 +25,8 @@ pub(super) fn wait_for_entries(args: Arguments<'_>) -> Checked<Blocking<'_>> {
 }
 
 impl Blocking<'_> {
-    /// Returns, for each key of `XREAD`, the id after which it reads the stream that `find` returns.
+    /// Returns, for each key of `XREAD`, the id after which it reads the stream that `find`
+    /// returns.
     ///
     /// # Panics
     /// For another command.

@@ -15,8 +15,8 @@ const UNBLOCKED_BY_ROLE: &[u8] = b"-UNBLOCKED force unblock from blocking operat
 const UNBLOCKED_BY_CLOSE: &[u8] = b"-UNBLOCKED the connection is closing\r\n";
 
 impl Clients {
-    /// Runs the blocked commands that are ready, and answers those whose wait has ended. Runs after the
-    /// users are reloaded, so that no pop is submitted with revoked permissions.
+    /// Runs the blocked commands that are ready, and answers those whose wait has ended. Runs after
+    /// the users are reloaded, so that no pop is submitted with revoked permissions.
     #[inline]
     pub fn serve_blocked(&mut self, now: &Now, node: &mut Node) {
         if !self.server.waiters.is_idle() {
@@ -77,7 +77,8 @@ impl Clients {
         self.server.latencies.refuse(reason_of(response));
         connection.note_write(blocked.index);
         if blocked.is_tracked {
-            // The change that ended the wait has invalidated the keys, which stopped their tracking.
+            // The change that ended the wait has invalidated the keys, which stopped their
+            // tracking.
             let (trackers, after) = (&mut self.pubsub.trackers, connection.client().last_write);
             each_read_key(&blocked.request(), &mut |key| {
                 trackers.track(blocked.connection, key, Some(after));

@@ -26,8 +26,8 @@
 //! | `Confirming` | the read succeeds | a null |
 //! | `Confirming` | the read fails | [`End::NotLeader`] |
 //!
-//! At the leader, a new write starts as `Waiting`, after the earlier waiters of its keys. Only a waiter's own
-//! reply from the core ends `Running`, so a timeout cannot lose an element.
+//! At the leader, a new write starts as `Waiting`, after the earlier waiters of its keys. Only a
+//! waiter's own reply from the core ends `Running`, so a timeout cannot lose an element.
 //!
 //! A speculative pop follows its push in the log, usually in the same batch, so the client gets its
 //! element after one commit. All other changes, such as those of scripts, `RENAME` and `SWAPDB`,
@@ -40,8 +40,8 @@
 //!
 //! The write of a [forwarding](crate::core::ReplyTo::forwards) connection waits at its own node,
 //! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
-//! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in flight
-//! after an election. Waiters are in order of arrival only within one node.
+//! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
+//! flight after an election. Waiters are in order of arrival only within one node.
 //!
 //! # Sessions
 //!
