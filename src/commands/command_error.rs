@@ -5,6 +5,7 @@ use kvorum_protocol::limits::{REPLY_BYTES_MAX, RESP_NAME_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, WRONG_TYPE};
 
 use crate::acl::Refusal;
+use crate::admin::replication::host_and_port;
 use crate::connection::NameError;
 
 /// The most bytes of an unknown command and its arguments that Redis quotes.
@@ -89,6 +90,8 @@ pub(crate) enum CommandError<'a> {
     UnsupportedOption(&'a [u8]),
     /// A fixed message followed by the client's argument.
     Quoted(&'static str, &'a [u8]),
+    /// A cluster port redirects the client to the master at this address.
+    Moved { slot: u16, address: &'a str },
     /// A fixed message.
     Words(&'static str),
     /// A command that does not run on the keyspace was sent as a call.
@@ -242,6 +245,10 @@ impl CommandError<'_> {
             }
             CommandError::UnsupportedOption(word) => quote("ERR Unsupported option ", word, ""),
             CommandError::Quoted(words, word) => quote(words, word, ""),
+            CommandError::Moved { slot, address } => {
+                let (host, port) = host_and_port(address);
+                format!("MOVED {slot} {host}:{port}").into_bytes()
+            }
             CommandError::Words(words) => words.as_bytes().into(),
             CommandError::NotHere(name) => quote("ERR '", name, "' does not run on the state"),
             CommandError::Subscribed(name) => format!(

@@ -67,6 +67,8 @@ pub enum After {
     /// Transfer leadership to the voter with this client address, or to any. The result replaces
     /// the reply.
     Transfer(Option<String>),
+    /// Ask the leader, which is another node, to transfer leadership. A failure replaces the reply.
+    RequestTransfer,
     /// Apply this effect to the node, and keep the connection open.
     Effect(ServerEffect),
     /// Close it when all its replies are sent.

@@ -153,15 +153,17 @@ pub enum Conflict {
         /// The address.
         address: String,
     },
-    /// The port for RESP is one of the other ports.
-    SameRespListen {
+    /// An additional port has the address of another port.
+    AddressInUse {
         /// The address.
         address: String,
+        /// What the additional port serves.
+        purpose: &'static str,
     },
-    /// The port for HTTP is one of the other ports.
-    SameHttpListen {
-        /// The address.
-        address: String,
+    /// An address is advertised for a port that is not open.
+    AdvertiseWithoutPort {
+        /// The name in the file of the setting that opens the port.
+        listen: &'static str,
     },
     /// The peer port is reachable from other machines without authentication.
     OpenPeerPort {
@@ -224,11 +226,12 @@ impl fmt::Display for Conflict {
             Conflict::SameListen { address } => {
                 write!(f, "{address} cannot serve both clients and peers; use two ports")
             }
-            Conflict::SameRespListen { address } => {
-                write!(f, "{address} is already used by this node; choose another port for RESP")
-            }
-            Conflict::SameHttpListen { address } => {
-                write!(f, "{address} is already used by this node; choose another port for HTTP")
+            Conflict::AddressInUse { address, purpose } => write!(
+                f,
+                "{address} is already used by this node; choose another port for {purpose}"
+            ),
+            Conflict::AdvertiseWithoutPort { listen } => {
+                write!(f, "the advertised port is not open; set --{}", listen.replace('_', "-"))
             }
             Conflict::OpenPeerPort { address } => write!(
                 f,

@@ -19,6 +19,11 @@ pub struct ServeFlags {
     #[arg(long, value_name = "DIR", help_heading = "Node")]
     pub data: Option<String>,
 
+    /// Time for which the node fails /readyz but keeps serving after SIGTERM, such as 500ms or 10s;
+    /// a second signal ends it [default: 0]
+    #[arg(long, value_name = "TIME", help_heading = "Node")]
+    pub shutdown_delay: Option<String>,
+
     /// Client address, for RESP and the binary and text protocols [default: this node's member
     /// entry, else 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
@@ -41,6 +46,29 @@ pub struct ServeFlags {
     /// Additional RESP-only address, which also accepts inline commands [default: none]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub resp_listen: Option<String>,
+
+    /// Address for Redis Cluster clients; the client address switches that port to cluster mode
+    /// [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub cluster_listen: Option<String>,
+
+    /// Address to advertise for --cluster-listen [default: its address, with the advertised client
+    /// host if it is a wildcard or --advertise is set]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub cluster_advertise: Option<String>,
+
+    /// Address that serves only Sentinel's commands, for libraries that check the server's mode
+    /// [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub sentinel_listen: Option<String>,
+
+    /// Address to advertise for --sentinel-listen [default: as for --cluster-advertise]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub sentinel_advertise: Option<String>,
+
+    /// Master name that Sentinel clients ask for; the same on every node [default: mymaster]
+    #[arg(long, value_name = "NAME", help_heading = "Network")]
+    pub sentinel_name: Option<String>,
 
     /// HTTP address for Prometheus metrics, health checks and the status page [default: none]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
@@ -251,11 +279,17 @@ impl ServeFlags {
         vec![
             ("id", self.id.as_slice()),
             ("data", self.data.as_slice()),
+            ("shutdown_delay", self.shutdown_delay.as_slice()),
             ("listen", self.listen.as_slice()),
             ("peer_listen", self.peer_listen.as_slice()),
             ("advertise", self.advertise.as_slice()),
             ("peer_advertise", self.peer_advertise.as_slice()),
             ("resp_listen", self.resp_listen.as_slice()),
+            ("cluster_listen", self.cluster_listen.as_slice()),
+            ("cluster_advertise", self.cluster_advertise.as_slice()),
+            ("sentinel_listen", self.sentinel_listen.as_slice()),
+            ("sentinel_advertise", self.sentinel_advertise.as_slice()),
+            ("sentinel_name", self.sentinel_name.as_slice()),
             ("http_listen", self.http_listen.as_slice()),
             ("member", &self.member),
             ("learner", &self.learner),

@@ -73,6 +73,8 @@ pub struct Config {
     pub id: NodeId,
     /// Where the log and the snapshots are; made if missing.
     pub data: PathBuf,
+    /// How long the node keeps serving after a stop signal, while it fails its readiness check.
+    pub shutdown_delay_ms: u64,
     /// Where clients are served; `None`: at this node's address in the member list, the log's or
     /// on first boot the configured one, or else [`LISTEN_DEFAULT`]. Port 0 takes any free port.
     pub listen: Option<String>,
@@ -84,6 +86,12 @@ pub struct Config {
     pub peer_advertise: Option<String>,
     /// An optional additional port that serves only RESP.
     pub resp_listen: Option<String>,
+    /// The optional port for Redis Cluster clients, which may be the client port.
+    pub cluster_port: Option<PortAddresses>,
+    /// The optional port that serves only Sentinel's commands.
+    pub sentinel_port: Option<PortAddresses>,
+    /// The master name for Sentinel clients.
+    pub sentinel_name: String,
     /// The optional HTTP address for metrics, health checks and the web page.
     pub http_listen: Option<String>,
     /// The file with the shared secret that authenticates peers. Without it or required peer TLS,
@@ -173,6 +181,15 @@ pub struct Config {
     pub user_limits: ShareLimits,
 }
 
+/// The addresses of a port that the other members report to their clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PortAddresses {
+    /// The listen address.
+    pub listen: String,
+    /// The advertised address, if it is set; never a wildcard.
+    pub advertise: Option<String>,
+}
+
 /// The quotas shared by the clients of one address or user. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShareLimits {
@@ -249,11 +266,16 @@ impl Config {
         let config = Config {
             id,
             data: given(raw, "data", value::directory)?.unwrap_or_else(|| "kvorum-data".into()),
+            shutdown_delay_ms: given(raw, "shutdown_delay", value::delay_ms)?.unwrap_or(0),
             listen,
             peer_listen,
             advertise: given(raw, "advertise", value::reachable_address)?,
             peer_advertise: given(raw, "peer_advertise", value::reachable_address)?,
             resp_listen: given(raw, "resp_listen", value::address)?,
+            cluster_port: port_addresses(raw, "cluster_listen", "cluster_advertise")?,
+            sentinel_port: port_addresses(raw, "sentinel_listen", "sentinel_advertise")?,
+            sentinel_name: given(raw, "sentinel_name", value::sentinel_name)?
+                .unwrap_or_else(|| "mymaster".into()),
             http_listen: given(raw, "http_listen", value::address)?,
             cluster_secret_file: given(raw, "cluster_secret_file", value::file)?,
             tls_cert_file,
@@ -339,22 +361,10 @@ impl Config {
             let origin = raw.origin(&["peer_listen", "listen"]);
             return Err(Conflict::SameListen { address: listen.to_owned() }.at(origin));
         }
-        if let Some(resp) = self.resp_listen.as_deref().filter(|resp| !resp.ends_with(":0"))
-            && [Some(listen), self.peer_listen.as_deref()].contains(&Some(resp))
-        {
-            let conflict = Conflict::SameRespListen { address: resp.to_owned() };
-            return Err(conflict.at(raw.origin(&["resp_listen"])));
-        }
+        self.check_additional_ports(listen, raw)?;
         let files = [&self.tls_cert_file, &self.tls_key_file, &self.tls_ca_cert_file];
         if self.peer_tls != TlsMode::Off && files.into_iter().any(Option::is_none) {
             return Err(Conflict::PeerTlsWithoutFiles.at(raw.origin(&["peer_tls"])));
-        }
-        if let Some(http) = self.http_listen.as_deref().filter(|http| !http.ends_with(":0"))
-            && [Some(listen), self.peer_listen.as_deref(), self.resp_listen.as_deref()]
-                .contains(&Some(http))
-        {
-            let conflict = Conflict::SameHttpListen { address: http.to_owned() };
-            return Err(conflict.at(raw.origin(&["http_listen"])));
         }
         let is_unset = |key| raw.get(key).is_none();
         if is_unset("tls_cert_file") != is_unset("tls_key_file")
@@ -400,6 +410,29 @@ impl Config {
         self.quorums_fit(voters).map_err(|(_, conflict)| conflict.at(None))
     }
 
+    /// Checks that each additional port has an address of its own. `listen` is the client address,
+    /// which only the cluster port may share.
+    fn check_additional_ports(&self, listen: &str, raw: &RawConfig) -> Result<(), ConfigError> {
+        let [cluster, sentinel] = [&self.cluster_port, &self.sentinel_port]
+            .map(|port| port.as_ref().map(|port| port.listen.as_str()));
+        let mut used = vec![Some(listen), self.peer_listen.as_deref()];
+        for (key, purpose, address) in [
+            ("resp_listen", "RESP", self.resp_listen.as_deref()),
+            ("http_listen", "HTTP", self.http_listen.as_deref()),
+            ("sentinel_listen", "Sentinel clients", sentinel),
+            ("cluster_listen", "cluster clients", cluster.filter(|cluster| *cluster != listen)),
+        ] {
+            if let Some(address) = address.filter(|address| !address.ends_with(":0"))
+                && used.contains(&Some(address))
+            {
+                let conflict = Conflict::AddressInUse { address: address.to_owned(), purpose };
+                return Err(conflict.at(raw.origin(&[key])));
+            }
+            used.push(address);
+        }
+        Ok(())
+    }
+
     fn quorums_fit(&self, voters: usize) -> Result<(), (&'static str, Conflict)> {
         for (key, quorum) in
             [("write_quorum", self.write_quorum), ("read_quorum", self.read_quorum)]
@@ -437,6 +470,20 @@ fn size(raw: &RawConfig, key: &str, max: usize) -> Result<Option<usize>, ConfigE
         let bytes = value::size(word, u64::try_from(max).expect("a usize fits in a u64"))?;
         Ok(usize::try_from(bytes).expect("at most `max`"))
     })
+}
+
+/// Parses the addresses of a port from the settings with these names.
+fn port_addresses(
+    raw: &RawConfig,
+    listen: &'static str,
+    advertise: &str,
+) -> Result<Option<PortAddresses>, ConfigError> {
+    match (given(raw, listen, value::address)?, given(raw, advertise, value::reachable_address)?) {
+        (None, Some(_)) => {
+            Err(Conflict::AdvertiseWithoutPort { listen }.at(raw.origin(&[advertise])))
+        }
+        (listen, advertise) => Ok(listen.map(|listen| PortAddresses { listen, advertise })),
+    }
 }
 
 /// Parses the quotas from the settings with these names.

@@ -44,11 +44,15 @@ fn the_defaults_are_those_of_the_contract() {
     let expected = Config {
         id: NodeId(1),
         data: "kvorum-data".into(),
+        shutdown_delay_ms: 0,
         listen: None,
         peer_listen: None,
         advertise: None,
         peer_advertise: None,
         resp_listen: None,
+        cluster_port: None,
+        sentinel_port: None,
+        sentinel_name: "mymaster".into(),
         http_listen: None,
         cluster_secret_file: None,
         tls_cert_file: None,
@@ -187,6 +191,13 @@ fn a_node_may_be_reached_elsewhere_than_it_listens() {
 }
 
 #[test]
+fn the_shutdown_delay_has_a_unit() {
+    for (word, ms) in [("0", 0), ("500ms", 500), ("10s", 10_000)] {
+        assert_eq!(config(&[("shutdown-delay", word)]).unwrap().shutdown_delay_ms, ms);
+    }
+}
+
+#[test]
 fn sizes_have_units() {
     for (word, bytes) in [
         ("1", 1),
@@ -226,6 +237,9 @@ fn wrong_values_name_the_flag_and_what_is_accepted() {
         ("advertise", "a:0"),
         ("peer-advertise", "[::ffff:0.0.0.0]:7379"),
         ("resp-listen", "6380"),
+        ("shutdown-delay", "5"),
+        ("shutdown-delay", "86401s"),
+        ("sentinel-name", "my master"),
         ("client-output-max", "0"),
         ("member", "1=a:1"),
         ("member", "1=a:0/a:2"),
@@ -402,6 +416,9 @@ fn values_that_contradict_each_other_are_refused() {
         ),
         (vec![one, ("peer-listen", "a:1")], "--peer-listen: a:1 cannot serve both"),
         (vec![one, ("resp-listen", "a:1")], "--resp-listen: a:1 is already used by this node"),
+        (vec![one, ("cluster-listen", "a:2")], "--cluster-listen: a:2 is already used by this"),
+        (vec![one, ("sentinel-listen", "a:1")], "--sentinel-listen: a:1 is already used by this"),
+        (vec![("cluster-advertise", "a:1")], "--cluster-advertise: the advertised port is not"),
         (vec![one, ("resp-listen", "a:2")], "--resp-listen: a:2 is already used by this node"),
         (vec![one, ("http-listen", "a:1")], "--http-listen: a:1 is already used by this node"),
     ] {

@@ -50,6 +50,26 @@ pub(super) fn busy_poll_us(word: &str) -> Result<u64, String> {
     us.ok_or_else(|| format!("a number of microseconds from 0 to {MAX}"))
 }
 
+/// Parses `0` or a duration with a unit, and returns milliseconds.
+pub(super) fn delay_ms(word: &str) -> Result<u64, String> {
+    let ms = match (word.strip_suffix("ms"), word.strip_suffix('s')) {
+        (Some(ms), _) => ms.parse().ok(),
+        (None, Some(seconds)) => seconds.parse().ok().and_then(|it: u64| it.checked_mul(1000)),
+        (None, None) => (word == "0").then_some(0),
+    };
+    ms.filter(|ms| *ms <= super::TIMEOUT_MS_MAX)
+        .ok_or_else(|| "a duration of at most a day with a unit, such as 500ms or 10s".into())
+}
+
+/// Sentinel's events separate their fields with spaces, and INFO with commas.
+pub(super) fn sentinel_name(word: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b',';
+    if (1..=255).contains(&word.len()) && word.bytes().all(is_allowed) {
+        return Ok(word.to_owned());
+    }
+    Err("a name of 1 to 255 ASCII characters without spaces and commas".into())
+}
+
 pub(super) fn evict(word: &str) -> Result<Evict, String> {
     match word.to_ascii_lowercase().as_str() {
         "none" => Ok(Evict::None),

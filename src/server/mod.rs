@@ -9,6 +9,7 @@
 //! - `auth`: authentication and permissions;
 //! - `pubsub`: watchers, subscribers and client-side cache tracking;
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
+//! - `discovery`: the leader and the members, for Sentinel clients and cluster clients;
 //! - `peer`: connections to the other cluster members;
 //! - `admin`: metrics, health checks and a status page, on their own thread and port;
 //! - `workers`: the threads that write and read the log and the snapshots, and the watchdog;
@@ -25,6 +26,7 @@ mod auth;
 mod busy_poll;
 mod clock;
 mod connection;
+mod discovery;
 mod frontends;
 mod listener;
 mod logging;

@@ -266,6 +266,7 @@ impl Reactor {
     /// Step 5. Sends watch events and `MONITOR` lines, advances snapshots, and checks timeouts.
     fn notify_and_maintain(&mut self, now: &Now, is_idle: bool) {
         self.admin.report_events(now, &mut self.group.node);
+        self.clients.follow_cluster(now, &mut self.group);
         self.clients.notify_watchers(now, &self.group.node);
         self.clients.notify_observers(now, &mut self.group.node);
         self.group.advance_snapshots(now, is_idle, &mut self.clients);

@@ -4,6 +4,7 @@ mod blocking;
 mod clients;
 mod events;
 mod examples;
+mod failover;
 mod forwarding;
 mod job_queues;
 mod kills;

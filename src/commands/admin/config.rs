@@ -10,10 +10,12 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::command::help;
 use super::parameters::{self, count, memory, number};
+use super::records::CONFIG_RECORD;
 use super::replication::host_and_port;
 use super::server::SERVER;
 use super::unsupported::CONFIG_REWRITE;
 use crate::command_error::CommandError;
+use crate::connection::routing::Mode;
 use crate::dispatch::After;
 use crate::effects::{
     EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
@@ -101,6 +103,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         summary: "Resets the counters of INFO stats.",
         about: About { since: "2.0.0", ..ADMIN },
     },
+    CONFIG_RECORD,
     CONFIG_REWRITE,
     CommandSpec {
         name: "config|help",
@@ -300,7 +303,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         ("appendonly", "yes".to_owned()),
         ("bind", facts.bind.to_owned()),
         ("client-output-max", facts.client_output_max.to_string()),
-        ("cluster-enabled", "no".to_owned()),
+        ("cluster-enabled", if facts.mode == Mode::Cluster { "yes" } else { "no" }.to_owned()),
         ("daemonize", "no".to_owned()),
         ("databases", DATABASES.to_string()),
         ("dir", server.data_dir.to_owned()),

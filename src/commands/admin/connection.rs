@@ -5,6 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply, Version};
 
 use crate::acl::DEFAULT;
 use crate::command_error::CommandError;
+use crate::connection::routing::Mode;
 use crate::connection::{ConnectionState, Name, check_name};
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
@@ -272,7 +273,8 @@ fn hello<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<
 
 /// In this order, and with bulk strings as keys: redis-cli insists on both.
 fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
-    reply.map(7);
+    let has_role = facts.mode != Mode::Sentinel;
+    reply.map(6 + usize::from(has_role));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -282,9 +284,11 @@ fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
     reply.bulk(b"id");
     reply.unsigned(facts.client.id);
     reply.bulk(b"mode");
-    reply.bulk(b"standalone");
-    reply.bulk(b"role");
-    reply.bulk(if facts.cluster.role == NodeRole::Leader { b"master" } else { b"replica" });
+    reply.bulk(facts.mode.word().as_bytes());
+    if has_role {
+        reply.bulk(b"role");
+        reply.bulk(if facts.cluster.role == NodeRole::Leader { b"master" } else { b"replica" });
+    }
     reply.bulk(b"modules");
     reply.array(0);
 }

@@ -8,6 +8,7 @@ use kvorum_protocol::resp::{Arguments, Shape};
 use super::connection::REDIS_VERSION;
 use super::replication::host_and_port;
 use crate::command_error::CommandError;
+use crate::connection::routing::Mode;
 use crate::data::string::options::word;
 use crate::dispatch::{Action, After};
 use crate::effects::ServerEffect;
@@ -144,6 +145,9 @@ fn shutdown<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 /// because a transfer ends within one election timeout.
 fn failover<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let refuse = |text| Err(CommandError::Words(text));
+    if context.session.mode() == Mode::Cluster {
+        return refuse("ERR FAILOVER not allowed in cluster mode.");
+    }
     if args.len() == 2 && is(args.get(1), "ABORT") {
         return refuse(
             "ERR FAILOVER ABORT is not supported: a leadership transfer ends by itself within one \

@@ -1,6 +1,7 @@
 //! The commands that concern a connection or a node, and not the keys.
 
 pub(crate) mod client;
+pub(crate) mod cluster;
 pub(crate) mod command;
 pub(crate) mod config;
 pub(crate) mod connection;
@@ -10,6 +11,8 @@ pub(crate) mod lifecycle;
 pub(crate) mod observation;
 pub(crate) mod parameters;
 pub(crate) mod publish;
+pub(crate) mod records;
 pub(crate) mod replication;
+pub mod sentinel;
 pub(crate) mod server;
 pub(crate) mod unsupported;

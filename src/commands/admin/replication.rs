@@ -4,6 +4,7 @@ use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Shape};
 
 use crate::command_error::CommandError;
+use crate::connection::routing::Mode;
 use crate::data::requests::number;
 use crate::dispatch::{Action, Wait};
 use crate::stats::facts::NodeRole;
@@ -128,9 +129,16 @@ fn readwrite<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered
 }
 
 /// `master`, offset, replicas; or `slave`, the leader's host and port, the state, the offset.
-/// The offset is the commit index.
+/// The offset is the commit index. A Sentinel port replies with `sentinel` and the master name.
 fn role<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let (cluster, reply) = (&context.facts.cluster, &mut context.reply);
+    if context.facts.mode == Mode::Sentinel {
+        reply.array(2);
+        reply.bulk(b"sentinel");
+        reply.array(1);
+        reply.bulk((context.facts.topology)().name.as_bytes());
+        return Ok(());
+    }
     if cluster.role == NodeRole::Leader {
         reply.array(3);
         reply.bulk(b"master");
@@ -157,7 +165,8 @@ fn role<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
 }
 
 /// Splits `host:port`, and strips the brackets of an IPv6 address.
-pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
+#[must_use]
+pub fn host_and_port(address: &str) -> (&str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     (host, port.parse().unwrap_or(0))

@@ -1,4 +1,4 @@
-//! The commands of Redis that kvorum refuses: Redis's replication, Redis Cluster, modules and
+//! The commands of Redis that kvorum refuses: Redis's replication, key migration, modules and
 //! debugging aids. Each has Redis's metadata, and an error that names kvorum's alternative.
 
 use kvorum_protocol::resp::Arguments;
@@ -8,8 +8,8 @@ use super::lifecycle::{ADMIN, HOST, PORT};
 use crate::command_error::CommandError;
 use crate::stats::facts::NodeRole;
 use crate::table::flag::Flag::{
-    Admin, AllowBusy, Asking, DenyOom, Fast, Loading, MovableKeys, NoAsyncLoading, NoMulti,
-    NoScript, Stale, Write,
+    Admin, AllowBusy, Asking, DenyOom, Loading, MovableKeys, NoAsyncLoading, NoMulti, NoScript,
+    Stale, Write,
 };
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets};
@@ -30,12 +30,6 @@ const fn unsupported(name: &'static str, arity: i8, run: Handler, about: About) 
         summary: "Not supported: the error names the alternative.",
         about,
     }
-}
-
-const fn cluster(name: &'static str, arity: i8, since: &'static str, about: About) -> CommandSpec {
-    let run = refusal!("ERR This instance has cluster support disabled");
-    let summary = "Not supported: every node stores every key, so use a standalone client.";
-    CommandSpec { name, arity, run, summary, about: About { since, ..about } }
 }
 
 const PARENT: About =
@@ -129,21 +123,6 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             ..HYPERLOGLOG
         },
     ),
-    cluster(
-        "asking",
-        1,
-        "3.0.0",
-        About { flags: &[Fast], categories: &["@fast", "@connection"], ..CLUSTER },
-    ),
-    CommandSpec {
-        run: Handler::Subcommand,
-        ..cluster(
-            "cluster",
-            -2,
-            "3.0.0",
-            About { group: "cluster", subcommands: CLUSTER_SUBCOMMANDS, ..PARENT },
-        )
-    },
     CommandSpec {
         name: "module",
         arity: -2,
@@ -151,40 +130,6 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         summary: "Commands about modules, which kvorum does not load.",
         about: About { since: "4.0.0", subcommands: MODULE_SUBCOMMANDS, ..PARENT },
     },
-];
-
-const CLUSTER: About = About { flags: &[Stale], categories: &["@slow"], group: "cluster", ..ADMIN };
-const INSPECT: About = About { flags: &[Admin, Stale], group: "cluster", ..ADMIN };
-const CHANGE: About = About { flags: &[Admin, Stale, NoAsyncLoading], ..INSPECT };
-
-const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
-    cluster("cluster|addslots", -3, "3.0.0", CHANGE),
-    cluster("cluster|addslotsrange", -4, "7.0.0", CHANGE),
-    cluster("cluster|bumpepoch", 2, "3.0.0", CHANGE),
-    cluster("cluster|count-failure-reports", 3, "3.0.0", INSPECT),
-    cluster("cluster|countkeysinslot", 3, "3.0.0", CLUSTER),
-    cluster("cluster|delslots", -3, "3.0.0", CHANGE),
-    cluster("cluster|delslotsrange", -4, "7.0.0", CHANGE),
-    cluster("cluster|failover", -2, "3.0.0", CHANGE),
-    cluster("cluster|flushslots", 2, "3.0.0", CHANGE),
-    cluster("cluster|forget", 3, "3.0.0", CHANGE),
-    cluster("cluster|getkeysinslot", 4, "3.0.0", CLUSTER),
-    cluster("cluster|help", 2, "5.0.0", About { flags: &[Loading, Stale], ..CLUSTER }),
-    cluster("cluster|info", 2, "3.0.0", CLUSTER),
-    cluster("cluster|keyslot", 3, "3.0.0", CLUSTER),
-    cluster("cluster|links", 2, "7.0.0", CLUSTER),
-    cluster("cluster|meet", -4, "3.0.0", CHANGE),
-    cluster("cluster|myid", 2, "3.0.0", CLUSTER),
-    cluster("cluster|nodes", 2, "3.0.0", CLUSTER),
-    cluster("cluster|replicas", 3, "5.0.0", INSPECT),
-    cluster("cluster|replicate", 3, "3.0.0", CHANGE),
-    cluster("cluster|reset", -2, "3.0.0", About { flags: &[Admin, NoScript, Stale], ..CHANGE }),
-    cluster("cluster|saveconfig", 2, "3.0.0", CHANGE),
-    cluster("cluster|set-config-epoch", 3, "3.0.0", CHANGE),
-    cluster("cluster|setslot", -4, "3.0.0", CHANGE),
-    cluster("cluster|shards", 2, "7.0.0", CLUSTER),
-    cluster("cluster|slaves", 3, "3.0.0", INSPECT),
-    cluster("cluster|slots", 2, "3.0.0", CLUSTER),
 ];
 
 const NO_MODULES: Handler = refusal!(

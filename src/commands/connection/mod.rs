@@ -4,6 +4,7 @@ pub(crate) mod blocking;
 pub(crate) mod pause;
 pub(crate) mod push;
 pub(crate) mod queue;
+pub(crate) mod routing;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 
@@ -13,6 +14,7 @@ use kvorum_protocol::response::Response;
 
 use crate::command_error::CommandError;
 use crate::connection::queue::{Exec, LocalCommand, Queue};
+use crate::connection::routing::Mode;
 use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
 use crate::stats::observed::CommandNumber;
@@ -36,6 +38,7 @@ pub(crate) enum ReplyMode {
 /// The state of one RESP connection; five words until the client names itself.
 #[derive(Debug, Default)]
 pub struct ConnectionState {
+    mode: Mode,
     version: Version,
     reply_mode: ReplyMode,
     read_only: bool,
@@ -81,6 +84,19 @@ pub(crate) enum NameError {
 }
 
 impl ConnectionState {
+    /// Creates the state of a connection to a port in this mode.
+    #[must_use]
+    pub fn new(mode: Mode) -> ConnectionState {
+        ConnectionState { mode, ..ConnectionState::default() }
+    }
+
+    /// Returns the mode of the connection's port.
+    #[inline]
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
     /// The protocol version that replies are printed in.
     #[inline]
     #[must_use]
@@ -344,8 +360,9 @@ impl ConnectionState {
     pub fn transaction_answered(&mut self, response: &Response<'_>) {
         let Some(chosen) = self.queue.as_ref().and_then(|queue| queue.chosen()) else { return };
         self.queue = None;
-        // Null: a key that was watched has changed.
-        if matches!(response, Response::Reply { reply, .. } if !reply.starts_with(b"*-1")) {
+        // A null means that a watched key has changed.
+        let has_executed = |reply: &[u8]| reply.starts_with(b"*") && !reply.starts_with(b"*-1");
+        if matches!(response, Response::Reply { reply, .. } if has_executed(reply)) {
             self.database = chosen;
         }
     }

@@ -3,6 +3,8 @@
 use kvorum_protocol::resp::{Reply, Version};
 
 use super::ConnectionState;
+use super::routing::Mode;
+use crate::admin::sentinel::is_event;
 
 /// The channel on which RESP2 clients receive invalidations.
 const INVALIDATE: &[u8] = b"__redis__:invalidate";
@@ -45,10 +47,13 @@ pub enum Push<'a> {
 }
 
 impl ConnectionState {
-    /// Appends a push message, or nothing if the connection cannot receive it in RESP2.
+    /// Appends a push message, or nothing if the connection cannot receive it in RESP2. A Sentinel
+    /// port sends only Sentinel's events.
     pub fn push(&self, push: &Push<'_>, out: &mut Vec<u8>) {
         let mut reply = Reply::new(out, self.version());
         match *push {
+            Push::Message { channel, .. } | Push::PatternMessage { channel, .. }
+                if self.mode() == Mode::Sentinel && !is_event(channel) => {}
             Push::Message { channel, message } => put(&mut reply, &[b"message", channel, message]),
             Push::PatternMessage { pattern, channel, message } => {
                 put(&mut reply, &[b"pmessage", pattern, channel, message]);

@@ -55,6 +55,8 @@ pub fn is_rejection(reply: &[u8]) -> bool {
         "-OOM ",
         "-READONLY ",
         "-MISCONF ",
+        "-MOVED ",
+        "-CROSSSLOT ",
         "-TRYAGAIN ",
         "-ERR unknown command ",
         "-ERR unknown subcommand ",

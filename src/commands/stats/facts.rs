@@ -6,9 +6,11 @@ use kvorum_protocol::notices::Notices;
 use super::commands::CommandStats;
 use super::hot_keys::HotKeys;
 use super::slow_log::SlowLog;
+use super::topology::Topology;
 use crate::acl::Denials;
 use crate::admin::parameters::LocalSettings;
 use crate::connection::ConnectionState;
+use crate::connection::routing::Mode;
 use crate::effects::LogLevel;
 use crate::keyspace::KeyCount;
 
@@ -30,6 +32,12 @@ pub struct Facts<'a> {
     pub other_clients: ClientVisitor<'a>,
     /// The node's view of the cluster.
     pub cluster: ClusterFacts<'a>,
+    /// The mode of the connection's port.
+    pub mode: Mode,
+    /// Returns the members with their addresses for that mode.
+    pub topology: &'a dyn Fn() -> Topology,
+    /// Visits the keys of a database in the node's own state, which may be stale.
+    pub each_key: KeyVisitor<'a>,
     /// The process: version, clocks, addresses, settings.
     pub server: ServerFacts<'a>,
     /// Counters and sizes.
@@ -85,6 +93,9 @@ pub struct UserFacts<'a> {
 
 /// Visits connections; see [`Facts::other_clients`].
 pub type ClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(ClientFacts<'_>, &ConnectionState));
+
+/// Visits keys; see [`Facts::each_key`].
+pub type KeyVisitor<'a> = &'a dyn Fn(u8, &mut dyn FnMut(&[u8]));
 
 /// One connection.
 #[derive(Clone, Copy, Debug)]

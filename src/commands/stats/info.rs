@@ -10,6 +10,8 @@ use super::commands::CommandUse;
 use super::facts::{Facts, Fsync, NodeRole};
 use crate::admin::connection::REDIS_VERSION;
 use crate::admin::replication::host_and_port;
+use crate::admin::sentinel::other_sentinels;
+use crate::connection::routing::Mode;
 use crate::keyspace::KeyCount;
 
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;
@@ -32,6 +34,15 @@ const SECTIONS: [(&str, Print); 14] = [
     ("Keyspace", keyspace),
 ];
 
+/// The sections on a Sentinel port.
+const SENTINEL_SECTIONS: [(&str, Print); 5] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Stats", stats),
+    ("CPU", cpu),
+    ("Sentinel", sentinel),
+];
+
 /// The sections that are not printed by default, as in Redis.
 const ON_REQUEST: [&str; 2] = ["Commandstats", "Latencystats"];
 
@@ -41,7 +52,8 @@ pub(crate) fn print(args: Arguments<'_>, facts: &Facts<'_>, reply: &mut Reply<'_
     let all = asked("all") || asked("everything");
     let defaults = args.len() == 1 || asked("default");
     let mut text = String::new();
-    for (name, section) in SECTIONS {
+    let sections = if facts.mode == Mode::Sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
+    for &(name, section) in sections {
         if !(all || asked(name) || defaults && !ON_REQUEST.contains(&name)) {
             continue;
         }
@@ -89,7 +101,7 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let server = &facts.server;
     write!(text, "redis_version:{REDIS_VERSION}\r\n")?;
     write!(text, "kvorum_version:{}\r\n", server.version)?;
-    write!(text, "redis_mode:standalone\r\n")?;
+    write!(text, "redis_mode:{}\r\n", facts.mode.word())?;
     write!(text, "os:{} {}\r\n", std::env::consts::OS, std::env::consts::ARCH)?;
     write!(text, "arch_bits:{}\r\n", usize::BITS)?;
     write!(text, "process_id:{}\r\n", server.process_id)?;
@@ -206,9 +218,18 @@ fn cpu(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "used_cpu_user:{}.{:06}\r\n", user / 1_000_000, user % 1_000_000)
 }
 
-/// This section describes Redis Cluster sharding, which kvorum does not use.
-fn cluster(text: &mut String, _: &Facts<'_>) -> fmt::Result {
-    write!(text, "cluster_enabled:0\r\n")
+fn cluster(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
+    write!(text, "cluster_enabled:{}\r\n", u8::from(facts.mode == Mode::Cluster))
+}
+
+fn sentinel(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
+    let topology = (facts.topology)();
+    let (name, (host, port)) = (&topology.name, topology.master.host_and_port());
+    let status = if facts.cluster.leader.is_some() { "ok" } else { "sdown" };
+    let sentinels = 1 + other_sentinels(facts, &topology).len();
+    write!(text, "sentinel_masters:1\r\nsentinel_tilt:0\r\n")?;
+    write!(text, "master0:name={name},status={status},address={host}:{port},")?;
+    write!(text, "slaves={},sentinels={sentinels}\r\n", topology.replicas.len())
 }
 
 fn kvorum(text: &mut String, facts: &Facts<'_>) -> fmt::Result {

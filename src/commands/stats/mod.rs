@@ -9,3 +9,4 @@ pub(crate) mod observed;
 pub(crate) mod script_trace;
 pub(crate) mod slow_log;
 pub(crate) mod spelled;
+pub(crate) mod topology;

@@ -67,6 +67,8 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::dump::ROWS,
     admin::lifecycle::ROWS,
     admin::unsupported::ROWS,
+    admin::cluster::ROWS,
+    admin::sentinel::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.
@@ -250,6 +252,12 @@ pub fn cluster_version_of(op: &Op<'_>) -> u16 {
 #[must_use]
 pub fn role_of(name: &[u8]) -> traits::Role {
     command(name).map_or(traits::Role::Plain, |row| row.about.role)
+}
+
+/// Whether a command's reply names the leader.
+#[must_use]
+pub fn reports_leader(args: Arguments<'_>) -> bool {
+    resolve(args).is_ok_and(|row| row.about.role == traits::Role::ReportsLeader)
 }
 
 /// The command of this name.

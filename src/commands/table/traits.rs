@@ -16,6 +16,8 @@ pub enum Role {
     WritingScript,
     /// Changes replicated settings.
     ReplicatesSettings,
+    /// Names the leader, and therefore waits for the end of an election.
+    ReportsLeader,
     /// Copies all keys, so the audit log records its start.
     Exports,
     /// Is `CLIENT` or one of its subcommands. These bypass `CLIENT PAUSE`, so that `CLIENT UNPAUSE`

@@ -1,14 +1,25 @@
-//! Reads the replicated settings, which `CONFIG SET` stores in the [`SETTINGS`] database.
+//! Reads the [`SETTINGS`] database: the replicated settings of `CONFIG SET`, and the records that
+//! members store for each other.
 
-use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX};
+use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, Record, SCRIPT_STEPS_MAX};
 use kvorum_protocol::Notices;
 use kvorum_protocol::limits::{SCRIPT_STEPS_DEFAULT, SETTINGS};
 use kvorum_protocol::resp::parse_integer;
 
-use crate::state::store::Store;
+use crate::state::store::{Item, Store};
+
+fn item<'a>(store: &'a Store, name: &str) -> Option<&'a Item> {
+    store.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?
+}
 
 fn value<'a>(store: &'a Store, name: &str) -> Option<&'a [u8]> {
-    store.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?.map(|it| it.value())
+    item(store, name).map(Item::value)
+}
+
+/// Returns the item that holds a record.
+#[must_use]
+pub fn record(store: &Store, record: Record) -> Option<&Item> {
+    item(store, &record.to_string())
 }
 
 /// Returns `script-steps-max`, which applies from cluster version 4 on.

@@ -44,7 +44,7 @@ impl Frontend {
         out: &mut Vec<u8>,
     ) -> Result<usize, Served> {
         let mut consumed = 0;
-        while let Frontend::Undetected { pinged } = *self {
+        while let Frontend::Undetected { pinged, mode } = *self {
             let rest = &input[consumed..];
             let need = |at_least| Err(Served { consumed, pause: Pause::NeedMore { at_least } });
             if rest.is_empty() {
@@ -56,7 +56,7 @@ impl Frontend {
                     server.counters.requests += 1;
                     out.extend_from_slice(b"+PONG\r\n");
                     consumed += b"PING\r\n".len();
-                    *self = Frontend::Undetected { pinged: true };
+                    *self = Frontend::Undetected { pinged: true, mode };
                 }
                 Detected::Binary => {
                     let Some(preface) = decode_preface(rest).transpose() else {
@@ -67,7 +67,7 @@ impl Frontend {
                     *self = Frontend::Binary(BinaryFrontend::default());
                 }
                 Detected::Text => *self = Frontend::Text(TextFrontend::new()),
-                Detected::Resp => *self = Frontend::new(Port::Resp, peer, socket),
+                Detected::Resp => *self = Frontend::new(Port::Resp(mode), peer, socket),
             }
         }
         Ok(consumed)

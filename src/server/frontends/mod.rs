@@ -11,7 +11,7 @@ mod text;
 
 use std::net::SocketAddr;
 
-use kvorum_commands::{CommandStats, Push};
+use kvorum_commands::{CommandStats, Mode, Push};
 use kvorum_protocol::resp::{Args, Version};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
 use mio::net::TcpStream;
@@ -32,8 +32,10 @@ const KEPT_LIST_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub enum Frontend {
     /// The protocol is not detected yet. `pinged` means that only a `PING\r\n` has arrived.
+    /// `mode` applies if the protocol is RESP.
     Undetected {
         pinged: bool,
+        mode: Mode,
     },
     Binary(BinaryFrontend),
     Text(TextFrontend),
@@ -233,8 +235,9 @@ impl Frontend {
     /// Returns the frontend of a new connection on `port`.
     pub fn new(port: Port, peer: SocketAddr, socket: &TcpStream) -> Frontend {
         match port {
-            Port::Main => Frontend::Undetected { pinged: false },
-            Port::Resp => Frontend::Resp(Box::new(RespFrontend::new(peer, socket))),
+            Port::Main => Frontend::Undetected { pinged: false, mode: Mode::Standalone },
+            Port::MainInClusterMode => Frontend::Undetected { pinged: false, mode: Mode::Cluster },
+            Port::Resp(mode) => Frontend::Resp(Box::new(RespFrontend::new(mode, peer, socket))),
         }
     }
 
@@ -278,14 +281,17 @@ impl Frontend {
 pub enum Port {
     /// `--listen`, where the first bytes select the protocol.
     Main,
-    /// `--resp-listen`.
-    Resp,
+    /// `--listen` if `--cluster-listen` has the same address.
+    MainInClusterMode,
+    /// `--resp-listen`, `--cluster-listen` or `--sentinel-listen`.
+    Resp(Mode),
 }
 
 impl Port {
     /// Like [`Frontend::rejection`], for a socket that does not become a connection.
     pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> String {
-        let is_resp = self == Port::Resp && first.is_empty() || detect::looks_like_resp(first);
+        let is_resp =
+            matches!(self, Port::Resp(_)) && first.is_empty() || detect::looks_like_resp(first);
         detect::rejection(is_resp, code, reason)
     }
 }

@@ -5,6 +5,7 @@ mod barrier;
 mod blocking;
 mod errors;
 mod lookahead;
+mod modes;
 mod observation;
 mod transaction;
 
@@ -13,7 +14,7 @@ use std::os::fd::AsRawFd as _;
 use std::time::Instant;
 
 use kvorum_commands::{
-    Action, CommandNumber, CommandStats, ConnectionState, Push, Role, Wait, code_of_refusal,
+    Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, Wait, code_of_refusal,
     counts_as_write, dispatch, role_of,
 };
 use kvorum_protocol::resp::{
@@ -36,6 +37,7 @@ pub use lookahead::Lookahead;
 
 use errors::{Errors, may_have_errors};
 use lookahead::DecodedCommand;
+use modes::error_in_mode;
 use transaction::{OpenExec, encode_reply};
 
 /// How a GET begins.
@@ -82,7 +84,8 @@ impl Protocol for RespFrontend {
         out: &mut Replies<'_>,
     ) -> Served {
         let mut consumed = 0;
-        client.forwards = turn.server.config.follower_writes == FollowerWrites::Forward;
+        client.forwards = turn.server.config.follower_writes == FollowerWrites::Forward
+            || self.state.mode() == Mode::Cluster;
         self.queued_bytes = 0;
         self.is_blocked &= !self.replies.is_empty();
         let mut args = std::mem::take(&mut turn.server.scratch.args);
@@ -156,7 +159,7 @@ impl Protocol for RespFrontend {
     fn complete(
         &mut self,
         tag: u32,
-        response: &Response<'_>,
+        mut response: &Response<'_>,
         item: Option<&Item>,
         _: LogIndex,
         out: &mut Replies<'_>,
@@ -165,6 +168,7 @@ impl Protocol for RespFrontend {
         catch_up.on_response(response);
         if may_have_errors(response) {
             let ((_, shape), command) = replies.waiting(tag);
+            response = error_in_mode(state.mode(), shape, response);
             errors.note_response(
                 if *is_blocked { state.command() } else { command },
                 shape,
@@ -214,7 +218,9 @@ impl Protocol for RespFrontend {
     }
 
     fn shared_push<'f>(&self, push: &Push<'_>, fanout: &'f mut Fanout<'_>) -> Option<&'f Frames> {
-        Some(fanout.frames(self.state.version(), |out| self.state.push(push, out)))
+        // A Sentinel port omits most messages, so it cannot share their encoding.
+        let shares = self.state.mode() != Mode::Sentinel;
+        shares.then(|| fanout.frames(self.state.version(), |out| self.state.push(push, out)))
     }
 
     fn notify_of_isolation(&mut self, _: bool, out: &mut Vec<u8>) {
@@ -234,12 +240,12 @@ impl Protocol for RespFrontend {
 
 impl RespFrontend {
     /// Creates the state of a new connection.
-    pub fn new(peer: SocketAddr, socket: &TcpStream) -> RespFrontend {
+    pub fn new(mode: Mode, peer: SocketAddr, socket: &TcpStream) -> RespFrontend {
         let local = socket.local_addr().map_or_else(|_| String::new(), |local| local.to_string());
         RespFrontend {
             replies: ReplyQueue::new(),
             decoder: Decoder::default(),
-            state: ConnectionState::default(),
+            state: ConnectionState::new(mode),
             addresses: [peer.to_string(), local],
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
@@ -316,7 +322,11 @@ impl RespFrontend {
         let limits = turn.server.limits();
         let refusal = client.authorize(turn, args, self.state.is_in_transaction());
         let refusal = refusal.as_ref();
-        let action = dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply);
+        let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
+        let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {
+            true => Action::Reply,
+            false => dispatch(&mut self.state, args, refusal, &limits, &mut lists, &mut reply),
+        };
         let command = self.state.command();
         let is_timed = turn.server.control.slow_log.times(command, args.len());
         let began = (is_timed && self.executes_at_once(&action)).then(Instant::now);

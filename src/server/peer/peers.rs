@@ -193,6 +193,11 @@ impl Peers {
         self.known.all_incarnations()
     }
 
+    /// Whether this node has a connection to a member.
+    pub fn is_connected(&self, member: NodeId) -> bool {
+        self.routes.get(&member).is_some_and(Route::is_open)
+    }
+
     /// Returns a member's HTTP port, which is on the host of its client address.
     pub fn http_port(&self, member: NodeId) -> Option<u16> {
         self.routes.get(&member).map(|route| route.http_port).filter(|port| *port != 0)

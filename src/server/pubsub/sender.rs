@@ -1,7 +1,7 @@
 //! Delivers pushes to connections: watch events, pub/sub messages, invalidations and `MONITOR`
 //! output.
 
-use kvorum_commands::Push;
+use kvorum_commands::{Mode, Push};
 use kvorum_protocol::{KeyChange, Response};
 
 use super::Fanout;
@@ -120,6 +120,11 @@ impl<'a> PushSender<'a> {
     /// Whether a connection exists and is not closing.
     pub(super) fn is_open(&mut self, id: u64) -> bool {
         self.connections.get_mut(id).is_some_and(|connection| connection.is_open())
+    }
+
+    /// Returns the mode of a RESP connection, unless it is gone.
+    pub(super) fn mode(&mut self, id: u64) -> Option<Mode> {
+        Some(self.connections.get_mut(id)?.frontend().resp()?.state().mode())
     }
 
     /// Schedules a connection to be closed.

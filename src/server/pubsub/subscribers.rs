@@ -3,13 +3,14 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use kvorum_commands::{Push, SubscriptionKind, matches};
+use kvorum_commands::{Mode, Push, SubscriptionKind, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
 use kvorum_protocol::{Class, Event, Notices, What};
 
 use super::PushSender;
 use super::frames::{Fanout, OpenBuffers};
 use crate::core::state::history::Notification;
+use crate::server::discovery;
 
 /// The subscribers by channel name or pattern.
 type Listeners = HashMap<Arc<[u8]>, Recipients>;
@@ -172,6 +173,28 @@ impl Subscribers {
         for (pattern, all) in self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel))
         {
             all.send(&Push::PatternMessage { pattern, channel, message }, sender);
+        }
+    }
+
+    /// Delivers one of Sentinel's events. On a client port, the pattern `*` does not match it,
+    /// because that subscriber expects the messages of its application.
+    pub fn announce(&self, event: &discovery::Event, sender: &mut PushSender<'_>) {
+        let (channel, message) = (event.channel.as_bytes(), event.message.as_bytes());
+        let mut send = |recipients: &Recipients, push: Push<'_>| {
+            let matches_all = matches!(push, Push::PatternMessage { pattern: b"*", .. });
+            for id in &recipients.ids {
+                let mode = sender.mode(*id);
+                if mode == Some(Mode::Sentinel) || mode == Some(Mode::Standalone) && !matches_all {
+                    sender.push(*id, &push);
+                }
+            }
+        };
+        if let Some(recipients) = self.channels.get(channel) {
+            send(recipients, Push::Message { channel, message });
+        }
+        for (pattern, all) in self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel))
+        {
+            send(all, Push::PatternMessage { pattern, channel, message });
         }
     }
 

@@ -2,8 +2,10 @@
 
 mod acceptor;
 mod blocked;
+mod draining;
 mod read_ahead;
 mod retry_queue;
+mod sentinel;
 
 use std::io;
 use std::net::SocketAddr;
@@ -448,11 +450,8 @@ impl Clients {
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
         let tracked_keys_max = self.server.control.settings.tracked_keys_max;
         self.pubsub.notify_before_replies(node, tracked_keys_max, &mut sender);
-        for (id, reason) in sender.into_disconnected() {
-            let Some(connection) = self.connections.get_mut(id) else { continue };
-            log::warn!("{}: closed: {reason}", connection.client().peer);
-            self.remove(id);
-        }
+        let disconnected = sender.into_disconnected();
+        self.disconnect(disconnected);
     }
 
     /// Sends watch events for the entries applied in this turn.
@@ -513,12 +512,13 @@ impl Clients {
 
     // Closing
 
-    /// Stops taking requests on all connections. Their pending replies are still sent.
-    pub fn close_all(&mut self) {
-        self.connections.enqueue_if(|connection| {
-            connection.close();
-            true
-        });
+    /// Drops the connections that cannot take their pushes, and logs each reason.
+    fn disconnect(&mut self, connections: Vec<(u64, &str)>) {
+        for (id, reason) in connections {
+            let Some(connection) = self.connections.get_mut(id) else { continue };
+            log::warn!("{}: closed: {reason}", connection.client().peer);
+            self.remove(id);
+        }
     }
 
     fn remove(&mut self, id: u64) {

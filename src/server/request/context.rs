@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::core::Instant;
 use crate::server::auth::Users;
 use crate::server::connection::{Admission, BufferTotals, ClientTls};
+use crate::server::discovery::Discovery;
 use crate::server::frontends::Scratch;
 use crate::server::logging::AuditLog;
 use crate::server::stats::Counters;
@@ -36,6 +37,8 @@ pub struct ServerContext {
     pub is_reachable: bool,
     /// The RESP-only port, if any.
     pub resp_port: Option<u16>,
+    /// The state for Sentinel clients and cluster clients.
+    pub discovery: Discovery,
     /// TLS for clients; `None` without a certificate.
     pub tls: Option<ClientTls>,
     /// The connection limit and the quotas.
@@ -74,6 +77,7 @@ impl ServerContext {
             address,
             is_reachable: false,
             resp_port: None,
+            discovery: Discovery::default(),
             tls: None,
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),

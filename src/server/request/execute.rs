@@ -82,7 +82,7 @@ pub struct ClientState {
     /// Error code of the last rejected request, read by the request observers.
     pub refusal: Option<ErrorCode>,
     /// The deadline for the core to admit the next request.
-    pub(super) admission_deadline: Option<Instant>,
+    pub admission_deadline: Option<Instant>,
     /// The write quorum (W), if the client has set one.
     pub write_quorum: Option<Quorum>,
     /// The read quorum (R), if the client has set one.

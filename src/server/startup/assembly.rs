@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use kvorum_commands::Mode;
+
 use super::addresses::Addresses;
 use super::credentials::Credentials;
 use super::data::Opened;
@@ -68,6 +70,8 @@ impl Prepared {
                 .map_err(ServeError::system("read the client port"))?,
             _ => self.addresses.advertised.client.clone(),
         };
+        let advertised = self.ports.advertised(&config, &address);
+        let advertised = advertised.map_err(ServeError::system("read the additional ports"))?;
         let peers = self.peers_config(&config, &address)?;
         let Prepared { credentials, opened, ports, connections_max, .. } = self;
         let Opened { disk, data, start } = opened;
@@ -83,16 +87,21 @@ impl Prepared {
         let users = Users::new(config.require_login, credentials.password, awaited);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
+        server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
             certificates.watch(shared.read_certificates, shared.control_sender);
         }
-        let mut listeners = vec![(Port::Main, ports.clients)];
+        let is_shared = server.config.cluster_port.is_some() && ports.cluster.is_none();
+        let main = if is_shared { Port::MainInClusterMode } else { Port::Main };
+        let mut listeners = vec![(main, ports.clients)];
         if let Some(listener) = ports.resp {
             let local = listener.local_addr().map_err(ServeError::system("read the RESP port"))?;
             server.resp_port = Some(local.port());
-            listeners.push((Port::Resp, listener));
+            listeners.push((Port::Resp(Mode::Standalone), listener));
         }
+        listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
+        listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
         let group = GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk };
         let responder = ports.http.map(|http| http.responder);
         Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })

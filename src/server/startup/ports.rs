@@ -1,4 +1,4 @@
-//! A node's ports: client, RESP-only, HTTP and peer.
+//! A node's ports: client, RESP-only, cluster, Sentinel, HTTP and peer.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
-use crate::config::Config;
+use crate::config::{Config, PortAddresses, is_wildcard};
 use crate::server::admin::{self, StatusResponder};
+use crate::server::discovery;
 use crate::server::listener::Listener;
 
 /// How long to retry an unresolvable listen address. When containers start together, DNS may lag
@@ -24,6 +25,7 @@ const LOOK_UP_PAUSE: Duration = Duration::from_millis(500);
 pub struct EarlyPorts {
     clients: Option<Listener>,
     resp: Option<Listener>,
+    sentinel: Option<Listener>,
     http: Option<HttpPort>,
 }
 
@@ -33,6 +35,10 @@ pub struct Ports {
     pub clients: Listener,
     /// The RESP-only port.
     pub resp: Option<Listener>,
+    /// The cluster port; `None` also if the client port is in cluster mode.
+    pub cluster: Option<Listener>,
+    /// The Sentinel port.
+    pub sentinel: Option<Listener>,
     /// The monitoring endpoint.
     pub http: Option<HttpPort>,
     /// The peer port, if this node has a peer address.
@@ -55,9 +61,11 @@ impl EarlyPorts {
         config: &Config,
         certificates: Option<&Certificates>,
     ) -> Result<EarlyPorts, ServeError> {
+        let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         Ok(EarlyPorts {
             clients: config.listen.as_deref().map(|at| bind("--listen", at)).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
+            sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             http: config
                 .http_listen
                 .as_deref()
@@ -71,11 +79,15 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, http } = self;
+        let EarlyPorts { clients, resp, sentinel, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
         };
+        let client = config.listen.as_ref().unwrap_or(&addresses.listen.client);
+        let cluster = config.cluster_port.as_ref().map(|port| &port.listen);
+        let cluster = cluster.filter(|at| *at != client || at.ends_with(":0"));
+        let cluster = cluster.map(|at| bind("--cluster-listen", at)).transpose()?;
         let peers = match addresses.has_peer_address() {
             false => None,
             true => {
@@ -83,7 +95,7 @@ impl EarlyPorts {
                 Some(bind_peers(address, config.proves_peers())?)
             }
         };
-        Ok(Ports { clients, resp, http, peers })
+        Ok(Ports { clients, resp, cluster, sentinel, http, peers })
     }
 }
 
@@ -100,9 +112,32 @@ impl Ports {
         })
     }
 
+    /// Returns the advertised addresses of the cluster port and the Sentinel port. `client` is that
+    /// of the client port.
+    ///
+    /// # Errors
+    /// getsockname(2) fails.
+    pub fn advertised(&self, config: &Config, client: &str) -> io::Result<discovery::Addresses> {
+        let advertised = |port: &PortAddresses, listener: &Option<Listener>| {
+            let listener = match (&port.advertise, listener) {
+                (Some(address), _) => return Ok(address.clone()),
+                (None, None) => return Ok(client.to_owned()),
+                (None, Some(listener)) => listener,
+            };
+            let is_elsewhere = config.advertise.is_some() || is_wildcard(&port.listen);
+            let address = if is_elsewhere { client } else { &port.listen };
+            let (host, _) = address.rsplit_once(':').expect("a checked address has a port");
+            listener.local_addr().map(|local| format!("{host}:{}", local.port()))
+        };
+        let cluster = config.cluster_port.as_ref().map(|port| advertised(port, &self.cluster));
+        let sentinel = config.sentinel_port.as_ref().map(|port| advertised(port, &self.sentinel));
+        Ok(discovery::Addresses { cluster: cluster.transpose()?, sentinel: sentinel.transpose()? })
+    }
+
     /// Whether a client port is reachable from other machines.
     pub fn are_exposed(&self) -> bool {
-        let listeners = std::iter::once(&self.clients).chain(&self.resp);
+        let others = [&self.resp, &self.cluster, &self.sentinel].into_iter().flatten();
+        let listeners = std::iter::once(&self.clients).chain(others);
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())
     }

@@ -2,8 +2,8 @@
 
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
-    ClientFacts, ConnectionState, EvictionPolicy, Facts, LogLevel, SocketFacts, SubscriptionKind,
-    UserFacts, cached_scripts,
+    ClientFacts, ConnectionState, EvictionPolicy, Facts, LogLevel, Mode, SocketFacts,
+    SubscriptionKind, UserFacts, cached_scripts,
 };
 use kvorum_protocol::NodeId;
 use kvorum_protocol::facts::{
@@ -13,6 +13,7 @@ use kvorum_protocol::limits::DATABASES;
 use log::LevelFilter;
 
 use crate::config::{self, Relaxed};
+use crate::server::discovery::{cluster_address, topology};
 use crate::server::logging;
 use crate::server::reactor::READ_BUFFER_BYTES;
 use crate::server::request::{Baseline, ClientState, Turn};
@@ -22,6 +23,7 @@ use crate::server::stats::process::ProcessUse;
 /// Process statistics cost two file reads, so they are included only if `wants_process`.
 pub fn with_facts<R>(
     client: &ClientState,
+    mode: Mode,
     (addresses, socket): ([&str; 2], SocketFacts),
     turn: &Turn<'_>,
     login: Option<bool>,
@@ -51,11 +53,14 @@ pub fn with_facts<R>(
     for bytes in [&mut stats.used_memory, &mut stats.used_memory_peak, &mut stats.buffer_memory] {
         *bytes += READ_BUFFER_BYTES as u64;
     }
-    with_cluster(turn, |cluster| {
+    with_cluster(turn, mode, |cluster| {
         visit(&Facts {
             client: client_facts(client, addresses, socket, turn),
             other_clients: &others,
             cluster: *cluster,
+            mode,
+            topology: &|| topology(turn, mode),
+            each_key: &|database, visit| state.of(database).each(visit),
             server: server_facts(turn, &data_dir),
             stats,
             databases: &databases,
@@ -92,13 +97,17 @@ fn log_level() -> LogLevel {
     }
 }
 
-/// Calls `visit` with this node's current cluster status.
-pub fn with_cluster<R>(turn: &Turn<'_>, visit: impl FnOnce(&ClusterFacts<'_>) -> R) -> R {
+/// Calls `visit` with this node's current cluster status, and the addresses for `mode`.
+pub fn with_cluster<R>(
+    turn: &Turn<'_>,
+    mode: Mode,
+    visit: impl FnOnce(&ClusterFacts<'_>) -> R,
+) -> R {
     let status = turn.node.status();
     let node = turn.node.config();
     // A known leader was in contact well within the last second.
     let leader = status.leader.and_then(|node_id| {
-        let address = client_address(turn, node_id)?;
+        let address = data_address(turn, mode, node_id)?;
         Some(LeaderFacts { node_id, address, connected: true, silent_s: 0 })
     });
     let learners: Vec<NodeId> = turn.node.members().learners().map(|member| member.id).collect();
@@ -115,7 +124,7 @@ pub fn with_cluster<R>(turn: &Turn<'_>, visit: impl FnOnce(&ClusterFacts<'_>) ->
         durable: status.durable,
         voters: turn.node.voters(),
         learners: &learners,
-        replicas: &replicas(turn),
+        replicas: &replicas(turn, mode),
         write_quorum: node.write_quorum,
         read_quorum: node.read_quorum,
         relaxed: &relaxed,
@@ -131,17 +140,23 @@ pub fn client_address<'t>(turn: &'t Turn<'_>, id: NodeId) -> Option<&'t str> {
     turn.node.members().get(id).map(|member| member.client.as_str())
 }
 
+/// Returns a member's cluster port in cluster mode, if it has one, and otherwise its client port.
+fn data_address<'t>(turn: &'t Turn<'_>, mode: Mode, id: NodeId) -> Option<&'t str> {
+    let own_kind = (mode == Mode::Cluster).then(|| cluster_address(turn, id)).flatten();
+    own_kind.or_else(|| client_address(turn, id))
+}
+
 /// Returns the guarantees that the configuration relaxes.
 fn relaxed(turn: &Turn<'_>) -> Vec<Relaxed> {
     turn.server.config.relaxed(turn.node.voters().len())
 }
 
 /// Returns this node's replicas; empty unless it is the leader.
-fn replicas<'t>(turn: &'t Turn<'_>) -> Vec<ReplicaFacts<'t>> {
+fn replicas<'t>(turn: &'t Turn<'_>, mode: Mode) -> Vec<ReplicaFacts<'t>> {
     let replicas = turn.node.progress().filter_map(|member| {
         let silent = member.heard_at.map(|heard_at| turn.now.monotonic.since(heard_at));
         Some(ReplicaFacts {
-            address: client_address(turn, member.id)?,
+            address: data_address(turn, mode, member.id)?,
             durable: member.durable,
             connected: silent.is_some_and(|silent| silent < turn.node.config().election_timeout),
             silent_s: silent.unwrap_or_default().as_secs(),

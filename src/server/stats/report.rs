@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kvorum_commands::Mode;
 use kvorum_protocol::facts::{NodeRole, StatsFacts};
 use kvorum_protocol::{NodeId, Role};
 
@@ -99,7 +100,7 @@ impl Report {
             ("log", node.log_memory_bytes()),
             ("watches", turn.pubsub.watchers.bytes()),
         ];
-        with_cluster(turn, |cluster| Report {
+        with_cluster(turn, Mode::Standalone, |cluster| Report {
             id: cluster.node_id,
             role: cluster.role,
             term: cluster.term.0,

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Write as _};
 
-use kvorum_commands::{CommandNumber, describe_node};
+use kvorum_commands::{CommandNumber, Mode, describe_node};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
 
@@ -57,7 +57,7 @@ pub const ABOUT_NODE: [CommandNumber; 2] =
 #[cold]
 pub fn answer<'t>(client: &ClientState, turn: &'t mut Turn<'_>, call: Call<'_>) -> Response<'t> {
     let mut reply = Vec::new();
-    with_facts(client, Default::default(), turn, None, true, |facts| {
+    with_facts(client, Mode::Standalone, Default::default(), turn, None, true, |facts| {
         describe_node(call, facts, &mut reply)
     });
     *turn.scratch = reply;
@@ -81,7 +81,7 @@ fn line(turn: &Turn<'_>) -> String {
         durable: peer.durable.0,
     });
     let mut line = String::with_capacity(256);
-    with_cluster(turn, |cluster| {
+    with_cluster(turn, Mode::Standalone, |cluster| {
         write!(
             line,
             "id={} role={} term={} leader={leader} commit={} applied={} last={} durable={} \

@@ -5,8 +5,8 @@
 use kvorum_commands::acl::Denials;
 use kvorum_commands::{
     Action, After, ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys,
-    LeaderFacts, LogLevel, NodeRole, ServerFacts, SlowLog, StatsFacts, UserFacts, dispatch,
-    execute,
+    LeaderFacts, LogLevel, MemberFacts, Mode, NodeRole, ServerFacts, SlowLog, StatsFacts, Topology,
+    UserFacts, dispatch, execute,
 };
 use kvorum_fuzz::{LIMITS, bounded, choice, decoder_bytes, reply};
 use kvorum_protocol::resp::{Args, Arguments, Decoded, Decoder, ProtocolError, encode};
@@ -233,6 +233,13 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
             read_quorum: Quorum::Majority,
             relaxed: &[],
         },
+        mode: Mode::Standalone,
+        topology: &|| {
+            let (id, address) = (NodeId(1), "[::1]:6379".to_owned());
+            let master = MemberFacts { id, address, sentinel_address: None, is_reachable: true };
+            Topology { name: "m".into(), master, replicas: vec![], election_timeout_ms: 300 }
+        },
+        each_key: &|_, _| {},
         server: ServerFacts {
             version: "0",
             run_id: "0",

@@ -7,8 +7,8 @@ use kvorum_commands::acl::Denials;
 use kvorum_commands::keyspace::KeyCount;
 use kvorum_commands::{
     ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys, LeaderFacts,
-    LocalSettings, LogLevel, NodeRole, ReplicaFacts, ServerFacts, SlowLog, SnapshotFacts,
-    SocketFacts, StatsFacts, UserFacts,
+    LocalSettings, LogLevel, MemberFacts, Mode, NodeRole, ReplicaFacts, ServerFacts, SlowLog,
+    SnapshotFacts, SocketFacts, StatsFacts, Topology, UserFacts,
 };
 use kvorum_protocol::{ClusterId, LogIndex, NodeId, Notices, Quorum, Term};
 
@@ -52,6 +52,13 @@ pub fn facts() -> Facts<'static> {
             read_quorum: Quorum::Count(1),
             relaxed: &["r"],
         },
+        mode: Mode::Standalone,
+        topology: &|| {
+            let (id, address) = (NodeId(1), "10.0.0.1:6379".to_owned());
+            let master = MemberFacts { id, address, sentinel_address: None, is_reachable: true };
+            Topology { name: "mymaster".into(), master, replicas: vec![], election_timeout_ms: 300 }
+        },
+        each_key: &|_, _| {},
         server: ServerFacts {
             version: "0.1.0",
             run_id: "0123456789abcdef0123456789abcdef01234567",

@@ -2,8 +2,8 @@
 //! `SUBSCRIBE`. Each waits until all earlier commands of its connection are answered.
 
 use kvorum_commands::{
-    After, Facts, Role, ServerEffect, Setting, SocketFacts, code_of_refusal, credentials, execute,
-    is_subscription, replicate_call, role_of,
+    After, Facts, Mode, Role, ServerEffect, Setting, SocketFacts, code_of_refusal, credentials,
+    execute, is_subscription, replicate_call, reports_leader, role_of,
 };
 use kvorum_protocol::resp::{Arguments, Shape, encode};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
@@ -11,6 +11,7 @@ use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version
 use super::RespFrontend;
 use crate::server::auth::Login;
 use crate::server::connection::TOO_MANY_OF_USER;
+use crate::server::discovery::request_transfer;
 use crate::server::frontends::detect::rejection;
 use crate::server::request::{
     ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect, collect_script_calls,
@@ -19,6 +20,9 @@ use crate::server::stats::with_facts;
 
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with a leader; subscribe again, or at another node";
+
+const OLD_MEMBERS: &[u8] = b"-ERR a member runs an older release, so this node cannot pass the \
+    request on; send it to the leader\r\n";
 
 impl RespFrontend {
     pub(super) fn barrier(
@@ -31,7 +35,14 @@ impl RespFrontend {
         if !self.replies.is_empty() {
             return Err(Pause::Replies);
         }
-        if is_subscription(args) && !self.await_catch_up(client, turn, out)? {
+        if turn.server.discovery.awaits_election(turn.now.monotonic, turn.node)
+            && reports_leader(args)
+        {
+            return Err(Pause::Backlog);
+        }
+        // Sentinel's events do not come from the log.
+        let reads_log = self.state.mode() != Mode::Sentinel;
+        if reads_log && is_subscription(args) && !self.await_catch_up(client, turn, out)? {
             return Ok(());
         }
         let login = match credentials(args) {
@@ -78,8 +89,10 @@ impl RespFrontend {
         let socket = SocketFacts { descriptor, input_bytes, output_bytes: 0, memory_bytes };
         let wants_process = [&b"INFO"[..], b"MEMORY"];
         let wants_process = wants_process.iter().any(|name| args.get(0).eq_ignore_ascii_case(name));
+        let mode = self.state.mode();
         let run = |facts: &Facts<'_>| execute(&mut self.state, args, facts, out);
-        let after = with_facts(client, ([peer, local], socket), turn, login, wants_process, run);
+        let after =
+            with_facts(client, mode, ([peer, local], socket), turn, login, wants_process, run);
         if let Some(code) = code_of_refusal(&out[start..]) {
             turn.server.latencies.refuse_with(code);
         }
@@ -107,6 +120,13 @@ impl RespFrontend {
                 client.execute(turn, 0, &request, &options, |response, _| {
                     encode(out, self.state.version(), Shape::Done, response);
                 });
+                Ok(())
+            }
+            After::RequestTransfer => {
+                if !request_transfer(turn) {
+                    out.truncate(start);
+                    out.extend_from_slice(OLD_MEMBERS);
+                }
                 Ok(())
             }
             After::Close => Err(Pause::Close),

@@ -1,0 +1,83 @@
+//! `CONFIG RECORD`: the log entry by which a member stores a record for the other members. The
+//! records share the [`SETTINGS`] database with the replicated settings.
+
+use std::fmt;
+
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::SETTINGS;
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::types::NodeId;
+
+use super::lifecycle::ADMIN;
+use crate::command_error::CommandError;
+use crate::keyspace::{KeyspaceMut, within};
+use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, argument};
+
+/// The longest value of a record.
+const VALUE_BYTES_MAX: usize = 1024;
+
+pub(super) const CONFIG_RECORD: CommandSpec = CommandSpec {
+    name: "config|record",
+    arity: 4,
+    run: Handler::Alone(store),
+    summary: "Stores a node's addresses or failover request; nodes make this entry themselves.",
+    about: About {
+        flags: &[Admin, NoScript, Loading, Stale],
+        arguments: &[argument("name", Kind::String), argument("value", Kind::String)],
+        ..ADMIN
+    },
+};
+
+/// The name of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// The advertised addresses of a member's additional ports.
+    Addresses(NodeId),
+    /// The last request for a leadership transfer.
+    Transfer,
+}
+
+impl Record {
+    /// Encodes the entry that stores `value` into `scratch`, which must be empty.
+    pub fn call<'a>(self, value: &str, scratch: &'a mut Vec<u8>) -> Call<'a> {
+        let words = ["CONFIG", "RECORD", &self.to_string(), value];
+        Call::encode(0, words.into_iter().map(str::as_bytes), scratch);
+        Call::written(scratch)
+    }
+
+    fn parse(name: &[u8]) -> Option<Record> {
+        match str::from_utf8(name).ok()? {
+            "transfer" => Some(Record::Transfer),
+            name => Some(Record::Addresses(NodeId(name.strip_prefix("addresses:")?.parse().ok()?))),
+        }
+    }
+}
+
+/// Prints the record's key.
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Record::Addresses(member) => write!(f, "addresses:{}", member.0),
+            Record::Transfer => f.write_str("transfer"),
+        }
+    }
+}
+
+/// `CONFIG RECORD name value`.
+fn store<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let record = Record::parse(args.get(2)).ok_or(CommandError::Syntax)?;
+    if args.get(3).len() > VALUE_BYTES_MAX {
+        return Err(CommandError::Words(
+            "ERR the value of a record is over the limit of 1024 bytes",
+        ));
+    }
+    let key = record.to_string();
+    within(keys, SETTINGS, |records| records.set(key.as_bytes(), args.get(3), None));
+    reply.simple("OK");
+    Ok(())
+}

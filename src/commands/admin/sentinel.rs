@@ -1,0 +1,287 @@
+//! `SENTINEL`. Each voter presents itself as a Sentinel that monitors one master, the leader.
+
+use kvorum_protocol::resp::{Arguments, Reply};
+
+use super::cluster::my_id;
+use super::command::help;
+use super::lifecycle::ADMIN;
+use super::replication::host_and_port;
+use crate::command_error::CommandError;
+use crate::dispatch::After;
+use crate::stats::facts::{Facts, NodeRole};
+use crate::stats::topology::{MemberFacts, Topology, redis_id};
+use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
+use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Kind, argument};
+use crate::table::traits::Role;
+
+/// The channel that announces a new master.
+pub const SWITCH_MASTER: &str = "+switch-master";
+
+/// The channel that announces a replica of the new master.
+pub const NEW_REPLICA: &str = "+slave";
+
+/// The channel that announces an unreachable replica.
+pub const REPLICA_DOWN: &str = "+sdown";
+
+/// The channel that announces a replica that is reachable again.
+pub const REPLICA_UP: &str = "-sdown";
+
+const SENTINEL: About =
+    About { flags: &[Admin, NoScript, Loading, Stale], since: "2.8.4", group: "sentinel", ..ADMIN };
+
+const OF_MASTER: About = About {
+    role: Role::ReportsLeader,
+    complexity: "O(N) where N is the number of members",
+    arguments: &[argument("master-name", Kind::String)],
+    ..SENTINEL
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "sentinel",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands with which Sentinel clients find the leader.",
+    about: About { complexity: "Depends on the subcommand.", subcommands: SUBCOMMANDS, ..SENTINEL },
+}];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "sentinel|get-master-addr-by-name",
+        arity: 3,
+        run: Handler::Barrier(master_address),
+        summary: "Returns the host and the port of the leader.",
+        about: OF_MASTER,
+    },
+    CommandSpec {
+        name: "sentinel|master",
+        arity: 3,
+        run: Handler::Barrier(master),
+        summary: "Returns the state of the leader.",
+        about: OF_MASTER,
+    },
+    CommandSpec {
+        name: "sentinel|masters",
+        arity: 2,
+        run: Handler::Barrier(masters),
+        summary: "Returns a list with the state of the leader.",
+        about: About { arguments: &[], ..OF_MASTER },
+    },
+    CommandSpec {
+        name: "sentinel|replicas",
+        arity: 3,
+        run: Handler::Barrier(replicas),
+        summary: "Returns the state of the followers and learners.",
+        about: About { since: "5.0.0", ..OF_MASTER },
+    },
+    CommandSpec {
+        name: "sentinel|slaves",
+        arity: 3,
+        run: Handler::Barrier(replicas),
+        summary: "The former name of SENTINEL REPLICAS.",
+        about: About { since: "2.8.0", ..OF_MASTER },
+    },
+    CommandSpec {
+        name: "sentinel|sentinels",
+        arity: 3,
+        run: Handler::Barrier(sentinels),
+        summary: "Returns the state of the other voters.",
+        about: About { role: Role::Plain, ..OF_MASTER },
+    },
+    CommandSpec {
+        name: "sentinel|ckquorum",
+        arity: 3,
+        run: Handler::Barrier(check_quorum),
+        summary: "Checks that a majority of the voters is reachable.",
+        about: About { role: Role::Plain, ..OF_MASTER },
+    },
+    CommandSpec {
+        name: "sentinel|failover",
+        arity: 3,
+        run: Handler::Barrier(failover),
+        summary: "Starts a leadership transfer to another voter.",
+        about: About { role: Role::Plain, ..OF_MASTER },
+    },
+    CommandSpec {
+        name: "sentinel|myid",
+        arity: 2,
+        run: Handler::Barrier(my_id),
+        summary: "Returns the id of this node.",
+        about: About { since: "6.2.0", ..SENTINEL },
+    },
+    CommandSpec {
+        name: "sentinel|help",
+        arity: 2,
+        run: Handler::Barrier(|args, context| help(args, &mut context.reply)),
+        summary: "Lists the subcommands.",
+        about: About { since: "6.2.0", ..SENTINEL },
+    },
+];
+
+/// Whether a channel is one of Sentinel's events.
+pub(crate) fn is_event(channel: &[u8]) -> bool {
+    [SWITCH_MASTER, NEW_REPLICA, REPLICA_DOWN, REPLICA_UP].map(str::as_bytes).contains(&channel)
+}
+
+/// Returns the topology if the command names its master.
+fn named(args: Arguments<'_>, facts: &Facts<'_>) -> Result<Topology, CommandError<'static>> {
+    let topology = Some((facts.topology)()).filter(|it| it.name.as_bytes() == args.get(2));
+    topology.ok_or(CommandError::Words("ERR No such master with that name"))
+}
+
+/// Returns the Sentinels except this node, with their addresses.
+pub(crate) fn other_sentinels<'t>(
+    facts: &Facts<'_>,
+    topology: &'t Topology,
+) -> Vec<(&'t MemberFacts, &'t str)> {
+    let others = topology.members().filter(|member| member.id != facts.cluster.node_id);
+    others.filter_map(|member| Some((member, member.sentinel_address.as_deref()?))).collect()
+}
+
+/// A server or a Sentinel in a reply.
+struct Instance<'a> {
+    member: &'a MemberFacts,
+    /// `None` names it by its address.
+    name: Option<&'a str>,
+    address: &'a str,
+    role: &'static str,
+    is_down: bool,
+}
+
+impl Instance<'_> {
+    fn of<'a>(member: &'a MemberFacts, address: &'a str, role: &'static str) -> Instance<'a> {
+        Instance { member, name: None, address, role, is_down: !member.is_reachable }
+    }
+
+    /// Appends the fields that all instances have, and then `more`.
+    fn print(&self, facts: &Facts<'_>, more: &[(&str, String)], reply: &mut Reply<'_>) {
+        let (host, port) = host_and_port(self.address);
+        let down = if self.is_down { "s_down," } else { "" };
+        let common = [
+            ("name", self.name.unwrap_or(self.address).to_owned()),
+            ("ip", host.to_owned()),
+            ("port", port.to_string()),
+            ("runid", redis_id(facts.cluster.cluster_id, self.member.id)),
+            ("flags", format!("{down}{}", self.role)),
+        ];
+        reply.map(common.len() + more.len());
+        for (name, value) in common.iter().chain(more) {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+    }
+}
+
+fn majority(facts: &Facts<'_>) -> usize {
+    facts.cluster.voters.len() / 2 + 1
+}
+
+fn print_master(facts: &Facts<'_>, topology: &Topology, reply: &mut Reply<'_>) {
+    let master = Instance {
+        name: Some(&topology.name),
+        is_down: facts.cluster.leader.is_none(),
+        ..Instance::of(&topology.master, &topology.master.address, "master")
+    };
+    let more = [
+        ("down-after-milliseconds", topology.election_timeout_ms.to_string()),
+        ("role-reported", "master".to_owned()),
+        ("config-epoch", facts.cluster.term.to_string()),
+        ("num-slaves", topology.replicas.len().to_string()),
+        ("num-other-sentinels", other_sentinels(facts, topology).len().to_string()),
+        ("quorum", majority(facts).to_string()),
+    ];
+    master.print(facts, &more, reply);
+}
+
+/// Replies with a null without a leader, so that the client asks its next Sentinel.
+fn master_address<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let (facts, reply) = (context.facts, &mut context.reply);
+    match named(args, facts) {
+        Ok(topology) if facts.cluster.leader.is_some() => {
+            let (host, port) = topology.master.host_and_port();
+            reply.array(2);
+            reply.bulk(host.as_bytes());
+            reply.bulk(port.to_string().as_bytes());
+        }
+        _ => reply.null_array(),
+    }
+    Ok(())
+}
+
+fn master<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    print_master(context.facts, &named(args, context.facts)?, &mut context.reply);
+    Ok(())
+}
+
+fn masters<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.reply.array(1);
+    print_master(context.facts, &(context.facts.topology)(), &mut context.reply);
+    Ok(())
+}
+
+fn replicas<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let (facts, topology) = (context.facts, named(args, context.facts)?);
+    let (host, port) = topology.master.host_and_port();
+    context.reply.array(topology.replicas.len());
+    for replica in &topology.replicas {
+        let is_linked = replica.is_reachable && facts.cluster.leader.is_some();
+        let is_voter = facts.cluster.voters.contains(&replica.id);
+        let more = [
+            ("role-reported", "slave".to_owned()),
+            ("master-link-status", if is_linked { "ok" } else { "err" }.to_owned()),
+            ("master-host", host.to_owned()),
+            ("master-port", port.to_string()),
+            // A replica with priority 0 never becomes the master.
+            ("slave-priority", if is_voter { "100" } else { "0" }.to_owned()),
+        ];
+        Instance::of(replica, &replica.address, "slave").print(facts, &more, &mut context.reply);
+    }
+    Ok(())
+}
+
+fn sentinels<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let topology = named(args, context.facts)?;
+    let others = other_sentinels(context.facts, &topology);
+    context.reply.array(others.len());
+    for (member, address) in others {
+        Instance::of(member, address, "sentinel").print(context.facts, &[], &mut context.reply);
+    }
+    Ok(())
+}
+
+fn reachable_voters(facts: &Facts<'_>, topology: &Topology) -> usize {
+    let voters = topology.members().filter(|member| facts.cluster.voters.contains(&member.id));
+    voters.filter(|voter| voter.is_reachable).count()
+}
+
+fn check_quorum<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let usable = reachable_voters(context.facts, &named(args, context.facts)?);
+    if usable >= majority(context.facts) {
+        context.reply.simple(&format!(
+            "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+        ));
+    } else {
+        let error = format!(
+            "NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the \
+             majority and authorize a failover"
+        );
+        context.reply.error(error.as_bytes());
+    }
+    Ok(())
+}
+
+/// Replies before the transfer ends, as Sentinel does.
+fn failover<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let (facts, topology) = (context.facts, named(args, context.facts)?);
+    if facts.cluster.leader.is_none() {
+        return Err(CommandError::Words("INPROG Failover already in progress"));
+    }
+    if reachable_voters(facts, &topology) < 2 {
+        return Err(CommandError::Words("NOGOODSLAVE No suitable replica to promote"));
+    }
+    context.after = match facts.cluster.role {
+        NodeRole::Leader => After::Transfer(None),
+        _ => After::RequestTransfer,
+    };
+    context.reply.simple("OK");
+    Ok(())
+}

@@ -1,0 +1,154 @@
+//! The modes of RESP ports, and the commands that each mode rejects or redirects.
+//!
+//! Client libraries choose their behaviour from the server's replies, so a port never changes its
+//! mode. A cluster port presents the Raft group as one shard that has all slots.
+
+use crc::{CRC_16_XMODEM, Crc};
+use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::resp::{Args, Arguments, Reply};
+
+use super::ConnectionState;
+use super::queue::Exec;
+use crate::command_error::CommandError;
+use crate::stats::observed::CommandNumber;
+use crate::table::key_spec::KeyUse;
+use crate::table::spec::{CommandSpec, StateHandler};
+use crate::table::{resolve, resolve_numbered};
+use crate::words::is;
+
+/// The number of Redis Cluster's hash slots.
+pub(crate) const SLOTS: u16 = 16_384;
+
+/// The commands that a Sentinel port serves.
+const SENTINEL_COMMANDS: &str = "auth client command hello info ping psubscribe punsubscribe quit \
+                                 reset role sentinel subscribe unsubscribe";
+
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+const EXEC: CommandNumber = CommandNumber::of("exec");
+
+static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
+/// The kind of Redis server that a port presents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// A server without sharding, which also answers `SENTINEL`.
+    #[default]
+    Standalone,
+    /// A node of Redis Cluster.
+    Cluster,
+    /// A Sentinel, which serves no data.
+    Sentinel,
+}
+
+impl Mode {
+    /// Returns the name in `INFO` and `HELLO`.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Mode::Standalone => "standalone",
+            Mode::Cluster => "cluster",
+            Mode::Sentinel => "sentinel",
+        }
+    }
+}
+
+/// Returns the hash slot of a key. If the key has a non-empty `{tag}`, only the first is hashed.
+pub(crate) fn hash_slot(key: &[u8]) -> u16 {
+    let tag = || {
+        let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+        Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
+    };
+    CRC16.checksum(tag().unwrap_or(key)) % SLOTS
+}
+
+/// Rejects a command that the connection's mode does not serve here: appends its error to `out`,
+/// and returns true. Otherwise the caller [dispatches](crate::dispatch()) the command.
+///
+/// `master` returns the address to which key commands are redirected, if that is another node.
+pub fn reject_by_mode<'m>(
+    session: &mut ConnectionState,
+    args: Arguments<'_>,
+    master: impl FnOnce() -> Option<&'m str>,
+    out: &mut Vec<u8>,
+) -> bool {
+    let is_named = |name| is(args.get(0), name);
+    let is_unknown = match session.mode() {
+        Mode::Standalone => return false,
+        Mode::Cluster => is_named("sentinel"),
+        Mode::Sentinel => !SENTINEL_COMMANDS.split(' ').any(is_named),
+    };
+    let (number, error) = match resolve_numbered(args, NEWEST) {
+        _ if is_unknown => (CommandNumber::default(), CommandError::UnknownCommand(args)),
+        Ok((number, row)) if !session.refuses(row) => {
+            let keys = if number == EXEC { Keys::of_exec(session) } else { Keys::of(row, args) };
+            let Some(error) = keys.error(session.is_read_only(), master) else { return false };
+            (number, error)
+        }
+        _ => return false,
+    };
+    session.begin_command(number);
+    session.note_refusal(args, &error);
+    error.write(&mut Reply::new(out, session.version()));
+    true
+}
+
+/// A summary of the keys and shard channels that a request names.
+#[derive(Default)]
+struct Keys {
+    /// The slot of the first one.
+    slot: Option<u16>,
+    span_slots: bool,
+    /// Whether one is a key. Any node of the shard serves its channels.
+    are_data: bool,
+    are_written: bool,
+}
+
+impl Keys {
+    fn of(row: &CommandSpec, args: Arguments<'_>) -> Keys {
+        let are_written = matches!(row.run.state_alone(), Some(StateHandler::Write(_)));
+        let mut keys = Keys { are_written, ..Keys::default() };
+        keys.add_command(row, args);
+        keys
+    }
+
+    /// Returns the queued and the watched keys, or none if `EXEC` fails or must wait.
+    fn of_exec(session: &ConnectionState) -> Keys {
+        let (mut keys, mut encoded, mut args) = (Keys::default(), Vec::new(), Args::new());
+        let transaction;
+        (transaction, keys.are_written) = match session.transaction(&mut encoded) {
+            Ok(Exec::Write(transaction)) => (transaction, true),
+            Ok(Exec::Read(transaction)) => (transaction, false),
+            Ok(Exec::Later) | Err(_) => return keys,
+        };
+        transaction.checks().for_each(|check| keys.add(check.key, KeyUse::Inspect));
+        for call in transaction.calls(true) {
+            let args = args.load(call);
+            resolve(args).into_iter().for_each(|row| keys.add_command(row, args));
+        }
+        keys
+    }
+
+    /// Returns the error if this node does not serve the keys.
+    fn error<'m>(
+        &self,
+        is_read_only: bool,
+        master: impl FnOnce() -> Option<&'m str>,
+    ) -> Option<CommandError<'m>> {
+        if self.span_slots {
+            return Some(CommandError::Words(CROSS_SLOT));
+        }
+        let needs_master = self.are_data && (self.are_written || !is_read_only);
+        let slot = self.slot.filter(|_| needs_master)?;
+        Some(CommandError::Moved { slot, address: master()? })
+    }
+
+    fn add_command(&mut self, row: &CommandSpec, args: Arguments<'_>) {
+        row.keys(args).for_each(|(at, usage)| self.add(args.get(at), usage));
+    }
+
+    fn add(&mut self, key: &[u8], usage: KeyUse) {
+        let slot = hash_slot(key);
+        self.span_slots |= *self.slot.get_or_insert(slot) != slot;
+        self.are_data |= usage != KeyUse::NotKey;
+    }
+}

@@ -1,0 +1,84 @@
+//! Lets Sentinel clients and cluster clients find the leader.
+//!
+//! The member list has each member's client address. `records` stores the addresses of cluster
+//! ports and Sentinel ports in the log, and `topology` combines both for a connection's mode.
+//! `events` derives Sentinel's events from this node's own view, so they need no log entry.
+
+mod events;
+mod records;
+mod topology;
+
+use std::time::Duration;
+
+use kvorum_protocol::{LogIndex, NodeId};
+
+use crate::core::{Instant, Node};
+use crate::server::request::Turn;
+
+pub use events::Event;
+pub use records::{Addresses, request_transfer};
+pub use topology::{cluster_address, cluster_master, topology};
+
+/// The interval at which a node checks the records and the reachability of the other members.
+/// Heartbeats wake the event loop, so this needs no timer.
+const CHECK_INTERVAL: Duration = Duration::from_millis(40);
+
+/// A query for the leader waits for an election during this many election timeouts. A node that has
+/// no leader for longer is probably cut off, and its clients should ask another node.
+const AWAITED_ELECTION_TIMEOUTS: u32 = 4;
+
+/// This node's advertised addresses, and its view of the cluster at the last check.
+#[derive(Debug, Default)]
+pub struct Discovery {
+    /// The advertised addresses of this node's additional ports.
+    pub own: Addresses,
+    /// The current leader, or else the last one.
+    last_leader: Option<NodeId>,
+    /// When this node lost its leader; `None` while it has one.
+    leaderless_since: Option<Instant>,
+    /// The replicas that are announced as down.
+    unreachable: Vec<NodeId>,
+    next_check: Instant,
+    /// The earliest time at which this node writes its addresses again.
+    next_write: Instant,
+    /// The version of the last transfer request that this node has executed.
+    executed_transfer: LogIndex,
+}
+
+impl Discovery {
+    /// Whether [`check`] has work.
+    #[inline]
+    pub fn needs_check(&self, now: Instant, node: &Node) -> bool {
+        let known = self.last_leader.filter(|_| self.leaderless_since.is_none());
+        !node.is_alone() && (now >= self.next_check || node.leader() != known)
+    }
+
+    /// Whether this node had no leader at the last check.
+    pub fn is_leaderless(&self) -> bool {
+        self.leaderless_since.is_some()
+    }
+
+    /// Whether a query for the leader should wait, because an election is about to end.
+    pub fn awaits_election(&self, now: Instant, node: &Node) -> bool {
+        let config = node.config();
+        let wait = (config.election_timeout * AWAITED_ELECTION_TIMEOUTS).min(config.quorum_timeout);
+        node.leader().is_none()
+            && !node.is_alone()
+            && self.leaderless_since.is_none_or(|since| now.since(since) < wait)
+    }
+}
+
+/// Follows the changes of the cluster, and returns the events for Sentinel clients.
+pub fn check(turn: &mut Turn<'_>) -> Vec<Event> {
+    let (now, discovery) = (turn.now.monotonic, &mut turn.server.discovery);
+    discovery.next_check = now.after(CHECK_INTERVAL);
+    let Some(leader) = turn.node.leader() else {
+        discovery.leaderless_since.get_or_insert(now);
+        return Vec::new();
+    };
+    discovery.leaderless_since = None;
+    let previous = discovery.last_leader.replace(leader);
+    records::advertise(turn);
+    records::execute_transfer(turn);
+    events::collect(turn, previous)
+}

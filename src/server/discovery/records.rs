@@ -1,0 +1,104 @@
+//! The records that members store in the log for each other.
+//!
+//! Each value begins with the cluster id. A restored cluster has a new id, so it ignores the
+//! records of its backup. A removed member's record is never read again: ids are not reused.
+
+use std::time::Duration;
+
+use kvorum_commands::Record;
+use kvorum_protocol::{Command, LogIndex, NodeId, Op};
+
+use crate::core::state::settings;
+use crate::core::{Options, ReplyTo};
+use crate::server::request::Turn;
+
+/// The reply address of these writes. No connection has this id, so the replies are dropped.
+const RECORDS: ReplyTo = ReplyTo { forwards: true, ..ReplyTo::new(u64::MAX - 4, 0) };
+
+/// The interval at which a node repeats the write of its addresses until it has applied them.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The advertised addresses of a member's additional ports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Addresses<S = String> {
+    /// The cluster port.
+    pub cluster: Option<S>,
+    /// The Sentinel port.
+    pub sentinel: Option<S>,
+}
+
+impl<'a> Addresses<&'a str> {
+    /// Returns the addresses of this node, or those that another member has stored.
+    pub(super) fn of(turn: &'a Turn<'_>, member: NodeId) -> Addresses<&'a str> {
+        if member != turn.node.config().id {
+            return Addresses::stored(turn, member);
+        }
+        let Addresses { cluster, sentinel } = &turn.server.discovery.own;
+        Addresses { cluster: cluster.as_deref(), sentinel: sentinel.as_deref() }
+    }
+
+    fn stored(turn: &'a Turn<'_>, member: NodeId) -> Addresses<&'a str> {
+        let (_, text) = read(turn, Record::Addresses(member)).unwrap_or_default();
+        let find = |name: &str| text.split(' ').find_map(|field| field.strip_prefix(name));
+        Addresses { cluster: find("cluster="), sentinel: find("sentinel=") }
+    }
+
+    fn encode(self) -> String {
+        let fields = [("cluster=", self.cluster), ("sentinel=", self.sentinel)];
+        let fields =
+            fields.into_iter().filter_map(|(name, address)| Some([name, address?].concat()));
+        fields.collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Writes this node's addresses if the log has others. A node without additional ports, now or in
+/// the past, writes nothing.
+pub(super) fn advertise(turn: &mut Turn<'_>) {
+    let (now, id) = (turn.now.monotonic, turn.node.config().id);
+    let own = Addresses::of(turn, id);
+    if now >= turn.server.discovery.next_write && own != Addresses::stored(turn, id) {
+        let text = own.encode();
+        turn.server.discovery.next_write = now.after(RETRY_INTERVAL);
+        write(turn, Record::Addresses(id), &text);
+    }
+}
+
+/// Asks the leader of the current term to transfer leadership. Returns false if a member runs a
+/// release that cannot pass the request on.
+pub fn request_transfer(turn: &mut Turn<'_>) -> bool {
+    write(turn, Record::Transfer, &turn.node.status().term.to_string())
+}
+
+/// Starts a leadership transfer if a member has requested one in this leader's term.
+pub(super) fn execute_transfer(turn: &mut Turn<'_>) {
+    let Some((version, term)) = read(turn, Record::Transfer) else { return };
+    let is_new = version > turn.server.discovery.executed_transfer;
+    if is_new && turn.node.leads() && term == turn.node.status().term.to_string() {
+        turn.server.discovery.executed_transfer = version;
+        if turn.node.transfer(turn.now, None).is_err() {
+            log::warn!("cannot execute SENTINEL FAILOVER: no other voter is reachable");
+        }
+    }
+}
+
+fn prefix(turn: &Turn<'_>) -> String {
+    format!("{:016x} ", turn.group.cluster_id.0)
+}
+
+/// Returns the version and the text of a record, if this cluster has written it.
+fn read<'t>(turn: &'t Turn<'_>, record: Record) -> Option<(LogIndex, &'t str)> {
+    let item = settings::record(turn.node.store(), record)?;
+    Some((item.version(), str::from_utf8(item.value()).ok()?.strip_prefix(&prefix(turn))?))
+}
+
+/// Submits a record, without waiting for the outcome. Returns false if the cluster has no records
+/// yet, because a member runs an older release.
+fn write(turn: &mut Turn<'_>, record: Record, text: &str) -> bool {
+    let has_records = turn.node.forwards_writes();
+    if has_records {
+        let (value, mut scratch) = (prefix(turn) + text, Vec::new());
+        let command = Command::new(Op::Call(record.call(&value, &mut scratch)));
+        turn.node.write(turn.now, RECORDS, &command, &Options::default());
+    }
+    has_records
+}

@@ -1,0 +1,49 @@
+//! The behaviour of cluster ports and Sentinel ports that differs from that of the client port.
+
+use kvorum_commands::{Mode, reject_by_mode};
+use kvorum_protocol::resp::{Arguments, Shape};
+use kvorum_protocol::{ErrorCode, LogIndex, Response};
+
+use super::RespFrontend;
+use crate::server::discovery::cluster_master;
+use crate::server::request::{ClientState, Turn};
+
+const CLUSTER_DOWN: Response<'_> =
+    Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };
+
+impl RespFrontend {
+    /// Returns true, and appends the error to `reply`, if the port does not serve the command here.
+    #[inline(never)]
+    pub(super) fn reject_by_mode(
+        &mut self,
+        client: &mut ClientState,
+        turn: &Turn<'_>,
+        args: Arguments<'_>,
+        reply: &mut Vec<u8>,
+    ) -> bool {
+        let is_rejected = reject_by_mode(&mut self.state, args, || cluster_master(turn), reply);
+        if is_rejected {
+            // The command may have waited for admission while this node was still the leader.
+            client.admission_deadline = None;
+        }
+        is_rejected
+    }
+}
+
+/// Returns `CLUSTERDOWN` in place of the error of a request that has waited for a leader in vain.
+/// Cluster clients repeat such a request, so a write of unknown outcome keeps its error.
+#[inline]
+pub(super) fn error_in_mode<'r, 'a>(
+    mode: Mode,
+    shape: Shape,
+    response: &'r Response<'a>,
+) -> &'r Response<'a> {
+    match response {
+        _ if mode != Mode::Cluster => response,
+        Response::Error { code: ErrorCode::NoLeader, .. } => &CLUSTER_DOWN,
+        Response::Error { code: ErrorCode::QuorumTimeout, .. } if !shape.is_write() => {
+            &CLUSTER_DOWN
+        }
+        _ => response,
+    }
+}

@@ -1,0 +1,31 @@
+//! Passes the changes of the cluster on to Sentinel clients and cluster clients.
+
+use super::{Clients, RETRIED_BYTES_MIN};
+use crate::core::Now;
+use crate::server::discovery;
+use crate::server::pubsub::PushSender;
+use crate::server::reactor::group::RaftGroup;
+
+impl Clients {
+    /// Runs the checks of [`discovery`] if they are due, and publishes their events.
+    #[inline]
+    pub fn follow_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
+        if self.server.discovery.needs_check(now.monotonic, &group.node) {
+            self.check_cluster(now, group);
+        }
+    }
+
+    #[cold]
+    fn check_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
+        let was_leaderless = self.server.discovery.is_leaderless();
+        let events = discovery::check(&mut self.turn(now, group));
+        if !events.is_empty() || was_leaderless && group.node.leader().is_some() {
+            // Queries for the leader wait in the backlog, and so do writes during a transfer.
+            self.retry_backlog(RETRIED_BYTES_MIN);
+        }
+        let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
+        events.iter().for_each(|event| self.pubsub.subscribers.announce(event, &mut sender));
+        let disconnected = sender.into_disconnected();
+        self.disconnect(disconnected);
+    }
+}

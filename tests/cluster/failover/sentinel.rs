@@ -1,0 +1,129 @@
+//! Sentinel's protocol, on client ports and on Sentinel ports.
+
+use super::{Nodes, ask, assert_contains, port};
+use crate::support::cluster::{Cluster, free_address};
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+use crate::support::until;
+
+const MASTER: &str = "SENTINEL get-master-addr-by-name mymaster";
+
+/// Returns the reply that names a master at this address.
+fn master_at(address: &str) -> String {
+    format!("*2 $9 127.0.0.1 $5 {}", port(address))
+}
+
+fn port_field(address: &str) -> String {
+    format!("$4 port $5 {} ", port(address))
+}
+
+#[test]
+fn each_port_reports_the_leader_and_the_sentinels_of_its_kind() {
+    let nodes = Nodes::start(&["--sentinel-name", "orders"]);
+    let cluster = &nodes.cluster;
+    let (leader, [asked, other]) = (cluster.leader(), cluster.followers().try_into().unwrap());
+    for (mut client, other_sentinel) in [
+        (Resp::connect(cluster.address(asked)), cluster.address(other)),
+        (nodes.sentinel_client(asked), &nodes.sentinel_ports[other - 1]),
+    ] {
+        let mut ask = |line| ask(&mut client, line);
+        assert_eq!(
+            ask("SENTINEL get-master-addr-by-name orders"),
+            master_at(cluster.address(leader))
+        );
+        assert_eq!(ask(MASTER), "*-1");
+        assert_eq!(ask("SENTINEL master mymaster"), "-ERR No such master with that name");
+        let master = ask("SENTINEL master orders");
+        assert_contains(&master, "$5 flags $6 master ");
+        assert_contains(&master, "num-slaves $1 2 $19 num-other-sentinels $1 2 $6 quorum $1 2");
+        assert_eq!(ask("SENTINEL masters"), format!("*1 {master}"));
+        let replicas = ask("SENTINEL replicas orders");
+        assert!(replicas.starts_with("*2 "), "{replicas}");
+        assert_contains(&replicas, &port_field(cluster.address(other)));
+        assert_eq!(ask("SENTINEL slaves orders"), replicas);
+        assert_contains(&ask("SENTINEL sentinels orders"), &port_field(other_sentinel));
+        assert_contains(&replicas, &ask("SENTINEL myid"));
+        assert_contains(&ask("SENTINEL ckquorum orders"), "+OK 3 usable Sentinels.");
+    }
+}
+
+#[test]
+fn a_sentinel_port_serves_no_data() {
+    let address = free_address();
+    let server = Server::start(&["--sentinel-listen", &address]);
+    let (mut sentinel, mut client) = (Resp::connect(&address), Resp::connect(server.address()));
+    for command in ["GET k", "SET k v", "MULTI", "PUBLISH c m", "CLUSTER SLOTS"] {
+        assert_contains(&ask(&mut sentinel, command), "-ERR unknown command ");
+    }
+    assert_eq!(ask(&mut sentinel, "ROLE"), "*2 $8 sentinel *1 $8 mymaster");
+    assert_contains(&ask(&mut sentinel, "HELLO 2"), "$4 mode $8 sentinel $7 modules");
+    let info = ask(&mut sentinel, "INFO");
+    assert_contains(&info, "redis_mode:sentinel\r\n");
+    assert_contains(
+        &info,
+        &format!("master0:name=mymaster,status=ok,address={}", server.address()),
+    );
+    assert!(!info.contains("cluster_enabled"), "{info}");
+    assert_eq!(ask(&mut sentinel, MASTER), master_at(server.address()));
+    assert_contains(&ask(&mut sentinel, "SENTINEL failover mymaster"), "-NOGOODSLAVE ");
+    ask(&mut sentinel, "PSUBSCRIBE *");
+    ask(&mut client, "PUBLISH channel message");
+    assert_eq!(sentinel.heard(), [""; 0]);
+}
+
+#[test]
+fn each_survivor_announces_the_new_leader() {
+    let mut nodes = Nodes::start(&[]);
+    let (old, followers) = (nodes.cluster.leader(), nodes.cluster.followers());
+    let mut subscribers =
+        [Resp::connect(nodes.cluster.address(followers[0])), nodes.sentinel_client(followers[1])];
+    subscribers.iter_mut().for_each(|client| drop(ask(client, "SUBSCRIBE +switch-master")));
+    let mut application = Resp::connect(nodes.cluster.address(followers[0]));
+    ask(&mut application, "PSUBSCRIBE *");
+    let mut cluster_client = nodes.cluster_client(followers[0]);
+    ask(&mut cluster_client, "SUBSCRIBE +switch-master");
+
+    nodes.cluster.kill(old);
+    let new = nodes.cluster.leader();
+    let [from, to] = [old, new].map(|id| port(nodes.cluster.address(id)));
+    for subscriber in &mut subscribers {
+        let mut message = subscriber.next();
+        assert_contains(&message, &format!(" mymaster 127.0.0.1 {from} "));
+        while !message.ends_with(&format!(" 127.0.0.1 {to} ")) {
+            message = subscriber.next();
+        }
+    }
+    assert_eq!([application.heard(), cluster_client.heard()], [[""; 0]; 2]);
+    let replicas = ask(&mut nodes.sentinel_client(new), "SENTINEL replicas mymaster");
+    assert_contains(&replicas, "s_down,slave");
+}
+
+#[test]
+fn a_node_without_a_majority_names_no_master_and_announces_the_first_leader() {
+    let (address, mut cluster) = (free_address(), Cluster::prepare(3, 0, &[]));
+    cluster.start_node_with(1, &["--sentinel-listen", &address, "--quorum-timeout-ms", "100"]);
+    let mut client = Resp::connect(&address);
+    assert_eq!(ask(&mut client, MASTER), "*-1");
+    assert_contains(&ask(&mut client, "SENTINEL masters"), "s_down,master");
+    assert_contains(&ask(&mut client, "SENTINEL ckquorum mymaster"), "-NOQUORUM 1 usable");
+    // After `READONLY`, a subscriber stays connected while its node has no leader.
+    let mut subscriber = Resp::connect(cluster.address(1));
+    ask(&mut subscriber, "READONLY");
+    ask(&mut subscriber, "SUBSCRIBE +switch-master");
+    cluster.start_node(2);
+    assert_contains(&subscriber.next(), " mymaster 127.0.0.1 ");
+}
+
+#[test]
+fn any_node_starts_a_failover() {
+    let nodes = Nodes::start(&["--follower-writes", "redirect"]);
+    for asks_leader in [false, true] {
+        let old = nodes.cluster.leader();
+        let asked = if asks_leader { old } else { nodes.cluster.followers()[0] };
+        let mut client = nodes.sentinel_client(asked);
+        until("the request is accepted", || {
+            (ask(&mut client, "SENTINEL failover mymaster") == "+OK").then_some(())
+        });
+        until("another node is the leader", || (nodes.cluster.leader() != old).then_some(()));
+    }
+}
