@@ -18,6 +18,7 @@ mod clients;
 mod fatal;
 mod group;
 mod poller;
+mod shutdown;
 
 use std::io;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use crate::server::auth::sha256;
 use crate::server::frontends::Port;
 use crate::server::listener::Listener;
 use crate::server::request::ServerContext;
-use crate::server::startup::signals::{Control, ControlReceiver, FINISH_MAX};
+use crate::server::startup::signals::{Control, ControlReceiver};
 use crate::server::{busy_poll, clock, peer};
 
 pub use admin::ShutdownReason;
@@ -54,11 +55,6 @@ const PEER_LISTENER: Token = Token(usize::MAX - 3);
 /// How long connections wait in the accept queue for the node to become ready, instead of getting a
 /// no-leader error from a single node. Bounded, because a node with a stuck disk must respond too.
 const ACCEPT_DELAY_MAX: Duration = Duration::from_secs(5);
-
-/// Time limits during shutdown: for the leadership transfer, and for clients to read their replies.
-/// The log gets the rest of [`FINISH_MAX`].
-const TRANSFER_MAX: Duration = Duration::from_millis(700);
-const REPLIES_MAX: Duration = Duration::from_secs(1);
 
 /// The poll timeout during shutdown.
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
@@ -230,16 +226,14 @@ impl Reactor {
 
     /// Step 3. Accepts connections, and serves status queries and ready connections.
     fn serve_clients(&mut self, now: &mut Now, halving: Halving) {
-        let Reactor { clients, group, admin, is_stopping, .. } = self;
+        let Reactor { clients, group, admin, .. } = self;
         clients.resume_paused(now, &group.node);
         clients.serve_blocked(now, &mut group.node);
         if group.isolation.check(now, &group.node) {
             clients.notify_of_isolation(&group.node);
         }
-        if !*is_stopping {
-            clients.accept(now);
-        }
-        admin.answer_queries(now, clients, group, *is_stopping);
+        clients.accept(now);
+        admin.answer_queries(now, clients, group);
         let writes_max = halving.half.filter(|_| !group.log.is_busy());
         group.run_commands(|group| clients.serve(now, group, writes_max));
         group.skip_long_command(now);
@@ -327,7 +321,8 @@ impl Reactor {
         let server = &mut self.clients.server;
         for command in self.signals.take() {
             match (command, &mut self.group.peers) {
-                (Control::Stop, _) => self.is_stopping = true,
+                (Control::AnnounceStop, _) => self.admin.is_stopping = true,
+                (Control::Stop, _) => (self.admin.is_stopping, self.is_stopping) = (true, true),
                 (Control::UseSecret(secret), Some(peers)) => {
                     log::info!("reloaded the cluster secret; new peer connections use it");
                     peers.set_secret(secret);
@@ -443,48 +438,5 @@ impl Reactor {
         self.clients.queue_replies(node, out, |reply| self.admin.on_reply(reply));
         out.clear();
         self.clients.flush();
-    }
-
-    // Shutdown
-
-    /// Transfers leadership, makes admitted writes durable, sends their replies, and closes the
-    /// log.
-    ///
-    /// # Errors
-    /// The last writes may not be durable.
-    fn shut_down(&mut self, events: &mut Events) -> Result<(), Fatal> {
-        let deadline = clock::monotonic().after(FINISH_MAX);
-        self.transfer_leadership(events)?;
-        log::info!("stopping: flushing the log");
-        self.clients.close_all();
-        while self.group.log.is_busy() || self.group.node.has_records() {
-            self.turn(events)?;
-            if clock::monotonic() > deadline && !self.group.activity.is_busy() {
-                return Err(Fatal::LogStuck(FINISH_MAX));
-            }
-        }
-        let deadline = deadline.min(clock::monotonic().after(REPLIES_MAX));
-        while self.clients.has_pending_output() && clock::monotonic() < deadline {
-            self.turn(events)?;
-        }
-        self.group.log.stop().map_err(Fatal::Log)
-    }
-
-    /// Transfers leadership if possible, so that the cluster need not wait for an election timeout.
-    fn transfer_leadership(&mut self, events: &mut Events) -> Result<(), Fatal> {
-        let now = clock::now();
-        if self.group.is_leader() && self.group.node.transfer(&now, None).is_ok() {
-            log::info!("stopping: transferring leadership");
-            let timeout = self.group.node.config().election_timeout.min(TRANSFER_MAX);
-            let deadline = now.monotonic.after(timeout);
-            while self.group.is_leader() && clock::monotonic() < deadline {
-                self.turn(events)?;
-            }
-        }
-        if !self.group.is_leader() {
-            // The new leader would keep sending entries, so the log would never be flushed.
-            self.group.peers = None;
-        }
-        Ok(())
     }
 }

@@ -23,12 +23,14 @@ pub enum ShutdownReason {
 pub struct Admin {
     /// `None` without `--http-listen`.
     responder: Option<StatusResponder>,
+    /// Whether a stop signal has arrived, which fails the readiness check.
+    pub is_stopping: bool,
 }
 
 impl Admin {
     /// Wraps the channel to the HTTP thread, if there is one.
     pub fn new(responder: Option<StatusResponder>) -> Admin {
-        Admin { responder }
+        Admin { responder, is_stopping: false }
     }
 
     /// Whether the node has an HTTP port.
@@ -48,13 +50,7 @@ impl Admin {
     }
 
     /// Answers pending status queries.
-    pub fn answer_queries(
-        &mut self,
-        now: &Now,
-        clients: &mut Clients,
-        group: &mut RaftGroup,
-        is_stopping: bool,
-    ) {
+    pub fn answer_queries(&mut self, now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
         let Some(responder) = &mut self.responder else { return };
         responder.note_leader(group.node.leader());
         if !responder.has_query() {
@@ -68,7 +64,7 @@ impl Admin {
             let report = Report::new(&clients.turn(now, group));
             let ending = match group.removal.is_removed() {
                 true => Some(ShutdownReason::Removed),
-                false => is_stopping.then_some(ShutdownReason::Stopping),
+                false => self.is_stopping.then_some(ShutdownReason::Stopping),
             };
             responder.send_status(report, group.snapshot_counts(), ending);
         }

@@ -53,6 +53,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
         AuditFile::open(path).map_err(|source| ServeError::File { path: path.to_owned(), source })
     });
     let audit = audit.transpose()?;
+    let shutdown_delay = Duration::from_millis(config.shutdown_delay_ms);
     let (read_certificates, asked) = channel();
     let control_sender = signals.control_sender();
     let shared =
@@ -62,7 +63,13 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
         let node = node.spawn_scoped(scope, || run(config, ask, shared));
         let node = node.map_err(ServeError::system("start the node thread"))?;
         let (secret_file, password_file) = (secret_file.as_deref(), password_file.as_deref());
-        signals.watch(secret_file, password_file, &read_certificates, audit.as_ref());
+        signals.watch(
+            shutdown_delay,
+            secret_file,
+            password_file,
+            &read_certificates,
+            audit.as_ref(),
+        );
         let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
         audit.iter().for_each(AuditFile::finish);
         result

@@ -2,7 +2,8 @@
 //! threads wait for a disk or a large snapshot.
 //!
 //! SIGTERM and SIGINT stop the node. During startup it exits at once, because it has acknowledged
-//! nothing and its files are always crash-safe; later the reactor finishes its pending work.
+//! nothing and its files are always crash-safe. Later the node first keeps serving for
+//! `--shutdown-delay`, and the reactor then finishes its pending work.
 //! SIGHUP, which log rotation and closed terminals send, does not stop it: the node reloads the
 //! cluster secret, the password file and the certificate, and reopens the audit log.
 
@@ -37,6 +38,8 @@ const SECOND_AFTER: Duration = Duration::from_secs(1);
 
 /// A command from the signal thread to the reactor.
 pub enum Control {
+    /// Fail the readiness check, but keep serving.
+    AnnounceStop,
     /// Shut down gracefully.
     Stop,
     /// The cluster secret for new peer connections.
@@ -45,6 +48,16 @@ pub enum Control {
     UsePassword(Vec<u8>),
     /// The certificates and CAs for new TLS connections.
     UseCertificates(Loaded),
+}
+
+/// The progress of a shutdown.
+#[derive(Clone, Copy)]
+enum Phase {
+    Serving,
+    /// The node keeps serving until this time.
+    Delaying(Instant),
+    /// The reactor has been shutting down since this time.
+    Stopping(Instant),
 }
 
 /// The signal thread's side of the channel.
@@ -120,14 +133,19 @@ impl Signals {
     /// Forwards signals to the node until it has stopped. Notifies `certificates` on SIGHUP.
     pub fn watch(
         mut self,
+        shutdown_delay: Duration,
         secret_file: Option<&Path>,
         password_file: Option<&Path>,
         certificates: &Sender<()>,
         audit: Option<&AuditFile>,
     ) {
-        let mut stop_requested_at: Option<Instant> = None;
+        let mut phase = Phase::Serving;
         loop {
-            let left = stop_requested_at.map(|at| self.time_left(at));
+            let left = match phase {
+                Phase::Serving => None,
+                Phase::Delaying(end) => Some(end.saturating_duration_since(Instant::now())),
+                Phase::Stopping(since) => Some(self.time_left(since)),
+            };
             if self.wait(left) {
                 return;
             }
@@ -145,20 +163,32 @@ impl Signals {
                 // There is no receiver on a node without TLS.
                 let _ = certificates.send(());
             }
-            if self.stop.read(&mut signals).is_err() {
-                continue;
+            let has_signal = self.stop.read(&mut signals).is_ok();
+            phase = self.next_phase(phase, has_signal, shutdown_delay);
+        }
+    }
+
+    /// Advances the shutdown after a wait, which a stop signal has ended if `has_signal`.
+    fn next_phase(&self, phase: Phase, has_signal: bool, delay: Duration) -> Phase {
+        let now = Instant::now();
+        let stop = || {
+            self.node.send(Control::Stop);
+            Phase::Stopping(now)
+        };
+        match phase {
+            Phase::Delaying(end) if has_signal || now >= end => stop(),
+            _ if !has_signal => phase,
+            _ if !self.is_serving.load(Ordering::Acquire) => end(0, "stopped while starting"),
+            Phase::Serving if delay.is_zero() => stop(),
+            Phase::Serving => {
+                log::info!("stopping in {delay:?} (--shutdown-delay); /readyz fails from now on");
+                self.node.send(Control::AnnounceStop);
+                Phase::Delaying(now + delay)
             }
-            match stop_requested_at {
-                _ if !self.is_serving.load(Ordering::Acquire) => end(0, "stopped while starting"),
-                None => {
-                    stop_requested_at = Some(Instant::now());
-                    self.node.send(Control::Stop);
-                }
-                Some(at) if at.elapsed() >= SECOND_AFTER => {
-                    end(1, "stopped by a second signal, without waiting for the log");
-                }
-                Some(_) => {}
+            Phase::Stopping(since) if now - since >= SECOND_AFTER => {
+                end(1, "stopped by a second signal, without waiting for the log")
             }
+            Phase::Delaying(_) | Phase::Stopping(_) => phase,
         }
     }
 
@@ -182,8 +212,7 @@ impl Signals {
 
     /// Waits for a signal, at most for `left`. Returns whether the node has stopped.
     fn wait(&self, left: Option<Duration>) -> bool {
-        let left =
-            left.map(|left| Timespec::try_from(left).expect("the timeout is at most STOP_MAX"));
+        let left = left.map(|left| Timespec::try_from(left).expect("the timeout is at most a day"));
         let [stop, reload, node] = [&self.stop, &self.reload, &*self.node.wake_pipe];
         let mut descriptors = [stop, reload, node].map(|pipe| PollFd::new(pipe, PollFlags::IN));
         // EINTR does not matter: the caller checks the pipes.

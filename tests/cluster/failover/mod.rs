@@ -2,6 +2,7 @@
 
 mod cluster_port;
 mod sentinel;
+mod shutdown;
 
 use crate::support::cluster::{Cluster, Place, free_address};
 use crate::support::resp::Resp;

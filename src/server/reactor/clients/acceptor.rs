@@ -52,6 +52,11 @@ impl Acceptor {
         (self.opens_at, self.deadline) = (Instant::default(), Instant::default());
     }
 
+    /// Closes the ports, so that a connection attempt fails at once.
+    pub fn close(&mut self) {
+        self.listeners.clear();
+    }
+
     /// Records that a connection is pending.
     pub fn on_event(&mut self, now: Instant) {
         self.deadline = now.max(self.opens_at);

@@ -3,6 +3,25 @@
 use super::Clients;
 
 impl Clients {
+    /// Whether there are no connections.
+    pub fn is_empty(&self) -> bool {
+        self.connections.len() == 0
+    }
+
+    /// Closes each connection whose input is executed up to the end of a request. A blocked
+    /// connection closes too, because its later requests could wait forever.
+    pub fn close_drained(&mut self) {
+        self.connections.enqueue_if(|connection| {
+            let is_drained = connection.socket_facts().input_bytes == 0;
+            let closes =
+                connection.is_open() && (is_drained || self.server.waiters.has(connection.id()));
+            if closes {
+                connection.close();
+            }
+            closes
+        });
+    }
+
     /// Stops taking requests on all connections. Their pending replies are still sent.
     pub fn close_all(&mut self) {
         self.connections.enqueue_if(|connection| {

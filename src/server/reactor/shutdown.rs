@@ -1,0 +1,97 @@
+//! Graceful shutdown. Each step has a time limit, so that a client or a peer cannot delay the exit.
+//!
+//! 1. Close the client ports, and transfer leadership.
+//! 2. Answer every request that has been read. Forwarded writes and held reads need the peers.
+//! 3. Disconnect from the peers, fail the requests that remain, and flush the log.
+//! 4. Let the clients read their last replies.
+
+use std::time::Duration;
+
+use mio::Events;
+
+use super::{Fatal, Reactor};
+use crate::core::Instant;
+use crate::server::clock;
+use crate::server::startup::signals::FINISH_MAX;
+
+/// The time limits of steps 1 and 2, from the start. The log gets the rest of [`FINISH_MAX`].
+const TRANSFER_MAX: Duration = Duration::from_millis(700);
+const DRAIN_MAX: Duration = Duration::from_secs(1);
+
+/// How long the node waits for its clients to close. Exiting with unread input resets the
+/// connection, which discards the replies that the kernel has not delivered.
+const LINGER_MAX: Duration = Duration::from_millis(100);
+
+impl Reactor {
+    /// Runs the steps of the shutdown, and closes the log.
+    ///
+    /// # Errors
+    /// The last writes may not be durable.
+    pub(super) fn shut_down(&mut self, events: &mut Events) -> Result<(), Fatal> {
+        let now = clock::now();
+        let start = now.monotonic;
+        self.is_stopping = true;
+        // Closing a port resets the connections in its accept queue.
+        self.clients.accept(&now);
+        self.clients.acceptor.close();
+        self.turn(events)?;
+        self.transfer_leadership(events, start)?;
+        self.turn_until(events, start.after(DRAIN_MAX), |reactor| {
+            reactor.clients.close_drained();
+            !reactor.clients.has_pending_output()
+        })?;
+        self.clients.close_all();
+        self.leave_peers();
+
+        log::info!("stopping: flushing the log");
+        let deadline = start.after(FINISH_MAX);
+        while self.group.log.is_busy() || self.group.node.has_records() {
+            self.turn(events)?;
+            if clock::monotonic() > deadline && !self.group.activity.is_busy() {
+                return Err(Fatal::LogStuck(FINISH_MAX));
+            }
+        }
+        self.turn_until(events, deadline, |reactor| !reactor.clients.has_pending_output())?;
+        let deadline = deadline.min(clock::monotonic().after(LINGER_MAX));
+        self.turn_until(events, deadline, |reactor| reactor.clients.is_empty())?;
+        self.group.log.stop().map_err(Fatal::Log)
+    }
+
+    /// Transfers leadership if possible, so that the cluster need not wait for an election timeout.
+    fn transfer_leadership(&mut self, events: &mut Events, start: Instant) -> Result<(), Fatal> {
+        let now = clock::now();
+        if !self.group.is_leader() || self.group.node.transfer(&now, None).is_err() {
+            return Ok(());
+        }
+        log::info!("stopping: transferring leadership");
+        let timeout = self.group.node.config().election_timeout;
+        // Wait for the successor, whose election may need this node's vote.
+        let deadline = now.monotonic.after(timeout).min(start.after(TRANSFER_MAX));
+        self.turn_until(events, deadline, |reactor| {
+            !reactor.group.is_leader() && reactor.group.node.leader().is_some()
+        })
+    }
+
+    /// Disconnects from the other members, whose entries and forwarded writes would keep the log
+    /// busy. Only a sole voter can still commit; any other node fails its pending requests.
+    fn leave_peers(&mut self) {
+        let had_peers = self.group.peers.take().is_some();
+        let commits_alone = self.group.is_leader() && self.group.node.voters().len() == 1;
+        if had_peers && !commits_alone && self.clients.has_pending_output() {
+            self.group.node.retire(&clock::now());
+        }
+    }
+
+    /// Runs the event loop until `is_done` or the deadline.
+    fn turn_until(
+        &mut self,
+        events: &mut Events,
+        deadline: Instant,
+        mut is_done: impl FnMut(&mut Reactor) -> bool,
+    ) -> Result<(), Fatal> {
+        while !is_done(self) && clock::monotonic() < deadline {
+            self.turn(events)?;
+        }
+        Ok(())
+    }
+}
