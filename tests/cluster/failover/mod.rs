@@ -1,6 +1,7 @@
 //! Redis clients during a failover: Sentinel's protocol, cluster ports and rolling restarts.
 
 mod cluster_port;
+mod libraries;
 mod sentinel;
 mod shutdown;
 
