@@ -115,19 +115,32 @@ fn a_follower_redirects_to_the_master_that_it_reports() {
 }
 
 #[test]
-fn a_request_waits_for_a_leader_and_then_gets_clusterdown() {
+fn a_request_without_a_leader_gets_clusterdown() {
     let (address, mut cluster) = (free_address(), Cluster::prepare(3, 0, &[]));
     cluster.start_node_with(1, &["--cluster-listen", &address, "--quorum-timeout-ms", "100"]);
     let mut client = Resp::connect(&address);
     expect(&mut client, &[("INCR k", CLUSTER_DOWN), ("GET k", CLUSTER_DOWN)]);
     expect(&mut client, &[("MULTI", "+OK"), ("INCR k", "+QUEUED"), ("EXEC", CLUSTER_DOWN)]);
     assert_contains(&ask(&mut client, "CLUSTER SLOTS"), "*1 *3 :0 :16383 ");
+}
 
-    cluster.kill(1);
-    cluster.start_node_with(1, &["--cluster-listen", &address, "--quorum-timeout-ms", "60000"]);
-    let mut client = Resp::connect(&address);
+#[test]
+fn a_request_waits_for_an_election() {
+    let mut nodes = Nodes::start(&["--follower-writes", "forward", "--quorum-timeout-ms", "60000"]);
+    let leader = nodes.cluster.leader();
+    let [survivor, other] = nodes.cluster.followers().try_into().unwrap();
+    nodes.cluster.kill(other);
+    nodes.cluster.kill(leader);
+    until("there is no leader", || {
+        (nodes.cluster.node(survivor).status("leader") == "none").then_some(())
+    });
+    let mut client = nodes.cluster_client(survivor);
     client.send(&["INCR", "k"]);
-    cluster.start_node(2);
+    until("the node holds the write", || {
+        let info = ask(&mut nodes.cluster_client(survivor), "INFO");
+        info.contains("forwarded_writes_pending:1\r\n").then_some(())
+    });
+    nodes.cluster.start_node(leader);
     assert_eq!(client.next(), ":1 ");
 }
 

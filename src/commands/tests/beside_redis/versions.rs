@@ -67,7 +67,8 @@ fn a_newer_command_is_unknown_wherever_it_is_applied() {
             assert!(in_transaction(version, &call).starts_with("*1\r\n-ERR unknown "), "{name}");
             assert!(in_script(version, None, &call).starts_with("-ERR Unknown "), "{name}");
             // From version 4 on, rules may name all commands of Redis.
-            let is_nameable = version >= HARDENED && !name.ends_with("nosuch");
+            let is_of_redis = !name.ends_with("nosuch") && name != "config|record";
+            let is_nameable = version >= HARDENED && is_of_redis;
             assert_eq!(check("+@all", &call, version), is_nameable.then_some(true), "{name}");
             let rule = alone(version, &format!("ACL SETUSER ada -{name}"));
             assert_eq!(rule.contains("Unknown command or category"), !is_nameable, "{name}");
