@@ -8,7 +8,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::stream::Stream;
-use crate::tree::{Garbage, Tree, prefix};
+use crate::tree::{Garbage, Tree, prefix, total_len};
 use crate::{Element, Invalid, Kind, Piece, Pieces, Summary};
 
 /// A collection that has outgrown the packed format. Cloning takes constant time, and a later write
@@ -35,7 +35,14 @@ struct Trees {
 pub(crate) struct Slot {
     name_hash: u32,
     rank: usize,
-    is_occupied: bool,
+    /// The length of the record that has the name, if any.
+    record_len: Option<usize>,
+}
+
+impl Slot {
+    fn is_occupied(self) -> bool {
+        self.record_len.is_some()
+    }
 }
 
 impl Large {
@@ -143,12 +150,16 @@ impl Large {
     /// Stores an element in the slot of its name.
     pub(crate) fn put(&mut self, slot: Slot, element: Element<'_>) {
         let trees = Arc::make_mut(&mut self.0);
-        if slot.is_occupied {
-            trees.remove_main(slot.rank..slot.rank + 1);
-        }
         let (name, head) = (element.name(), element.head());
         let parts = [&slot.name_hash.to_be_bytes(), head.bytes(), name, element.value()];
-        trees.main.insert(slot.rank, &parts);
+        let occupied = slot.rank..slot.rank + usize::from(slot.is_occupied());
+        if slot.record_len == Some(total_len(&parts)) {
+            trees.forget(occupied);
+            trees.main.overwrite(slot.rank, &parts);
+        } else {
+            trees.remove_main(occupied);
+            trees.main.insert(slot.rank, &parts);
+        }
         if let Some(number) = element.number() {
             let rank = index_rank(&trees.index, trees.kind, number, name);
             trees.index.insert(rank, &[&number.to_be_bytes(), name]);
@@ -170,19 +181,19 @@ impl Large {
             return true;
         }
         let (slot, _) = self.find(element.name());
-        if !slot.is_occupied {
+        if !slot.is_occupied() {
             self.put(slot, element);
         }
-        !slot.is_occupied
+        !slot.is_occupied()
     }
 
     /// Removes the element with this name, and returns whether it existed.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let (slot, _) = self.find(name);
-        if slot.is_occupied {
+        if slot.is_occupied() {
             Arc::make_mut(&mut self.0).remove_main(slot.rank..slot.rank + 1);
         }
-        slot.is_occupied
+        slot.is_occupied()
     }
 
     /// Removes elements by their ranks in the order of the collection.
@@ -246,7 +257,15 @@ impl Large {
 impl Trees {
     /// Removes elements by their ranks in the main tree.
     fn remove_main(&mut self, ranks: Range<usize>) {
-        for record in self.main.range(ranks.clone()) {
+        if !ranks.is_empty() {
+            self.forget(ranks.clone());
+            self.main.remove(ranks);
+        }
+    }
+
+    /// Removes elements of the main tree from the summary and from the index.
+    fn forget(&mut self, ranks: Range<usize>) {
+        for record in self.main.range(ranks) {
             let element = decode_main(self.kind, record);
             self.summary -= element.summary();
             if let Some(number) = element.number() {
@@ -254,7 +273,6 @@ impl Trees {
                 self.index.remove(rank..rank + 1);
             }
         }
-        self.main.remove(ranks);
     }
 
     /// Removes elements by their ranks in the index.
@@ -271,13 +289,20 @@ impl Trees {
 
 fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
     let name_hash = (xxh3_64(name) >> 32) as u32;
-    let (end, last) = main.search(
+    let number = |prefix| name_hash_in(prefix) as f64;
+    let (end, last) = main.search_near(
+        |first, last| fraction(name_hash.into(), number(first), number(last)),
         |prefix| name_hash_in(prefix).cmp(&name_hash.into()),
         |record| decode_main(kind, record).name() <= name,
     );
     let found = last.map(|record| decode_main(kind, record)).filter(|last| last.name() == name);
-    let is_occupied = found.is_some();
-    (Slot { name_hash, rank: end - usize::from(is_occupied), is_occupied }, found)
+    let record_len = found.and(last).map(<[u8]>::len);
+    (Slot { name_hash, rank: end - usize::from(found.is_some()), record_len }, found)
+}
+
+/// Returns how far `number` is on the way from `first` to `last`.
+fn fraction(number: f64, first: f64, last: f64) -> f64 {
+    (number - first) / (last - first)
 }
 
 /// Returns the name hash in the prefix of a record of the main tree.
@@ -296,14 +321,15 @@ fn indexed_name(record: &[u8]) -> &[u8] {
 
 /// Returns the number of records in the index that precede `number` and `name`.
 fn index_rank(index: &Tree, kind: Kind, number: u64, name: &[u8]) -> usize {
-    let compare = |other: u64| match kind {
-        // Unlike `total_cmp`, this treats -0 and 0 as equal, as Redis does.
-        Kind::SortedSet => {
-            f64::from_bits(other).partial_cmp(&f64::from_bits(number)).unwrap_or(Ordering::Equal)
-        }
-        _ => other.cmp(&number),
-    };
-    index.search(compare, |record| indexed_name(record) < name).0
+    let break_tie = |record| indexed_name(record) < name;
+    if kind != Kind::SortedSet {
+        return index.search(|other| other.cmp(&number), break_tie).0;
+    }
+    let score = f64::from_bits(number);
+    let estimate = |first, last| fraction(score, f64::from_bits(first), f64::from_bits(last));
+    // Unlike `total_cmp`, this treats -0 and 0 as equal, as Redis does.
+    let compare = |other| f64::from_bits(other).partial_cmp(&score).unwrap_or(Ordering::Equal);
+    index.search_near(estimate, compare, break_tie).0
 }
 
 impl PartialEq for Large {

@@ -204,7 +204,7 @@ impl Stream {
         match old {
             Some(old) => {
                 self.forget_pending(old);
-                self.pending.overwrite(rank, &record);
+                self.pending.overwrite(rank, &[&record]);
             }
             None => self.pending.insert(rank, &[&record]),
         }
@@ -288,7 +288,7 @@ impl Stream {
         match old.map(|old| Tag::Member.summary(old)) {
             Some(old) => {
                 self.summary -= old;
-                self.summary += Tag::Member.summary(self.members.overwrite(rank, &head));
+                self.summary += Tag::Member.summary(self.members.overwrite(rank, &[&head]));
             }
             None => {
                 self.last_serial = serial;

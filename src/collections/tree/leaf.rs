@@ -45,17 +45,20 @@ impl Leaf {
         Records { lengths, inline, spilled: &self.spilled }
     }
 
-    pub(super) fn record_mut(&mut self, index: usize) -> &mut [u8] {
+    /// Overwrites the start of the record at `index`, and returns the whole record.
+    pub(super) fn overwrite(&mut self, index: usize, parts: &[&[u8]]) -> &[u8] {
         let records = self.records();
-        match (records.lengths[index], records.offsets(index)) {
+        let record = match (records.lengths[index], records.offsets(index)) {
             (SPILLED, (_, spilled_before)) => Arc::make_mut(&mut self.spilled[spilled_before]),
             (length, (offset, _)) => &mut self.bytes[offset..][..length.into()],
-        }
+        };
+        concat_into(record, parts);
+        record
     }
 
     /// Inserts the concatenation of `parts` as the record at `index`.
     pub(super) fn insert(&mut self, index: usize, parts: &[&[u8]]) {
-        let (mut offset, spilled_before) = self.records().offsets(index);
+        let (offset, spilled_before) = self.records().offsets(index);
         let length = u8::try_from(total_len(parts)).unwrap_or(SPILLED);
         let inline = if length == SPILLED {
             self.spilled.insert(spilled_before, parts.concat().into());
@@ -72,10 +75,7 @@ impl Leaf {
         self.bytes.copy_within(length_at..end, length_at + added + 1);
         self.bytes.copy_within(offset..length_at, offset + added);
         self.bytes[length_at + added] = length;
-        for part in inline {
-            self.bytes[offset..][..part.len()].copy_from_slice(part);
-            offset += part.len();
-        }
+        concat_into(&mut self.bytes[offset..], inline);
         self.len += 1;
     }
 
@@ -114,9 +114,8 @@ impl Leaf {
             weight += Self::weight_of(length.into());
             weight <= self.weight() / 2
         });
-        let middle = first_half.count();
-        let copy = |range| Self::concat(records.slice(range), Records::default());
-        let (left, right) = (copy(0..middle), copy(middle..self.len));
+        let halves: [_; 2] = records.split_at(first_half.count()).into();
+        let [left, right] = halves.map(|half| Self::concat(half, Records::default()));
         *self = left;
         right
     }
@@ -129,6 +128,15 @@ impl Leaf {
 /// Returns the length of the concatenation of `parts`.
 pub(crate) fn total_len(parts: &[&[u8]]) -> usize {
     parts.iter().map(|part| part.len()).sum()
+}
+
+/// Writes the concatenation of `parts` to the start of `bytes`.
+fn concat_into(bytes: &mut [u8], parts: &[&[u8]]) {
+    let mut offset = 0;
+    for part in parts {
+        bytes[offset..][..part.len()].copy_from_slice(part);
+        offset += part.len();
+    }
 }
 
 /// Rounds up to a block size of mimalloc, which has four for each power of two.
@@ -176,6 +184,18 @@ impl<'a> Records<'a> {
             inline: &self.inline[start.0..end.0],
             spilled: &self.spilled[start.1..end.1],
         }
+    }
+
+    #[inline]
+    pub(crate) fn split_at(&self, index: usize) -> (Self, Self) {
+        let (offset, spilled_before) = self.offsets(index);
+        let lengths = self.lengths.split_at(index);
+        let inline = self.inline.split_at(offset);
+        let spilled = self.spilled.split_at(spilled_before);
+        (
+            Self { lengths: lengths.0, inline: inline.0, spilled: spilled.0 },
+            Self { lengths: lengths.1, inline: inline.1, spilled: spilled.1 },
+        )
     }
 
     pub(crate) fn get(&self, index: usize) -> Option<&'a [u8]> {

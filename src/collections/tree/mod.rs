@@ -65,22 +65,41 @@ impl Tree {
     pub(crate) fn search<'a>(
         &'a self,
         compare: impl Fn(u64) -> Ordering,
+        break_tie: impl FnMut(&'a [u8]) -> bool,
+    ) -> (usize, Option<&'a [u8]>) {
+        self.search_near(|_, _| 0.0, compare, break_tie)
+    }
+
+    /// Like [`Self::search`], but starts in each node where the result probably is. `estimate`
+    /// returns that place as a fraction of the way between two prefixes. It affects only the speed.
+    pub(crate) fn search_near<'a>(
+        &'a self,
+        estimate: impl Fn(u64, u64) -> f64,
+        compare: impl Fn(u64) -> Ordering,
         mut break_tie: impl FnMut(&'a [u8]) -> bool,
     ) -> (usize, Option<&'a [u8]>) {
         let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
         let mut rank = 0;
         loop {
+            #[expect(clippy::cast_possible_truncation, reason = "it saturates, and NaN becomes 0")]
+            let guess = |last, len: usize| {
+                ((estimate(subtree.prefix, last) * len as f64) as usize).min(len)
+            };
             match &*subtree.node {
                 Node::Inner(children) => {
                     let others = &children[1..];
-                    let ties = ties(others.iter().map(|child| compare(child.prefix)));
+                    let last = others.last().map_or(0, |child| child.prefix);
+                    let (before, after) = others.split_at(guess(last, others.len()));
+                    let ties = ties(before.iter(), after.iter(), |child| compare(child.prefix));
                     let at = bisect(ties, |at| others[at].first().is_some_and(&mut break_tie));
                     rank += children[..at].iter().map(|child| child.len).sum::<usize>();
                     subtree = &children[at];
                 }
                 Node::Leaf(leaf) => {
                     let records = leaf.records();
-                    let ties = ties(records.clone().map(|record| compare(prefix(record))));
+                    let last = records.clone().next_back().map_or(0, prefix);
+                    let (before, after) = records.split_at(guess(last, records.len()));
+                    let ties = ties(before, after, |record| compare(prefix(record)));
                     let at = bisect(ties, |at| records.get(at).is_some_and(&mut break_tie));
                     return (rank + at, at.checked_sub(1).and_then(|last| records.get(last)));
                 }
@@ -97,23 +116,10 @@ impl Tree {
         }
     }
 
-    /// Overwrites the start of an existing record, whose [`prefix`] must stay the same. Returns the
-    /// whole record.
-    pub(crate) fn overwrite(&mut self, mut rank: usize, start: &[u8]) -> &[u8] {
-        let mut subtree = self.root.as_mut().expect("the record exists");
-        loop {
-            match Arc::make_mut(&mut subtree.node) {
-                Node::Leaf(leaf) => {
-                    let record = leaf.record_mut(rank);
-                    record[..start.len()].copy_from_slice(start);
-                    return record;
-                }
-                Node::Inner(children) => {
-                    let (at, rest) = locate(children, subtree.len, rank);
-                    (subtree, rank) = (&mut children[at], rest);
-                }
-            }
-        }
+    /// Overwrites the start of an existing record with the concatenation of `parts`, and returns
+    /// the whole record.
+    pub(crate) fn overwrite(&mut self, rank: usize, parts: &[&[u8]]) -> &[u8] {
+        self.root.as_mut().expect("the record exists").overwrite(rank, parts)
     }
 
     pub(crate) fn remove(&mut self, ranks: Range<usize>) {
@@ -193,6 +199,20 @@ impl Subtree {
         let right = node.split_if_overfull();
         self.len = self.len + 1 - right.as_ref().map_or(0, |right| right.len);
         right
+    }
+
+    fn overwrite(&mut self, rank: usize, parts: &[&[u8]]) -> &[u8] {
+        let record = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(leaf) => leaf.overwrite(rank, parts),
+            Node::Inner(children) => {
+                let (at, rest) = locate(children, self.len, rank);
+                children[at].overwrite(rest, parts)
+            }
+        };
+        if rank == 0 {
+            self.prefix = prefix(record);
+        }
+        record
     }
 
     /// Removes some, but not all, records. The node may be left underfull, and so may a chain of
@@ -311,13 +331,24 @@ pub(crate) fn prefix(record: &[u8]) -> u64 {
     }))
 }
 
-/// Returns the positions of `Equal` in a sorted sequence. The scan is linear so that its cache
-/// misses overlap.
-fn ties(orderings: impl Iterator<Item = Ordering>) -> Range<usize> {
-    let mut ties = 0..0;
-    for ordering in orderings.take_while(|ordering| ordering.is_le()) {
+/// Returns the positions that compare as `Equal` in a sorted sequence, which is split where the
+/// scan starts. The scan is linear so that its cache misses overlap.
+#[inline]
+fn ties<I: DoubleEndedIterator + ExactSizeIterator>(
+    before: I,
+    after: I,
+    compare: impl Fn(I::Item) -> Ordering,
+) -> Range<usize> {
+    let mut ties = before.len()..before.len();
+    for ordering in after.map(&compare).take_while(|ordering| ordering.is_le()) {
         ties.start += usize::from(ordering.is_lt());
         ties.end += 1;
+    }
+    if ties.start == before.len() {
+        for ordering in before.rev().map(&compare).take_while(|ordering| ordering.is_ge()) {
+            ties.start -= 1;
+            ties.end -= usize::from(ordering.is_gt());
+        }
     }
     ties
 }

@@ -151,13 +151,16 @@ fn iterators_meet_in_the_middle() {
 }
 
 #[test]
-fn search_breaks_ties_between_equal_prefixes() {
+fn search_breaks_ties_wherever_it_starts() {
     let key = |id: u64| [(id / 1000).to_be_bytes(), id.to_be_bytes()].concat();
     let mut tree = Tree::default();
     (0..10_000).for_each(|id| tree.insert(usize::MAX, &[&key(id)]));
     for id in 0..10_000 {
-        let (rank, last) = tree.search(|first| first.cmp(&(id / 1000)), |other| *other < *key(id));
-        assert_eq!((rank as u64, last.map(Vec::from)), (id, id.checked_sub(1).map(key)));
+        let compare = |first: u64| first.cmp(&(id / 1000));
+        for estimate in [f64::NAN, -1.0, 0.3, 0.9, f64::INFINITY] {
+            let (rank, last) = tree.search_near(|_, _| estimate, compare, |it| *it < *key(id));
+            assert_eq!((rank as u64, last.map(Vec::from)), (id, id.checked_sub(1).map(key)));
+        }
     }
 }
 
