@@ -1,0 +1,107 @@
+"""Starts servers on free ports of the loopback interface, for the benchmarks in Python."""
+
+import collections
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+
+Node = collections.namedtuple("Node", "process port")
+
+
+def encode(words):
+    bulks = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+    return f"*{len(words)}\r\n{bulks}".encode()
+
+
+class Connection:
+    """A RESP2 connection. An error reply is returned like a simple string, with its `-`."""
+
+    def __init__(self, port):
+        self.socket = socket.create_connection(("127.0.0.1", port))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.replies = self.socket.makefile("rb")
+
+    def send(self, *words):
+        self.socket.sendall(encode(words))
+
+    def receive(self):
+        line = self.replies.readline().decode().rstrip()
+        if line[0] not in "$*" or line[1:] == "-1":
+            return line
+        if line[0] == "*":
+            return [self.receive() for _ in range(int(line[1:]))]
+        return self.replies.read(int(line[1:]) + 2)[:-2].decode()
+
+    def call(self, *words):
+        self.send(*words)
+        return self.receive()
+
+
+def free_ports(count):
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [it.getsockname()[1] for it in sockets]
+
+
+def role(node):
+    if node.process.poll() is not None:
+        sys.exit(f"{node.process.args[0]} exited with status {node.process.returncode}")
+    with contextlib.suppress(OSError):
+        reply = Connection(node.port).call("ROLE")
+        return reply[0] if reply[0] == "master" or "connected" in reply else None
+
+
+@contextlib.contextmanager
+def running(ports, command):
+    """Runs `command(index, data)` for each port, and yields the nodes, with the leader first."""
+    with tempfile.TemporaryDirectory() as data, contextlib.ExitStack() as stack:
+        nodes = []
+        for index, port in enumerate(ports):
+            process = subprocess.Popen(command(index, data), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            nodes.append(Node(process, port))
+        while not all(map(role, nodes)):
+            time.sleep(0.05)
+        yield sorted(nodes, key=lambda node: role(node) != "master")
+
+
+def kvorum(program, count=1):
+    ports = free_ports(2 * count)
+    members = [f"--member={n + 1}=127.0.0.1:{ports[n]}/127.0.0.1:{ports[count + n]}" for n in range(count)]
+    return running(ports[:count], lambda n, data: [program, "serve", f"--id={n + 1}", f"--data={data}/{n}", *members])
+
+
+def redis(program):
+    """Runs a Redis-compatible server that syncs every write."""
+    [port] = free_ports(1)
+    flags = f"--port {port} --bind 127.0.0.1 --appendonly yes --appendfsync always".split()
+    flags += ["--auto-aof-rewrite-percentage", "0", "--save", ""]
+    return running([port], lambda _, data: [program, *flags, "--dir", data])
+
+
+def cpu_seconds(nodes):
+    ticks = 0
+    for node in nodes:
+        with open(f"/proc/{node.process.pid}/stat") as stat:
+            ticks += sum(map(int, stat.read().rsplit(")", 1)[1].split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def benchmark(nodes, port, workload, requests=200_000, keys=100_000):
+    """Returns the requests per second of redis-benchmark, and the nodes' CPU microseconds per request."""
+    flags = f"-p {port} -n {requests} -c 50 -P 16 -r {keys} --csv {workload}".split()
+    before = cpu_seconds(nodes)
+    report = subprocess.run(["redis-benchmark", *flags], capture_output=True, check=True, text=True)
+    rate = float(report.stdout.splitlines()[-1].split(",")[1].strip('"'))
+    return rate, (cpu_seconds(nodes) - before) * 1e6 / requests
+
+
+def load(port, commands):
+    """Sends commands, whose words are separated by spaces, in one pipeline."""
+    stream = b"".join(encode(command.split()) for command in commands)
+    subprocess.run(["redis-cli", "-p", str(port), "--pipe"], input=stream, capture_output=True, check=True)
