@@ -124,6 +124,13 @@ pub const COMBINED_BYTES_MAX: usize = 1 << 30;
 /// The most elements that a command such as ZUNION or SORT visits or looks up.
 pub const COMBINED_ELEMENTS_MAX: usize = 1 << 24;
 
+/// The most bytes that the payload of RESTORE may decompress to: four times the longest payload.
+pub const RESTORED_BYTES_MAX: usize = 256 << 20;
+
+/// The most libraries in the payload of FUNCTION RESTORE. Storing one takes time for each that
+/// exists.
+pub const RESTORED_LIBRARIES_MAX: usize = 1024;
+
 /// The most elements that a negative count of SRANDMEMBER, HRANDFIELD or ZRANDMEMBER may ask for.
 /// They may repeat, so the size of the collection does not bound the work.
 pub const REPEATED_PICKS_MAX: usize = 1 << 20;

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::Class;
 use kvorum_protocol::cluster_version::STREAMS;
-use kvorum_protocol::limits::COMBINED_ELEMENTS_MAX;
+use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, RESTORED_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
@@ -19,9 +19,6 @@ use crate::table::spec::{
     About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
 use crate::words::{Unit, integer, is};
-
-/// The most bytes that one payload may decompress to: four times the longest payload.
-const RESTORED_BYTES_MAX: usize = 256 << 20;
 
 /// The work of checksumming and converting one byte, in bytes that could be copied in that time.
 const BYTE_WORK: usize = 4;

@@ -2,7 +2,7 @@
 //! as a string.
 
 use kvorum_protocol::cluster_version::STREAMS;
-use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use kvorum_protocol::limits::{RESTORED_LIBRARIES_MAX, VALUE_BYTES_MAX};
 
 use super::payload::{self, Version};
 use super::reader::{Budget, Reader};
@@ -10,9 +10,6 @@ use super::{Error, check_limit};
 use crate::command_error::CommandError;
 
 const LIBRARY: u8 = 245;
-
-/// The most libraries in one payload. Storing a library takes time for each that exists.
-const RESTORED_LIBRARIES_MAX: usize = 1024;
 
 const CANNOT_READ: CommandError<'static> =
     CommandError::Words("ERR failed loading functions from payload");

@@ -149,3 +149,23 @@ fn nothing_lasts_from_call_to_call() {
     assert_eq!(node.say(&["FCALL", "count", "0"]), r":1\r\n");
     assert_eq!(node.say(&["FCALL", "count", "0"]), r":1\r\n");
 }
+
+#[test]
+fn duplicates_within_a_payload_change_nothing() {
+    let mut both = Both::start();
+    let library = |name: char| {
+        let code = format!("#!lua name={name}\nredis.register_function('f', function() end)");
+        [&[245, u8::try_from(code.len()).unwrap()], code.as_bytes()].concat()
+    };
+    for (second, checksum) in [('a', 0xa687_8a0a_9954_a9c2_u64), ('b', 0x6d79_7a0b_6669_81d8_u64)] {
+        let footer = [&[10, 0][..], &checksum.to_le_bytes()].concat();
+        let payload = [library('a'), library(second), footer].concat();
+        for policy in ["APPEND", "REPLACE", "FLUSH"] {
+            assert_eq!(both.differ(&[b"FUNCTION", b"RESTORE", &payload, policy.as_bytes()]), None);
+            assert_eq!(both.node.say(&["FUNCTION", "LIST"]), r"*0\r\n");
+        }
+        let mut released = Node::of_version(5, 1);
+        assert!(released.ask(&[b"FUNCTION", b"RESTORE", &payload]).ends_with(b"exists\r\n"));
+        assert_ne!(released.say(&["FUNCTION", "LIST"]), r"*0\r\n");
+    }
+}
