@@ -1,4 +1,4 @@
-//! Redis commands (`docs/redis.md`): [`Calls::command`] runs any of them, and the common ones have
+//! Redis commands (`docs/commands.md`): [`Calls::command`] runs any of them, and the common ones have
 //! typed methods.
 
 use std::time::Duration;

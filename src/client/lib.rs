@@ -18,7 +18,7 @@
 //! client.set_many(&[("a", "1"), ("b", "2")])?;
 //! assert_eq!(client.delete_many(&["a", "b", "c"])?.count, 2);
 //!
-//! // Values that end, counters, and whatever else `docs/redis.md` lists.
+//! // Values that end, counters, and whatever else `docs/commands.md` lists.
 //! let for_an_hour = SetOptions::default().ttl(Duration::from_secs(3600));
 //! client.set_with("session:17", "Ada", for_an_hour)?;
 //! println!("visit number {}", client.incr("visits", 1)?);

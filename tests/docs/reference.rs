@@ -1,6 +1,7 @@
 //! Tables in the manual that are generated from the program, each between two marker comments.
 //! `UPDATE_GOLDENFILES=1 cargo test --test docs` regenerates them.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 
@@ -75,25 +76,49 @@ fn every_redis_command_is_in_the_manual() {
         .output_in_time()
         .unwrap_or_else(|error| panic!("redis-cli: {error}; tests/run installs it"));
     let docs: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-    let mut table = String::from("| command | what it does |\n|---|---|\n");
+    let mut commands = Vec::new();
     for (name, command) in docs.as_object().expect("a map") {
         let subcommands = command["subcommands"].as_object();
-        if subcommands.is_none_or(|_| name == "command") {
-            add_row(&mut table, name, command);
-        }
-        for (name, command) in subcommands.into_iter().flatten() {
-            add_row(&mut table, name, command);
+        let itself = subcommands.is_none_or(|_| name == "command").then_some((name, command));
+        for (name, command) in itself.into_iter().chain(subcommands.into_iter().flatten()) {
+            commands.push((name.to_uppercase().replace('|', " "), command));
         }
     }
-    check("redis.md", &table);
+    check("commands.md", &command_table(&commands));
+    check("redis.md", &compatibility_table(&commands));
 }
 
-fn add_row(table: &mut String, name: &str, command: &Value) {
-    let name = name.to_uppercase().replace('|', " ");
-    let arguments = syntax_of_all(command, " ");
-    let usage = cell(format!("{name} {arguments}").trim());
-    let summary = cell(command["summary"].as_str().expect("each has one"));
-    writeln!(table, "| `{usage}` | {summary} |").expect("a String");
+fn summary(command: &Value) -> &str {
+    command["summary"].as_str().expect("each has one")
+}
+
+fn command_table(commands: &[(String, &Value)]) -> String {
+    let mut table = String::from("| command | what it does |\n|---|---|\n");
+    for (name, command) in commands {
+        let usage = cell(format!("{name} {}", syntax_of_all(command, " ")).trim());
+        writeln!(table, "| `{usage}` | {} |", cell(summary(command))).expect("a String");
+    }
+    table
+}
+
+/// Counts the commands of each group that work, and names those that only return an error.
+fn compatibility_table(commands: &[(String, &Value)]) -> String {
+    const REFUSALS: [&str; 3] = ["Not supported", "Always an error", "Returns an error"];
+    let mut groups = BTreeMap::<&str, (usize, Vec<String>)>::new();
+    for (name, command) in commands {
+        let (working, refused) =
+            groups.entry(command["group"].as_str().expect("each has one")).or_default();
+        if REFUSALS.iter().any(|refusal| summary(command).starts_with(refusal)) {
+            refused.push(format!("`{name}`"));
+        } else {
+            *working += 1;
+        }
+    }
+    let mut table = String::from("| group | commands that work | refused |\n|---|---|---|\n");
+    for (group, (working, refused)) in groups {
+        writeln!(table, "| {group} | {working} | {} |", refused.join(", ")).expect("a String");
+    }
+    table
 }
 
 fn syntax_of_all(of: &Value, between: &str) -> String {

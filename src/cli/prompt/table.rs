@@ -1,4 +1,4 @@
-//! Redis commands (`docs/redis.md`) at the prompt, with each reply printed on one line.
+//! Redis commands (`docs/commands.md`) at the prompt, with each reply printed on one line.
 
 use std::fmt::{self, Write as _};
 use std::time::Duration;
