@@ -215,9 +215,9 @@ pub enum LogFormat {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FollowerWrites {
     /// It forwards them to the leader, and holds all requests during an election.
+    #[default]
     Forward,
     /// It answers `READONLY`.
-    #[default]
     Redirect,
 }
 

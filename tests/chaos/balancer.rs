@@ -105,7 +105,7 @@ fn disturb_leaders(trial: &mut Trial<'_>, await_progress: impl Fn()) {
 
 #[test]
 fn a_counter_behind_a_balancer_loses_and_repeats_nothing() {
-    let arguments = &["--follower-writes", "forward", "--quorum-timeout-ms", "2000"];
+    let arguments = &["--quorum-timeout-ms", "2000"];
     let plan = Plan::new("INCR behind a balancer; leaders are killed, frozen and cut off");
     Plan { wires: Wires::Network, arguments, ..plan }.run(|trial| {
         let (counts, port) = (Counts::default(), TcpListener::bind("127.0.0.1:0").unwrap());

@@ -15,6 +15,8 @@ use crate::support::cluster::Cluster;
 use crate::support::server::kvorum;
 use crate::support::{deadline, until};
 
+const REDIRECT: &[&str] = &["--follower-writes", "redirect"];
+
 const SET: Request<'static> =
     Request::Write(Command { session: None, op: Op::Set { key: b"k", value: b"v" } });
 const GET: Request<'static> = Request::Read(Read::Get(b"k"));
@@ -62,7 +64,7 @@ fn prints(output: &Output, stdout: &str) {
 
 #[test]
 fn a_follower_names_the_leader_in_every_protocol() {
-    let cluster = Cluster::start_with(3, 1, &[]);
+    let cluster = Cluster::start_with(3, 1, REDIRECT);
     let leader = cluster.leader();
     let address = cluster.address(leader).to_owned();
     let others = (1..=4).filter(|&id| id != leader);
@@ -110,7 +112,7 @@ fn a_follower_names_the_leader_in_every_protocol() {
 
 #[test]
 fn without_a_leader_writes_are_refused_and_only_r_1_is_answered() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, 0, REDIRECT);
     let leader = cluster.leader();
     assert_eq!(cluster.text(leader).ask("SET k v"), "OK");
     let followers = cluster.followers();
@@ -178,7 +180,7 @@ fn every_request_may_say_its_own_w_r_and_timeout() {
 
 #[test]
 fn wait_counts_the_others_that_hold_the_last_write() {
-    let cluster = Cluster::start_with(3, 1, &[]);
+    let cluster = Cluster::start_with(3, 1, REDIRECT);
     let leader = cluster.leader();
     let mut resp = Resp::connect(&cluster, leader);
     assert_eq!(resp.ask("SET k v"), "+OK");

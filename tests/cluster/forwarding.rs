@@ -8,7 +8,7 @@ use crate::support::resp::Resp;
 use crate::support::until;
 
 /// A timeout that even a loaded machine does not reach.
-const PATIENT: &[&str] = &["--follower-writes", "forward", "--quorum-timeout-ms", "60000"];
+const PATIENT: &[&str] = &["--quorum-timeout-ms", "60000"];
 
 fn connect(cluster: &Cluster, id: usize) -> Resp {
     Resp::connect(cluster.address(id))
@@ -72,7 +72,7 @@ fn a_refusal_of_the_leader_reaches_the_client_in_order() {
 
 #[test]
 fn a_write_quorum_above_the_majority_holds_through_a_follower() {
-    let flags = ["--follower-writes", "forward", "--write-quorum", "all"];
+    let flags = ["--write-quorum", "all"];
     let mut cluster = Cluster::start_with(3, 0, &flags);
     let followers = cluster.followers();
     let mut client = connect(&cluster, followers[0]);
@@ -83,7 +83,7 @@ fn a_write_quorum_above_the_majority_holds_through_a_follower() {
 
 #[test]
 fn without_a_leader_a_write_is_refused_at_the_timeout_and_never_applied() {
-    let flags = ["--follower-writes", "forward", "--quorum-timeout-ms", "1000"];
+    let flags = ["--quorum-timeout-ms", "1000"];
     let mut cluster = Cluster::start_with(3, 0, &flags);
     let (leader, followers) = (cluster.leader(), cluster.followers());
     [leader, followers[1]].into_iter().for_each(|id| cluster.kill(id));

@@ -38,7 +38,7 @@ fn jobs_survive_their_leader(enqueue: &str, work: &str) {
         let output = command(&line, address).output_in_time().expect("the interpreter starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
-    let mut cluster = Cluster::start_with(3, 0, &["--follower-writes", "forward"]);
+    let mut cluster = Cluster::start(3);
     let address = &cluster.address(cluster.followers()[0]).to_owned();
     enqueue(0, address);
 

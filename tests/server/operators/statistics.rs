@@ -117,7 +117,7 @@ fn a_broadcast_has_all_changed_keys_of_a_prefix() {
 
 #[test]
 fn a_forwarded_script_is_tracked_and_timed_at_the_node_of_its_client() {
-    let cluster = Cluster::start_with(1, 1, &["--follower-writes", "forward"]);
+    let cluster = Cluster::start_with(1, 1, &[]);
     let [mut writer, mut cache] = [1, 2].map(|id| Resp::connect(cluster.address(id)));
     ask(&mut writer, "SET k 1");
     cluster.wait_until_applied(&[1, 2]);
