@@ -336,7 +336,15 @@ impl<'o> Reply<'o> {
     /// The kind, a number in decimal, and a line end.
     #[inline]
     fn head(&mut self, kind: u8, number: u64) {
-        encode_number(self.out, kind, number);
+        // Most lengths are small, and a write of a fixed size is several times faster.
+        match u8::try_from(number) {
+            Ok(digit @ 0..10) => self.out.extend_from_slice(&[kind, b'0' + digit, b'\r', b'\n']),
+            Ok(number @ 10..100) => {
+                let (tens, ones) = (b'0' + number / 10, b'0' + number % 10);
+                self.out.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
+            }
+            _ => encode_number(self.out, kind, number),
+        }
     }
 }
 

@@ -216,8 +216,9 @@ impl<'a> KeyspaceWriter<'a> {
         let time = self.store.time();
         while let Some((db_index, key)) = self.store.take_hash_with_expired_fields() {
             let (hash, name) = (self.store.hash_in(db_index, &key), (db_index, &*key));
-            let expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
-            let exists = self.store.update_collection(hash, self.version, name, Kind::Hash, expire);
+            let mut expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
+            let exists =
+                self.store.update_collection(hash, self.version, name, Kind::Hash, &mut expire);
             self.select(
                 self.metadata.database_at(db_index).expect("collections are clients' keys"),
             );

@@ -1,10 +1,10 @@
 //! Writes hashes, sets, sorted sets, lists and streams.
 
-use kvorum_collections::{Collection, CollectionRef, Kind};
+use kvorum_collections::{Collection, CollectionRef, Kind, Large};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
-use super::{Fields, Item, Store};
+use super::{Fields, Item, Store, shard_of};
 
 impl Store {
     /// Stores a collection in place of any value. Returns whether it replaced a string.
@@ -35,9 +35,12 @@ impl Store {
         version: LogIndex,
         (database, key): (u8, &[u8]),
         kind: Kind,
-        change: impl FnOnce(&mut Collection),
+        change: &mut dyn FnMut(&mut Collection),
     ) -> bool {
         self.discarded.keep_pace();
+        if let Some(exists) = self.update_in_place(hash, version, (database, key), change) {
+            return exists;
+        }
         let before = self.take(hash, database, key);
         let deadline = before.as_ref().and_then(Item::deadline);
         let lease = before.as_ref().and_then(Item::lease);
@@ -66,6 +69,48 @@ impl Store {
             self.packed = bytes;
         }
         exists
+    }
+
+    /// Does the same as [`Self::update_collection`] without replacing the item. Returns `None`, and
+    /// changes nothing, unless the collection is large and only its version and elements change.
+    fn update_in_place(
+        &mut self,
+        hash: KeyHash,
+        version: LogIndex,
+        (database, key): (u8, &[u8]),
+        change: &mut dyn FnMut(&mut Collection),
+    ) -> Option<bool> {
+        let item = self.shards[shard_of(hash)].find_mut(hash, |item| item.is(database, key))?;
+        let kind = item.large()?.kind();
+        let totals = &mut self.databases[usize::from(database)];
+        let exists = item.version() >= totals.flushed
+            && item.deadline().is_none_or(|deadline| deadline > self.time);
+        let keeps_fields = self.keeps_creation && item.has_creation();
+        let needs_pre_image = self.walk.is_some() || self.former.is_some();
+        if !exists || !keeps_fields || needs_pre_image || self.leases.may_be_lock(item) {
+            return None;
+        }
+        self.has_lapsed = false;
+        self.item_bytes -= item.bytes();
+        self.field_expiry.remove(item);
+        totals.subtract(item);
+
+        let slot = item.large_mut().expect("it is large");
+        let placeholder = self.placeholder.take().unwrap_or_else(|| Large::new(kind));
+        let mut collection = Collection::Large(std::mem::replace(slot, placeholder));
+        change(&mut collection);
+        let is_empty = collection.as_ref().is_empty();
+        let Collection::Large(large) = collection else { unreachable!("it stays large") };
+        self.placeholder = Some(std::mem::replace(slot, large));
+        item.set_version(version);
+
+        totals.add(item);
+        self.field_expiry.insert(item);
+        self.item_bytes += item.bytes();
+        if is_empty {
+            self.take(hash, database, key);
+        }
+        Some(!is_empty)
     }
 
     /// Returns the type of the key that was removed or replaced last, or `None` for a string.

@@ -343,12 +343,18 @@ impl Item {
         if value.len() != self.value_len() || !self.is_string() || self.is_borrowed() {
             return false;
         }
+        self.set_version(version);
+        self.value_mut().copy_from_slice(value);
+        true
+    }
+
+    /// Changes the version of an item whose value is not shared.
+    #[inline]
+    pub(super) fn set_version(&mut self, version: LogIndex) {
         assert!(version < VERSION_END, "the log index outgrew its 48 bits");
         let word = version.0 << 16 | self.key_len() as u64;
         // SAFETY: the allocation begins with this word.
         unsafe { self.header.as_ptr().cast::<u64>().write_unaligned(word) };
-        self.value_mut().copy_from_slice(value);
-        true
     }
 
     /// Overwrites part of the value in place, from offset `at`. Returns false, changing nothing, if

@@ -103,9 +103,15 @@ impl Leases {
     /// Notes that a key was removed or is being replaced.
     #[inline]
     pub(super) fn note_gone(&mut self, item: &Item) {
-        if !self.waiters.is_empty() || item.lease().is_some() {
+        if self.may_be_lock(item) {
             self.vacate(item.database(), item.key());
         }
+    }
+
+    /// Whether a key has a lease, or any key has waiters.
+    #[inline]
+    pub(super) fn may_be_lock(&self, item: &Item) -> bool {
+        !self.waiters.is_empty() || item.lease().is_some()
     }
 
     #[cold]

@@ -11,7 +11,7 @@
 //! *flushed* with its database is invisible too, and is removed in the background
 //! ([`maintenance`]).
 
-use kvorum_collections::Kind;
+use kvorum_collections::{Kind, Large};
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -90,6 +90,8 @@ pub struct Store {
     removed_kind: Option<Kind>,
     /// A buffer for changing packed collections.
     packed: Vec<u8>,
+    /// Stands in for a large collection in its item while the collection is changed.
+    placeholder: Option<Large>,
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
     leases: Leases,
@@ -129,6 +131,7 @@ impl Store {
             discarded: Discarded::default(),
             removed_kind: None,
             packed: Vec::new(),
+            placeholder: None,
             orders: Orders::default(),
             leases: Leases::default(),
             item_bytes: 0,
