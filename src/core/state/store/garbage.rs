@@ -1,6 +1,6 @@
 //! Frees large collections in slices, so that removing a key takes constant time.
 
-use kvorum_collections::{Garbage, Large};
+use kvorum_collections::{CollectionRef, Garbage, Large};
 
 use super::Store;
 
@@ -10,6 +10,9 @@ const NODES_PER_SLICE: usize = 1024;
 /// The number of tree nodes that a write frees. It exceeds the number that a typical write
 /// allocates, so garbage does not accumulate while the log is replayed without maintenance.
 const NODES_PER_WRITE: usize = 32;
+
+/// A collection of at most this many elements is freed at once, as in Redis.
+const FREED_AT_ONCE_MAX: u64 = 64;
 
 /// The large collections that have left the store.
 #[derive(Default)]
@@ -33,7 +36,9 @@ impl Store {
 impl Discarded {
     /// Keeps a reference, so that dropping the collection's item frees none of its elements.
     pub(super) fn add(&mut self, large: Option<&Large>) {
-        if let Some(large) = large {
+        // A stream's summary counts its blocks, groups and pending entries, but not its entries.
+        let len = |large: &Large| large.summary().len.max(CollectionRef::Large(large).len() as u64);
+        if let Some(large) = large.filter(|large| len(large) > FREED_AT_ONCE_MAX) {
             self.keep_pace();
             self.last = Some(large.clone());
         }
