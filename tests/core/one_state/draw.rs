@@ -108,6 +108,13 @@ const COMMANDS: &[&str] = &[
     "XTRIM stream MINID ~ N DELREF",
     "XINFO STREAM stream FULL",
     "COPY stream K REPLACE",
+    "GEOADD K 13.36 38.11 V 15.08 37.5 V",
+    "GEOSEARCHSTORE K K FROMLONLAT 15 37 BYRADIUS 300 km STOREDIST",
+    "PFADD K M",
+    "PFMERGE K K K",
+    "PFCOUNT K K",
+    "MSETEX 2 K V K V NX PX N",
+    "DUMP K",
     "ACL SETUSER K on nopass ~* +@all -del",
     "ACL SETUSER K off ~key1* +eval -@write V",
     "ACL DELUSER K K",
@@ -149,6 +156,7 @@ const SCRIPTS: &[&str] = &[
      for i = 1, 130 do redis.call('XADD', 'stream', '*', 'f', ARGV[1]) end
      local read = redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 9, 'STREAMS', 'stream', '>')
      return redis.call('XACKDEL', 'stream', 'g', 'IDS', 1, read[1][2][5][1])",
+    "return redis.call('RESTORE', KEYS[2], 500, redis.call('DUMP', KEYS[1]) or '', 'REPLACE')",
     "this is no Lua",
 ];
 
