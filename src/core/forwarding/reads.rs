@@ -150,8 +150,8 @@ impl Node {
         let (to, deadline) = (asker.to, now.monotonic.after(timeout));
         let (after, before) = (after.unwrap_or(0), forwarding.writes.next_number());
         let held = HeldRead { to, read: OwnedRead::new(read), deadline, after, before };
-        // A local read gets here without a queued write if its node was the leader, and has answered
-        // a write with W below a majority. A barrier follows that write, if it has survived.
+        // A local read gets here without a queued write if its node was the leader, and has
+        // answered a write with W below a majority. A barrier follows that write, if it survives.
         forwarding.reads.push(held, is_local && after > 0);
         forwarding.timeouts.note(deadline);
         Some(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
@@ -222,11 +222,14 @@ impl Node {
     }
 
     /// Answers the confirmed reads whose connections' writes are applied. Returns true if `out`
-    /// fills up first.
-    pub(super) fn answer_confirmed_reads(&mut self, out: &mut Output) -> bool {
-        if self.pending.forwarding.reads.is_empty() || self.is_midway() || self.is_loading() {
+    /// fills up or the slice ends first.
+    #[inline]
+    pub(crate) fn answer_confirmed_reads(&mut self, out: &mut Output) -> bool {
+        let may_run = !self.applying.is_paused() && !self.is_midway() && !self.is_loading();
+        if self.pending.forwarding.reads.is_empty() || !may_run {
             return false;
         }
+        let steps_end = self.steps() + self.config.slice_steps;
         let number = self.pending.forwarding.writes.first_number();
         while let Some(held) = self.pending.forwarding.reads.take_before(number) {
             let answer = look_up_into(
@@ -237,6 +240,10 @@ impl Node {
                 &mut out.values,
             );
             out.replies.push(Reply { to: held.to, answer });
+            if self.steps() >= steps_end {
+                self.applying.pause();
+                return true;
+            }
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
                 return true;
             }

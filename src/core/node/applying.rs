@@ -54,6 +54,11 @@ impl Applying {
         self.is_paused
     }
 
+    /// Ends the current slice.
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+    }
+
     /// Allows the next slice.
     pub(crate) fn resume(&mut self) {
         self.is_paused = false;
@@ -180,7 +185,7 @@ impl Node {
     fn apply_until(&mut self, steps_end: u64, out: &mut Output) -> bool {
         self.applying.stopwatch.look(self.now);
         loop {
-            if self.answer_reads(steps_end, out) {
+            if self.answer_reads(steps_end, out) || self.answer_confirmed_reads(out) {
                 return true;
             }
             let Some((batch, offset)) = self.log.next_to_apply() else { return false };
