@@ -447,3 +447,20 @@ fn redis_cli_logs_in() {
     assert_eq!(ask(SECRET), "admin\n");
     assert!(ask("wrong").contains("NOAUTH"));
 }
+
+#[test]
+fn a_change_of_permissions_applies_to_the_rest_of_its_pipeline() {
+    let cluster = Cluster::start_with(1, 1, &[]);
+    for id in [1, 2] {
+        let mut client = Resp::connect(cluster.address(id));
+        let user = format!("user{id}");
+        one(&mut client, &["ACL", "SETUSER", &user, "on", "nopass", "~*", "+@all"]);
+        assert_eq!(one(&mut client, &["AUTH", &user, "any"]), "+OK ");
+        for (rule, reply) in [("-set", "-NOPERM "), ("+set", "+OK ")] {
+            client.send(&["ACL", "SETUSER", &user, rule]);
+            client.send(&["SET", "k", "v"]);
+            assert_eq!(client.next(), "+OK ");
+            assert!(client.next().starts_with(reply), "after {rule} at node {id}");
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::limits::APPEND_BYTES_SOFT;
+use kvorum_protocol::limits::{APPEND_BYTES_SOFT, USERS};
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
@@ -45,6 +45,8 @@ pub struct Leading {
     check_quorum_at: Instant,
     /// The commit index in the last message to all.
     pub sent_commit: LogIndex,
+    /// The fingerprint of the users at the last poll.
+    users_print: Option<u64>,
     /// The last durable record, and when it became the last.
     pub durable_since: (Lsn, Instant),
 }
@@ -69,6 +71,7 @@ impl Leading {
             commit_notice_at: Instant::NEVER,
             check_quorum_at: now.after(election_timeout),
             sent_commit: LogIndex(0),
+            users_print: None,
             durable_since: (Lsn(0), now),
         }
     }
@@ -314,11 +317,16 @@ impl Node {
         self.schedule_commit_notice();
     }
 
-    /// Sends the commit index at once to the members whose clients wait for it.
+    /// Sends the commit index at once to the members whose clients wait for it. A change of users
+    /// concerns all members, because each authorizes its own clients.
     fn announce_awaited_commits(&mut self) {
         let (term, commit) = (self.raft.term(), self.log.committed());
         let Some(leading) = &mut self.leading else { return };
         let (round, mut waiting) = (leading.rounds.begun(), Vec::new());
+        let users = self.state.store.print_of(USERS);
+        if leading.users_print.replace(users).is_some_and(|former| former != users) {
+            leading.members.iter_mut().for_each(|it| it.awaited = it.awaited.max(commit));
+        }
         for member in &mut leading.members {
             if member.sent_commit.max(leading.sent_commit) < commit.min(member.awaited) {
                 member.sent_commit = commit;

@@ -214,6 +214,12 @@ impl ClientState {
         let Op::Call(call) = command.op else { return false };
         call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl"))
     }
+
+    /// Whether an `ACL` write is `ACL RUN`, which runs a script and changes no user.
+    pub fn runs_as_user(command: &Command<'_>) -> bool {
+        let Op::Call(call) = command.op else { return false };
+        call.iter().nth(1).is_some_and(|name| name.eq_ignore_ascii_case(b"run"))
+    }
 }
 
 /// Returns the error response for a refusal. `message` stores its text.

@@ -342,6 +342,10 @@ impl ClientState {
         if !matches!(outcome, Ok(Outcome::Later)) {
             self.password_check = None;
         }
+        // The connection's next request must be authorized against the changed users.
+        if matches!(outcome, Ok(Outcome::Waiting)) && !ClientState::runs_as_user(&command) {
+            self.pause_until_answered();
+        }
         outcome
     }
 
