@@ -130,6 +130,8 @@ fn no_client_hangs_on_a_node_that_has_lost_its_cluster() {
     let reply = reader.next();
     assert!(reply.starts_with("-TRYAGAIN "), "{reply}");
     assert_eq!(worker.next(), UNBLOCKED);
+    worker.send(&["BLPOP", "k", "0.1"]);
+    assert_eq!(worker.next(), UNBLOCKED);
 }
 
 #[test]

@@ -14,6 +14,7 @@
 //! | state | event | result |
 //! |---|---|---|
 //! | `CatchingUp` | the read quorum is reached | `Waiting` |
+//! | `CatchingUp` | that read fails | [`End::NotLeader`], or the read's error for `XREAD` |
 //! | `Waiting` | a key has more elements than pops in flight | `Running` |
 //! | `Waiting` | a push to a key is admitted | `Running`, speculatively |
 //! | `Waiting` | timeout, and a key has elements | `Running`, for the last time |
@@ -262,7 +263,13 @@ impl Waiters {
                 self.caught_up.push(slot);
                 return None;
             }
-            State::CatchingUp => return Some(self.queues.remove(slot)),
+            State::CatchingUp if self.queues.request(slot).is_read => {
+                return Some(self.queues.remove(slot));
+            }
+            State::CatchingUp => {
+                self.queues.finish(slot, End::NotLeader);
+                return None;
+            }
             State::Confirming | State::Waiting => {
                 self.on_confirmation(slot, matches!(response, Response::Number(_)), node);
                 return None;
