@@ -1,8 +1,8 @@
 //! Serves writes on any node, and keeps requests alive while leadership changes.
 //!
-//! A request takes part if its [`forwards`](crate::ReplyTo::forwards) flag is set. A node that is not the leader keeps
-//! such requests here. A leader executes them like any other, and moves the unanswered ones here
-//! when it steps down (`handover`).
+//! A request takes part if its [`forwards`](crate::ReplyTo::forwards) flag is set. A node that is
+//! not the leader keeps such requests here. A leader executes them like any other, and moves the
+//! unanswered ones here when it steps down (`handover`).
 //!
 //! # Exactly once
 //!
@@ -14,7 +14,7 @@
 //!
 //! | state of a write | event | result |
 //! |---|---|---|
-//! | unsent | a leader is known, and no write of an earlier term is sent | sent |
+//! | unsent | the node has caught up with a leader, and no earlier term has a sent write | sent |
 //! | unsent | timeout, or the leader cannot take forwarded writes | error: not applied |
 //! | sent | its entry is applied | its reply, once W is reached (`replication`) |
 //! | sent | a later write is applied, or a report covers it | error: the leader has refused it |

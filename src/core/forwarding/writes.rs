@@ -269,7 +269,8 @@ impl Node {
         if !can_forward {
             return writes.fail_if(&mut self.outbox, |at, _| (at >= first).then_some(refusal));
         }
-        let Some(leader) = leader else { return };
+        // Until it has caught up, this node may get a snapshot, which would hide the outcomes.
+        let Some(leader) = leader.filter(|_| self.following.has_caught_up()) else { return };
         (writes.next_sequence, writes.term) = (writes.next_sequence(term), term);
         inject_bug!(self, ForwardsInReverse, writes.queue.make_contiguous()[first..].reverse());
         for write in writes.queue.range_mut(first..) {
@@ -384,7 +385,7 @@ impl Node {
         self.postpone_probe();
         let Some(to) = write.to else { return };
         out.forwarded.push((to.connection, outcome.version));
-        // The commit proves no larger number: the leader may have fewer voters than this node knows.
+        // The commit proves no more: the leader may have fewer voters than this node knows.
         match write.voters.filter(|voters| *voters > 1) {
             None => {
                 let answer = outcome.answer(&self.state.reply, &mut out.values.bytes);

@@ -75,8 +75,17 @@ pub struct Following {
     pub acked_durable: LogIndex,
     /// The leader's commit index, which may be ahead of `matched`.
     pub leader_commit: LogIndex,
+    /// The first commit index that the leader has sent.
+    pub first_leader_commit: Option<LogIndex>,
     /// The leader's latest report on forwarded writes.
     pub report: Option<ForwardReport>,
+}
+
+impl Following {
+    /// Whether the log has all entries that were committed when the leader was first heard from.
+    pub fn has_caught_up(&self) -> bool {
+        self.first_leader_commit.is_some_and(|commit| commit <= self.matched)
+    }
 }
 
 impl Node {
@@ -203,9 +212,10 @@ impl Node {
     pub(crate) fn commit_up_to(&mut self, commit: LogIndex) {
         let matched = self.following.matched;
         inject_bug!(self, CommitsUnmatched, matched = self.log.end().index);
-        // `matched` is the end of a batch, and so is what a leader commits.
+        self.following.first_leader_commit.get_or_insert(commit);
         // A heartbeat can overtake the entries that it commits.
         self.following.leader_commit = self.following.leader_commit.max(commit);
+        // `matched` is the end of a batch, and so is what a leader commits.
         let committed = self.following.leader_commit.min(matched);
         if committed > self.log.committed() {
             self.log.commit(committed);

@@ -44,6 +44,9 @@ pub enum Step {
         /// The memory limit of node 1; the other nodes have none.
         #[arg(key)]
         memory_max: Option<u64>,
+        /// Whether all requests are forwarded to the leader.
+        #[arg(key)]
+        forwards: Option<bool>,
     },
 
     // For one node
@@ -286,6 +289,7 @@ impl goldenscript::Runner for Script {
             part,
             knows,
             memory_max,
+            forwards,
         } = step
         {
             let default = Setup::default();
@@ -295,6 +299,7 @@ impl goldenscript::Runner for Script {
             let slice_steps = slice.unwrap_or(default.slice_steps);
             let part_bytes = part.unwrap_or(default.part_bytes);
             let (knows, memory_max) = (*knows, *memory_max);
+            let forwards = forwards.unwrap_or(false);
             self.cluster = Some(Cluster::new(move |id| Setup {
                 id,
                 voters,
@@ -305,6 +310,7 @@ impl goldenscript::Runner for Script {
                 part_bytes,
                 knows,
                 memory_max: memory_max.filter(|_| id == NodeId(1)),
+                forwards,
                 bug,
                 ..Setup::default()
             }));

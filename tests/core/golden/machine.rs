@@ -46,6 +46,8 @@ pub struct Setup {
     /// The cluster version that all programs know, as they say when they meet; without it they are
     /// of a release that does not say so.
     pub knows: Option<u16>,
+    /// Whether requests are forwarded to the leader, as those of Redis clients are.
+    pub forwards: bool,
     /// For the test of the scripts: a bug that some of them must show.
     pub bug: Option<Bug>,
 }
@@ -64,6 +66,7 @@ impl Default for Setup {
             part_bytes: 1 << 20,
             joins: false,
             knows: None,
+            forwards: false,
             bug: None,
         }
     }
@@ -160,7 +163,10 @@ impl Machine {
                 self.waiting.insert((client, to.tag), request.clone());
                 format!("waits for index {index}")
             }
-            WriteOutcome::Forwarded => "forwarded".to_owned(),
+            WriteOutcome::Forwarded => {
+                self.waiting.insert((client, to.tag), request.clone());
+                "forwarded".to_owned()
+            }
             WriteOutcome::Later => "later".to_owned(),
             WriteOutcome::Refused(refusal) => {
                 words::response(&refusal.response(self.node.members()))
@@ -234,7 +240,7 @@ impl Machine {
     fn next_request(&mut self, client: u64) -> ReplyTo {
         let requests = &mut self.clients.entry(client).or_default().requests;
         *requests += 1;
-        ReplyTo::new(client, *requests)
+        ReplyTo { forwards: self.setup.forwards, ..ReplyTo::new(client, *requests) }
     }
 
     // Events

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kvorum::core::state::State;
+use kvorum::core::state::metadata::StateMetadata;
 use kvorum::core::state::sessions::Session;
 use kvorum::core::state::snapshot::SnapshotHead;
 use kvorum::core::state::store::EncodedItem;
@@ -49,7 +50,12 @@ impl Snapshot {
     /// Reads a file as [`Making::finish`] makes it.
     fn read(file: Bytes) -> Snapshot {
         let (head, _) = section(&file);
-        Snapshot { head: SnapshotHead::decode(head).expect("a head of this version"), file }
+        let head = SnapshotHead::decode(head).unwrap_or_else(|_| {
+            let (head, metadata) = head.split_last_chunk().expect("the metadata follows the head");
+            let metadata = StateMetadata::decode(metadata).expect("valid metadata");
+            SnapshotHead { metadata, ..SnapshotHead::decode(head).expect("a valid head") }
+        });
+        Snapshot { head, file }
     }
 
     /// Builds the state.
@@ -111,6 +117,9 @@ impl Making {
     fn finish(self) -> Snapshot {
         let mut head = Vec::new();
         self.head.encode(&mut head);
+        if self.head.metadata != StateMetadata::default() {
+            self.head.metadata.encode(&mut head);
+        }
         let mut file = Vec::new();
         let sessions = self.sessions.expect("they were walked first");
         for section in [&head, &sessions] {
