@@ -232,7 +232,7 @@ const WAITS_FOR_TIME: [&str; 9] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
     "src/client/cluster.rs",
-    "src/client/collections/list.rs",
+    "src/client/collections/pop.rs",
     "src/client/scan.rs",
     "src/client/watch/mod.rs",
     "src/server/startup/data/join.rs",

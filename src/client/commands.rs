@@ -1,5 +1,5 @@
-//! Redis commands (`docs/commands.md`): [`Calls::command`] runs any of them, and the common ones have
-//! typed methods.
+//! Redis commands (`docs/commands.md`): [`Calls::command`] runs any of them, and the common ones
+//! have typed methods.
 
 use std::time::Duration;
 

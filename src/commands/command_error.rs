@@ -268,7 +268,9 @@ impl CommandError<'_> {
                 b"ERR Command not allowed inside a transaction".into()
             }
             CommandError::TransactionTooLarge => {
-                b"ERR the transaction is over the limits; nothing of it is applied".into()
+                b"ERR the transaction is over the limits of size, watched keys or node-local \
+                  commands; nothing was applied; split it"
+                    .into()
             }
             CommandError::Aborted => {
                 b"EXECABORT Transaction discarded because of previous errors.".into()

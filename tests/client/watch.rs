@@ -105,6 +105,6 @@ fn watch_reports_collections_only_with_all_types() {
     writer.ask(&["DEL", "a:string"]);
     assert_eq!(strings.next().unwrap(), "DELETE  a:string");
     let changes =
-        ["SET  a:string two", "CHANGED  a:list list", "DELETE  a:list", "DELETE  a:string"];
+        ["CHANGED  a:list list", "SET  a:string two", "DELETE  a:list", "DELETE  a:string"];
     assert!(all.take(4).eq(changes));
 }

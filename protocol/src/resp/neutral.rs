@@ -1,7 +1,7 @@
 //! Converts a neutral reply to the connection's RESP version.
 //!
-//! A neutral reply is RESP3 with three additions, for replies whose RESP2 form cannot be derived from
-//! their RESP3 form:
+//! A neutral reply is RESP3 with three additions, for replies whose RESP2 form cannot be derived
+//! from their RESP3 form:
 //!
 //! - `*-1` is a null that RESP2 sends as a null array.
 //! - An array whose length has a leading zero, such as `*03`, holds pairs of simple values. RESP2

@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(complete("getd"), (0, vec!["GETDEL ".to_owned()]));
         assert_eq!(complete("Pi"), (0, vec!["PING".to_owned()]));
         assert_eq!(complete("").1.len(), VERBS.len());
-        assert_eq!(complete("x"), (0, vec![]));
+        assert_eq!(complete("y"), (0, vec![]));
         assert_eq!(complete("\u{e4}"), (0, vec![]));
         assert_eq!(complete("transfer 1"), (9, vec!["1".to_owned(), "12".to_owned()]));
         assert_eq!(complete("QUORUM w=m"), (7, vec!["w=majority".to_owned()]));
