@@ -334,7 +334,7 @@ impl<'o> Reply<'o> {
     }
 
     /// The kind, a number in decimal, and a line end.
-    #[inline]
+    #[inline(always)]
     fn head(&mut self, kind: u8, number: u64) {
         // Most lengths are small, and a write of a fixed size is several times faster.
         match u8::try_from(number) {
@@ -343,8 +343,13 @@ impl<'o> Reply<'o> {
                 let (tens, ones) = (b'0' + number / 10, b'0' + number % 10);
                 self.out.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
             }
-            _ => encode_number(self.out, kind, number),
+            _ => self.long_head(kind, number),
         }
+    }
+
+    #[inline(never)]
+    fn long_head(&mut self, kind: u8, number: u64) {
+        encode_number(self.out, kind, number);
     }
 }
 

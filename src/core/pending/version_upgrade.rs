@@ -12,7 +12,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Refusal::OldMembers`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn need_version(&mut self, version: impl FnOnce() -> u16) -> Result<(), Refusal> {
         let in_force = self.proposed_version();
         // Finding the version of a command takes a lookup, which the usual case skips.
@@ -23,6 +23,12 @@ impl Node {
         if version == cluster_version::OLDEST {
             return Ok(());
         }
+        self.raise_version(in_force, version)
+    }
+
+    /// Raises the version that is `in_force` as far as possible, if that reaches `version`.
+    #[inline(never)]
+    fn raise_version(&mut self, in_force: u16, version: u16) -> Result<(), Refusal> {
         let common = self.common_version();
         if version > in_force.max(common) {
             return Err(Refusal::OldMembers);

@@ -88,7 +88,7 @@ impl PendingWrites {
     }
 
     /// Queues the write at `index` until it has the `needed` durable copies.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, index: LogIndex, needed: Needed, to: ReplyTo, deadline: Instant) {
         self.scan.note(deadline);
         let voters = match needed {
@@ -227,6 +227,7 @@ impl PendingWrites {
     }
 }
 
+#[inline(always)]
 fn push_last(queue: &mut VecDeque<PendingWrite>, write: PendingWrite) {
     assert!(queue.back().is_none_or(|last| last.index < write.index));
     queue.push_back(write);

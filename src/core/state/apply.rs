@@ -30,7 +30,7 @@ use ahead::{LOOKAHEAD, Prefetcher};
 
 /// Applies `entry`, whose log time is `time`. A command leaves its reply in [`State::reply`]. The
 /// outcome is meaningless while [`State::slice`] is midway.
-#[inline]
+#[inline(always)]
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     state.store.advance(entry.index, time);
     if state.store.has_expired_fields(state.store.time()) && !state.slice.is_midway() {

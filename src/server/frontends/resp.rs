@@ -183,8 +183,12 @@ impl Protocol for RespFrontend {
             send_bulk(out, item);
             return replies.complete(tag, out, |_, _| {});
         }
-        replies.complete(tag, out, |(version, shape), out| {
-            encode_reply(state, exec, version, shape, response, out);
+        replies.complete(tag, out, |(version, shape), out| match (version, shape) {
+            (_, Shape::Watch | Shape::Exec) => {
+                encode_reply(state, exec, version, shape, response, out);
+            }
+            (Some(version), _) => encode(out, version, shape, response),
+            (None, _) => {}
         });
     }
 

@@ -13,7 +13,7 @@ use crate::server::stats::observers::{ACCEPTED, DONE, Executed};
 
 impl RespFrontend {
     /// Counts and ends the current command. `encoded` is its reply, if already encoded.
-    #[inline]
+    #[inline(always)]
     pub(super) fn end_command(
         &mut self,
         client: &ClientState,

@@ -142,8 +142,8 @@ fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     encode(out, version, Shape::Exec, &Response::Reply { version: LogIndex(0), reply });
 }
 
-/// Encodes a response. Those to `WATCH` and `EXEC` also update the connection's state.
-#[inline]
+/// Encodes the response to `WATCH` or `EXEC`, which also updates the connection's state.
+#[inline(never)]
 pub(super) fn encode_reply(
     state: &mut ConnectionState,
     exec: &mut Option<Box<OpenExec>>,
