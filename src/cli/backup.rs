@@ -185,12 +185,18 @@ fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, St
     let mut empty = Vec::new();
     TransactionBuilder::default().encode(&mut empty);
     let read = Read::Transaction(Transaction::decode(&empty).expect("it was just encoded"));
-    // Every log has index 1. The server recognizes the release with cluster version 4 by a 0 here.
-    let (level, min_version) = (Some(Quorum::Majority), LogIndex(1));
-    let head = RequestHead { level, min_version, ..RequestHead::default() };
-    let reply = connection.call(head, &Request::Read(read), flags.deadline());
-    let is_value = |reply: &Reply| matches!(reply, Reply::Value { .. }).then_some(());
-    refusal(reply.map_err(|error| error.to_string())?, is_value)?;
+    // The server recognizes older releases by a `min_version` of 0 or 1, so the read is repeated
+    // with the index of the first reply. In a cluster of version 6, that index is at least 2.
+    let mut head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+    head.min_version = LogIndex(1);
+    for _ in 0..2 {
+        let reply = connection.call(head, &Request::Read(read), flags.deadline());
+        let version = |reply: &Reply| match reply {
+            Reply::Value { version, .. } => Some(*version),
+            _ => None,
+        };
+        head.min_version = refusal(reply.map_err(|error| error.to_string())?, version)?;
+    }
     Ok(connection)
 }
 

@@ -212,18 +212,32 @@ fn an_older_command_line_gets_no_backup_without_the_collections() {
     assert!(message.ends_with("upgrade the command line"), "{message}");
 }
 
-/// Sends the requests of the command line whose newest cluster version is 4.
 #[test]
-fn the_previous_release_makes_backups_until_there_is_a_collection() {
+fn the_release_of_version_4_makes_backups_until_there_is_a_collection() {
+    makes_backups_until(4, "cli SET k v", "cli SADD set member");
+}
+
+#[test]
+fn the_release_of_version_5_makes_backups_until_there_is_a_stream() {
+    // A list that takes several items of the snapshot.
+    let long_list = format!("cli RPUSH k{}", format!(" {}", "x".repeat(200)).repeat(500));
+    makes_backups_until(5, &long_list, "cli XADD stream * f v");
+}
+
+/// Sends the requests of the command line whose newest cluster version is `version`, after a write
+/// that it can read, and after one that it cannot.
+fn makes_backups_until(version: u8, readable: &str, unreadable: &str) {
     /// After the chunk header, the format version and the cluster id.
     const CLUSTER_VERSION_AT: usize = 32 + 4 + 8;
     let setup = Setup::new(&[]);
     setup.output("cli LOCK job 3600000 me");
+    setup.output(readable);
     let mut empty = Vec::new();
     TransactionBuilder::default().encode(&mut empty);
     let begin = || {
         let mut connection = setup.server.binary();
-        let head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
+        let (level, min_version) = (Some(Quorum::Majority), LogIndex(u64::from(version) - 4));
+        let head = RequestHead { level, min_version, ..RequestHead::default() };
         let read = Request::Read(Read::Transaction(Transaction::decode(&empty).unwrap()));
         connection.call(head, &read, deadline()).unwrap();
         (connection.call(head, &Request::Snapshot, deadline()).unwrap(), connection)
@@ -232,11 +246,13 @@ fn the_previous_release_makes_backups_until_there_is_a_collection() {
     let read = SnapshotRead { index: LogIndex(index), offset: 0, bytes_max: 1 << 18 };
     let reply = connection.call(RequestHead::default(), &Request::SnapshotRead(read), deadline());
     let Ok(Reply::SnapshotPart { bytes, .. }) = reply else { panic!("{reply:?}") };
-    assert_eq!(bytes[CLUSTER_VERSION_AT..][..2], [4, 0]);
+    assert_eq!(bytes[CLUSTER_VERSION_AT..][..2], [version, 0]);
     fs::write(setup.directory.path().join("backup"), bytes).unwrap();
-    assert_eq!(setup.sorted("export --include-leased --from backup -").len(), 1);
+    let exported = setup.sorted("export --include-leased --from backup -");
+    assert!(exported.len() >= 2, "{exported:?}");
+    assert_eq!(exported, setup.sorted("export --include-leased -"));
 
-    setup.output("cli SADD set member");
+    setup.output(unreadable);
     assert!(matches!(begin().0, Reply::Error { code: ErrorCode::BadRequest, .. }));
 }
 

@@ -1,7 +1,7 @@
 //! Passes requests for snapshots and exports on to the reactor, which replies later.
 
 use kvorum_commands::ExportCommand;
-use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
+use kvorum_protocol::cluster_version::{COLLECTIONS, COUNTED_LOOPS, HARDENED, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
@@ -11,15 +11,19 @@ use super::turn::Turn;
 use crate::server::stats::latencies::Group;
 use crate::server::workers::snapshots::{Format, SnapshotRequest};
 
-/// Returns the cluster version of the released command line that sends this read to a majority.
-/// These releases send no version, but each begins a backup or export with a read of its own.
+/// Returns the cluster version of the command line that sends this read to a majority.
+/// No release sends its version, but each begins a backup or export with a read of its own.
 #[inline]
 pub(super) fn version_of_old_client(read: &Read<'_>, min_version: LogIndex) -> Option<u16> {
     match read {
         Read::Length(b"kvorum") => Some(COUNTED_LOOPS),
-        Read::Transaction(transaction) if min_version == LogIndex(0) => {
+        Read::Transaction(transaction) => {
             let is_empty = transaction.checks().count() + transaction.calls(true).len() == 0;
-            is_empty.then_some(HARDENED)
+            is_empty.then_some(match min_version.0 {
+                0 => HARDENED,
+                1 => COLLECTIONS,
+                _ => STREAMS,
+            })
         }
         _ => None,
     }

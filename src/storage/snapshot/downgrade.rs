@@ -1,12 +1,12 @@
-//! Converts a snapshot to cluster version 3 or 4, for the command line of a release that supports
-//! no later version. Its `export` and `backup` parse the snapshot that they download.
+//! Converts a snapshot to cluster version 3, 4 or 5, for the command line of a release that
+//! supports no later version. Its `export` and `backup` parse the snapshot that they download.
 //!
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
-//! as if they had expired. A snapshot that holds a collection cannot be converted.
+//! as if they had expired. A snapshot with a type that the version lacks cannot be converted.
 
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED};
 use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LIBRARY, USERS};
 
 use super::export::items;
@@ -29,7 +29,7 @@ pub struct Downgrade<'a> {
 
 impl<'a> Downgrade<'a> {
     /// Opens a snapshot and reads it once, because the first chunk holds the hash of the others.
-    /// Returns `None` if the snapshot holds a collection.
+    /// Returns `None` if the snapshot holds a type that `version` lacks.
     ///
     /// # Errors
     /// The file cannot be read or is damaged.
@@ -47,7 +47,7 @@ impl<'a> Downgrade<'a> {
             totals.bytes += padded_bytes(body_bytes) as u64;
         };
         while let Some(chunk) = first_pass.next_chunk()? {
-            if items(&chunk).any(|item| item.fields.form != Form::String) {
+            if items(&chunk).any(|item| !has_type(version, item.fields.form)) {
                 return Ok(None);
             }
             kept_items(&chunk, version).for_each(|item| sum.add(item.term()));
@@ -94,6 +94,12 @@ impl<'a> Downgrade<'a> {
     }
 }
 
+/// Whether a cluster version can store an item of this form.
+fn has_type(version: u16, form: Form) -> bool {
+    form.kind()
+        .is_none_or(|kind| version >= COLLECTIONS && kind != kvorum_collections::Kind::Stream)
+}
+
 fn kept_items<'a>(
     chunk: &Chunk<'a>,
     version: u16,
@@ -105,11 +111,11 @@ fn kept_items<'a>(
     })
 }
 
-/// Replaces `body` with the kept items of a chunk, and returns their number.
+/// Replaces `body` with the kept items of a chunk, and returns the number of keys.
 fn encode_kept_items(chunk: &Chunk<'_>, version: u16, body: &mut Vec<u8>) -> u32 {
     body.clear();
     kept_items(chunk, version).fold(0, |count, item| {
         item.encode(body);
-        count + 1
+        count + u32::from(item.is_key())
     })
 }

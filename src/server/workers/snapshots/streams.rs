@@ -221,9 +221,9 @@ fn failed(error: SnapshotError) -> StreamReply {
     StreamReply::Failed(ErrorCode::Busy, format!("{error}; try another node"))
 }
 
-fn has_collections() -> StreamReply {
-    let message = "the data includes hashes, sets, sorted sets or lists, which this kvorum command \
-                   line cannot read; upgrade the command line";
+fn has_newer_types() -> StreamReply {
+    let message = "the data includes collections or streams that this kvorum command line cannot \
+                   read; upgrade the command line";
     StreamReply::Failed(ErrorCode::BadRequest, message.to_owned())
 }
 
@@ -256,7 +256,7 @@ impl<'a> Converter<'a> {
             }
             Format::Downgrade(version) => {
                 let source = Downgrade::open(disk, name, version).map_err(failed)?;
-                Source::Downgrade(source.ok_or_else(has_collections)?)
+                Source::Downgrade(source.ok_or_else(has_newer_types)?)
             }
         };
         Ok(Converter { source, index, buffer: Vec::new(), taken: 0, offset: 0 })
