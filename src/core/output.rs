@@ -198,7 +198,7 @@ pub enum Answer {
         /// End in `values`.
         end: usize,
     },
-    /// The reply to a read of many elements, which the shell encodes; see [`Values::long_reply`].
+    /// The reply to a read of many elements, which the shell encodes.
     LongReply {
         /// The last index that the read observed.
         version: LogIndex,
