@@ -2,7 +2,7 @@
 #![no_main]
 
 use kvorum_fuzz::{bounded, check_beginnings, decoder_bytes, put_checksums};
-use kvorum_protocol::binary::{decode_response, encode_response};
+use kvorum_protocol::binary::{decode_response, encode_collection_change, encode_response};
 use kvorum_protocol::{MembersLine, Response};
 use libfuzzer_sys::fuzz_target;
 
@@ -33,7 +33,12 @@ fn check_stream(mut rest: &[u8]) {
             check_members(line);
         }
         let mut again = Vec::new();
-        encode_response(&mut again, frame.id, &frame.response);
+        match &frame.response {
+            Response::Changed(change) if frame.is_collection => {
+                encode_collection_change(&mut again, frame.id, change);
+            }
+            response => encode_response(&mut again, frame.id, response),
+        }
         assert_eq!(decode_response(&again), Ok(Some((frame, again.len()))));
         rest = &rest[length..];
     }
