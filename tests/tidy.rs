@@ -11,6 +11,7 @@ const PURE: [&str; 7] = [
     "src/client/pipeline/plan/",
     "src/client/route/",
     "src/commands/",
+    "src/etcd/",
     "src/core/",
     "src/scripting/",
 ];

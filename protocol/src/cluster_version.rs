@@ -27,5 +27,8 @@ pub const STREAMS: u16 = 6;
 /// Lets an entry name the member that has forwarded it.
 pub const FORWARDING: u16 = STREAMS;
 
+/// Adds the etcd keyspace.
+pub const ETCD: u16 = 7;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = STREAMS;
+pub const NEWEST: u16 = ETCD;

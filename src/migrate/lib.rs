@@ -1,0 +1,1 @@
+//! Copies data between kvorum and Redis or etcd.
