@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 7] = [
+const PURE: [&str; 8] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
