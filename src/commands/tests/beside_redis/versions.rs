@@ -3,7 +3,9 @@
 use kvorum_commands::acl::User;
 use kvorum_commands::cluster_version_of;
 use kvorum_commands::{ScriptKeys, Writes, run, run_for_script, run_transaction};
-use kvorum_protocol::cluster_version::{COLLECTIONS, COMMANDS, COUNTED_LOOPS, HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{
+    COLLECTIONS, COMMANDS, COUNTED_LOOPS, HARDENED, NEWEST, STREAMS,
+};
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
 
@@ -56,8 +58,8 @@ fn listed(cluster_version: u16) -> Vec<String> {
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
-    assert_eq!(listed(COLLECTIONS), released.lines().collect::<Vec<_>>());
-    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS] {
+    assert_eq!(listed(STREAMS), released.lines().collect::<Vec<_>>());
+    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS] {
         let (known, mut newer) = (listed(version), listed(NEWEST));
         newer.retain(|name| !known.contains(name));
         // A name that no release has shows the replies to expect.
