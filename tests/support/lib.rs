@@ -24,6 +24,8 @@ pub mod memory_disk;
 pub mod mirror;
 pub mod mock;
 pub mod package;
+#[path = "../../src/commands/tests/beside_redis/programs.rs"]
+mod programs;
 #[path = "../../src/commands/tests/beside_redis/server.rs"]
 pub mod redis;
 pub mod register;
@@ -41,6 +43,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use self::child::Ends as _;
+pub use self::programs::program;
 
 /// How long anything may take before the test gives up. Far above what it takes on a busy machine:
 /// no test is about speed.

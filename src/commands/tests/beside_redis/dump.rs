@@ -3,13 +3,12 @@
 mod invalid;
 mod streams;
 
-use std::io::Write as _;
-
 use crc::{CRC_64_REDIS, Crc};
 
 use crate::draw::Command;
 use crate::hashes::filled;
 use crate::node::Node;
+use crate::programs::program;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
 use crate::{Hooks, difference, now, words};
@@ -111,14 +110,8 @@ fn strict(mut redis: Redis) -> Redis {
     redis
 }
 
-fn redis_8(test: &str) -> Option<Redis> {
-    let program = std::env::var("REDIS_8_SERVER").ok();
-    if program.is_none() {
-        // `tests/run` counts this line, so the test harness must not capture it.
-        let line = format!("SKIPPED {test}: needs Redis 8, which tests/run installs\n");
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
-    }
-    program.map(|program| strict(Redis::start_program(&program)))
+fn redis_8() -> Option<Redis> {
+    program("redis8", "redis-server").map(|program| strict(Redis::start_program(&program)))
 }
 
 /// Returns values of every type, with sizes around each change of representation or encoding.
@@ -181,13 +174,13 @@ fn values_travel_to_and_from_redis_7() {
 
 #[test]
 fn values_travel_to_and_from_redis_8() {
-    let Some(mut redis) = redis_8("values_travel_to_and_from_redis_8") else { return };
+    let Some(mut redis) = redis_8() else { return };
     values().iter().for_each(|commands| drop(exchange(&mut redis, commands)));
 }
 
 #[test]
 fn field_ttls_travel_to_and_from_redis_8() {
-    let Some(mut redis) = redis_8("field_ttls_travel_to_and_from_redis_8") else { return };
+    let Some(mut redis) = redis_8() else { return };
     for len in [3, 512, 513] {
         let commands = [
             filled("HSET k", "# v", len),

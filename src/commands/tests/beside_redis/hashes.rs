@@ -1,12 +1,11 @@
 //! Hashes, and the placeholders and normalization that they share with sets.
 
-use std::io::Write;
-
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 use crate::draw::Command;
+use crate::programs::program;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
 use crate::{Hooks, compare_at, compare_with, words};
@@ -189,12 +188,7 @@ fn hash_counters() {
 /// Needs Redis 8. Without it, only the recorded replies in `redis8.txt` cover these commands.
 #[test]
 fn field_expiry() {
-    let Ok(program) = std::env::var("REDIS_8_SERVER") else {
-        // `tests/run` counts this line, so the test harness must not capture it.
-        let line =
-            b"SKIPPED field_expiry: needs Redis 8, which tests/run installs with micromamba\n";
-        return std::io::stderr().write_all(line).unwrap();
-    };
+    let Some(program) = program("redis8", "redis-server") else { return };
     let patterns = [
         "HSET <key> <any-name> <value>",
         "HINCRBY <key> <name> 1",

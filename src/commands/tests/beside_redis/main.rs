@@ -13,6 +13,7 @@ mod hashes;
 mod lists;
 mod model;
 mod node;
+mod programs;
 mod redis;
 #[path = "../resp_support/mod.rs"]
 mod resp_support;

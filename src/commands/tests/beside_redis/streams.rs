@@ -3,13 +3,12 @@
 
 mod direct;
 
-use std::io::Write as _;
-
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 use crate::draw::Command;
+use crate::programs::program;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
 use crate::{Hooks, compare_at, compare_with, words};
@@ -164,20 +163,8 @@ fn compare_with_redis_8(
     patterns: &[&str],
     set_up: fn(&mut SmallRng) -> Vec<Command>,
 ) {
-    match std::env::var("REDIS_8_SERVER") {
-        Ok(program) => {
-            compare_at(
-                Redis::start_program(&program),
-                family,
-                patterns,
-                Hooks { set_up, normalize },
-            );
-        }
-        // `tests/run` counts this line, so the test harness must not capture it.
-        Err(_) => {
-            let line = format!("SKIPPED {family}: needs Redis 8, which tests/run installs\n");
-            std::io::stderr().write_all(line.as_bytes()).unwrap();
-        }
+    if let Some(program) = program("redis8", "redis-server") {
+        compare_at(Redis::start_program(&program), family, patterns, Hooks { set_up, normalize });
     }
 }
 

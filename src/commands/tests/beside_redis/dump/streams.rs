@@ -82,7 +82,7 @@ fn streams_travel_to_and_from_redis_7() {
 
 #[test]
 fn streams_travel_to_and_from_redis_8() {
-    let Some(mut redis) = redis_8("streams_travel_to_and_from_redis_8") else { return };
+    let Some(mut redis) = redis_8() else { return };
     check_round_trips(&mut redis);
     redis.fill(&[with_payload("XADD k 1 f #", &[b'x'; 16_378])]);
     let (expected, payload) = (description(&mut redis), passed_through(&redis.dump()));
