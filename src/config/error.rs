@@ -126,6 +126,11 @@ pub enum Conflict {
     EvictWithoutMax,
     /// Auditing of reads is enabled without an audit log file.
     AuditReadsWithoutFile,
+    /// A setting refines another, which is not set.
+    NoEffectWithout {
+        /// The name of the other setting.
+        required: &'static str,
+    },
     /// Peer TLS, which is mutual, lacks the certificate, key or CA file.
     PeerTlsWithoutFiles,
     /// TLS needs a certificate and the key that belongs to it.
@@ -196,6 +201,10 @@ impl fmt::Display for Conflict {
             ),
             Conflict::EvictWithoutMax => {
                 f.write_str("eviction requires a memory limit; set --memory-max")
+            }
+            Conflict::NoEffectWithout { required } => {
+                let flag = required.replace('_', "-");
+                write!(f, "this setting has no effect without --{flag}; set both or neither")
             }
             Conflict::AuditReadsWithoutFile => {
                 f.write_str("auditing reads requires an audit log; set --audit-log-file")

@@ -47,6 +47,14 @@ pub struct ServeFlags {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub resp_listen: Option<String>,
 
+    /// Unix domain socket that serves the protocols of --listen, without TLS [default: none]
+    #[arg(long, value_name = "PATH", help_heading = "Network")]
+    pub unix_socket: Option<String>,
+
+    /// Permissions of --unix-socket in octal; clients need write permission [default: 600]
+    #[arg(long, value_name = "MODE", help_heading = "Network")]
+    pub unix_socket_mode: Option<String>,
+
     /// Address for Redis Cluster clients; the client address switches that port to cluster mode
     /// [default: none]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
@@ -70,9 +78,22 @@ pub struct ServeFlags {
     #[arg(long, value_name = "NAME", help_heading = "Network")]
     pub sentinel_name: Option<String>,
 
+    /// Address for etcd clients: gRPC and the JSON gateway [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub etcd_listen: Option<String>,
+
+    /// Address to advertise for --etcd-listen [default: as for --cluster-advertise]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub etcd_advertise: Option<String>,
+
     /// HTTP address for Prometheus metrics, health checks and the status page [default: none]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub http_listen: Option<String>,
+
+    /// HTTP address for the console, a data browser; beyond loopback it requires users and TLS
+    /// [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub console_listen: Option<String>,
 
     /// A voter, such as 1=127.0.0.1:6381/127.0.0.1:7381; repeat it, with the same list on every
     /// node
@@ -136,6 +157,15 @@ pub struct ServeFlags {
     /// and at most 512mb]
     #[arg(long, value_name = "SIZE", help_heading = "Consistency and durability")]
     pub snapshot_log_bytes_min: Option<String>,
+
+    /// Directory that receives copies of the snapshots and the log, for point-in-time recovery
+    /// [default: none]
+    #[arg(long, value_name = "DIR", help_heading = "Consistency and durability")]
+    pub archive_dir: Option<String>,
+
+    /// How far back the archive reaches, such as 12h or 30d [default: 7d]
+    #[arg(long, value_name = "TIME", help_heading = "Consistency and durability")]
+    pub archive_retention: Option<String>,
 
     /// Require clients to authenticate [default: false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
@@ -209,6 +239,11 @@ pub struct ServeFlags {
     /// Maximum age of the watch history [default: none]
     #[arg(long, value_name = "MS", help_heading = "Memory and keys")]
     pub history_ms: Option<String>,
+
+    /// Age at which the history of the etcd keyspace is compacted, such as 10m or 2h; off leaves
+    /// compaction to the clients [default: 1h]
+    #[arg(long, value_name = "TIME|off", help_heading = "Memory and keys")]
+    pub etcd_compaction_retention: Option<String>,
 
     /// Maximum number of client connections [default: 10000]
     #[arg(long, value_name = "N", help_heading = "Client limits")]
@@ -285,12 +320,17 @@ impl ServeFlags {
             ("advertise", self.advertise.as_slice()),
             ("peer_advertise", self.peer_advertise.as_slice()),
             ("resp_listen", self.resp_listen.as_slice()),
+            ("unix_socket", self.unix_socket.as_slice()),
+            ("unix_socket_mode", self.unix_socket_mode.as_slice()),
             ("cluster_listen", self.cluster_listen.as_slice()),
             ("cluster_advertise", self.cluster_advertise.as_slice()),
             ("sentinel_listen", self.sentinel_listen.as_slice()),
             ("sentinel_advertise", self.sentinel_advertise.as_slice()),
             ("sentinel_name", self.sentinel_name.as_slice()),
+            ("etcd_listen", self.etcd_listen.as_slice()),
+            ("etcd_advertise", self.etcd_advertise.as_slice()),
             ("http_listen", self.http_listen.as_slice()),
+            ("console_listen", self.console_listen.as_slice()),
             ("member", &self.member),
             ("learner", &self.learner),
             ("join", &self.join),
@@ -322,8 +362,11 @@ impl ServeFlags {
             ("notify_keyspace_events", self.notify_keyspace_events.as_slice()),
             ("history_bytes", self.history_bytes.as_slice()),
             ("history_ms", self.history_ms.as_slice()),
+            ("etcd_compaction_retention", self.etcd_compaction_retention.as_slice()),
             ("snapshot_log_percent", self.snapshot_log_percent.as_slice()),
             ("snapshot_log_bytes_min", self.snapshot_log_bytes_min.as_slice()),
+            ("archive_dir", self.archive_dir.as_slice()),
+            ("archive_retention", self.archive_retention.as_slice()),
             ("log_format", self.log_format.as_slice()),
             ("log_level", self.log_level.as_slice()),
             ("audit_log_file", self.audit_log_file.as_slice()),

@@ -13,6 +13,7 @@ mod suggest;
 mod value;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MAX;
 use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role, limits};
@@ -51,6 +52,12 @@ const HISTORY_BYTES_DEFAULT: usize = 32 << 20;
 /// The longest time, in milliseconds, that the history may be set to: a year.
 const HISTORY_MS_MAX: u64 = 365 * 86_400_000;
 
+/// The default age at which the etcd history is compacted.
+const ETCD_RETENTION_DEFAULT: Duration = Duration::from_hours(1);
+
+/// The default time that the archive covers.
+const ARCHIVE_RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
+
 /// The upper bound for connection limits.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
@@ -86,14 +93,22 @@ pub struct Config {
     pub peer_advertise: Option<String>,
     /// An optional additional port that serves only RESP.
     pub resp_listen: Option<String>,
+    /// The optional Unix domain socket, which serves the protocols of the client port.
+    pub unix_socket: Option<PathBuf>,
+    /// The permissions of that socket.
+    pub unix_socket_mode: u32,
     /// The optional port for Redis Cluster clients, which may be the client port.
     pub cluster_port: Option<PortAddresses>,
     /// The optional port that serves only Sentinel's commands.
     pub sentinel_port: Option<PortAddresses>,
     /// The master name for Sentinel clients.
     pub sentinel_name: String,
+    /// The optional port for etcd clients.
+    pub etcd_port: Option<PortAddresses>,
     /// The optional HTTP address for metrics, health checks and the web page.
     pub http_listen: Option<String>,
+    /// The optional HTTP address of the console.
+    pub console_listen: Option<String>,
     /// The file with the shared secret that authenticates peers. Without it or required peer TLS,
     /// peers are served only on loopback.
     pub cluster_secret_file: Option<PathBuf>,
@@ -163,10 +178,16 @@ pub struct Config {
     pub history_bytes: usize,
     /// The maximum age of the watch history, if limited.
     pub history_ms: Option<u64>,
+    /// The age at which the etcd history is compacted. `None` switches automatic compaction off.
+    pub etcd_compaction_retention: Option<Duration>,
     /// The log growth that triggers a snapshot, as a percentage of the data size.
     pub snapshot_log_percent: u64,
     /// The minimum log growth between snapshots. `None` derives it from the free disk space.
     pub snapshot_log_bytes_min: Option<u64>,
+    /// The archive for point-in-time recovery, if any.
+    pub archive_dir: Option<PathBuf>,
+    /// How far back the archive reaches.
+    pub archive_retention: Duration,
     /// The format of log messages.
     pub log_format: LogFormat,
     /// The log level, which `RUST_LOG` overrides. `None` uses `RUST_LOG` or the default.
@@ -272,11 +293,15 @@ impl Config {
             advertise: given(raw, "advertise", value::reachable_address)?,
             peer_advertise: given(raw, "peer_advertise", value::reachable_address)?,
             resp_listen: given(raw, "resp_listen", value::address)?,
+            unix_socket: given(raw, "unix_socket", value::file)?,
+            unix_socket_mode: given(raw, "unix_socket_mode", value::file_mode)?.unwrap_or(0o600),
             cluster_port: port_addresses(raw, "cluster_listen", "cluster_advertise")?,
             sentinel_port: port_addresses(raw, "sentinel_listen", "sentinel_advertise")?,
             sentinel_name: given(raw, "sentinel_name", value::sentinel_name)?
                 .unwrap_or_else(|| "mymaster".into()),
+            etcd_port: port_addresses(raw, "etcd_listen", "etcd_advertise")?,
             http_listen: given(raw, "http_listen", value::address)?,
+            console_listen: given(raw, "console_listen", value::address)?,
             cluster_secret_file: given(raw, "cluster_secret_file", value::file)?,
             tls_cert_file,
             tls_key_file: given(raw, "tls_key_file", value::file)?,
@@ -317,10 +342,19 @@ impl Config {
             notices: given(raw, "notify_keyspace_events", value::notices)?.unwrap_or_default(),
             history_bytes: size(raw, "history_bytes", usize::MAX)?.unwrap_or(HISTORY_BYTES_DEFAULT),
             history_ms: given(raw, "history_ms", |word| value::number(word, HISTORY_MS_MAX))?,
+            etcd_compaction_retention: given(
+                raw,
+                "etcd_compaction_retention",
+                value::retention_or_off,
+            )?
+            .unwrap_or(Some(ETCD_RETENTION_DEFAULT)),
             snapshot_log_percent: number(raw, "snapshot_log_percent", 100, LOG_PERCENT_MAX)?,
             snapshot_log_bytes_min: given(raw, "snapshot_log_bytes_min", |word| {
                 value::size(word, LOG_BYTES_BETWEEN_SNAPSHOTS_MAX)
             })?,
+            archive_dir: given(raw, "archive_dir", value::directory)?,
+            archive_retention: given(raw, "archive_retention", value::retention)?
+                .unwrap_or(ARCHIVE_RETENTION_DEFAULT),
             log_format: given(raw, "log_format", value::log_format)?.unwrap_or_default(),
             log_level: given(raw, "log_level", value::log_level)?,
             audit_log_file: given(raw, "audit_log_file", value::file)?,
@@ -383,6 +417,13 @@ impl Config {
         if self.audit_reads && self.audit_log_file.is_none() {
             return Err(Conflict::AuditReadsWithoutFile.at(raw.origin(&["audit_reads"])));
         }
+        for (key, required) in
+            [("unix_socket_mode", "unix_socket"), ("archive_retention", "archive_dir")]
+        {
+            if !is_unset(key) && is_unset(required) {
+                return Err(Conflict::NoEffectWithout { required }.at(raw.origin(&[key])));
+            }
+        }
         if self.members.is_some() && !self.join.is_empty() {
             return Err(Conflict::JoinWithMembers.at(raw.origin(&["join"])));
         }
@@ -413,13 +454,15 @@ impl Config {
     /// Checks that each additional port has an address of its own. `listen` is the client address,
     /// which only the cluster port may share.
     fn check_additional_ports(&self, listen: &str, raw: &RawConfig) -> Result<(), ConfigError> {
-        let [cluster, sentinel] = [&self.cluster_port, &self.sentinel_port]
+        let [cluster, sentinel, etcd] = [&self.cluster_port, &self.sentinel_port, &self.etcd_port]
             .map(|port| port.as_ref().map(|port| port.listen.as_str()));
         let mut used = vec![Some(listen), self.peer_listen.as_deref()];
         for (key, purpose, address) in [
             ("resp_listen", "RESP", self.resp_listen.as_deref()),
             ("http_listen", "HTTP", self.http_listen.as_deref()),
+            ("console_listen", "the console", self.console_listen.as_deref()),
             ("sentinel_listen", "Sentinel clients", sentinel),
+            ("etcd_listen", "etcd clients", etcd),
             ("cluster_listen", "cluster clients", cluster.filter(|cluster| *cluster != listen)),
         ] {
             if let Some(address) = address.filter(|address| !address.ends_with(":0"))

@@ -2,6 +2,7 @@
 //! "'x' is not ...".
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
@@ -50,15 +51,48 @@ pub(super) fn busy_poll_us(word: &str) -> Result<u64, String> {
     us.ok_or_else(|| format!("a number of microseconds from 0 to {MAX}"))
 }
 
-/// Parses `0` or a duration with a unit, and returns milliseconds.
-pub(super) fn delay_ms(word: &str) -> Result<u64, String> {
-    let ms = match (word.strip_suffix("ms"), word.strip_suffix('s')) {
-        (Some(ms), _) => ms.parse().ok(),
-        (None, Some(seconds)) => seconds.parse().ok().and_then(|it: u64| it.checked_mul(1000)),
-        (None, None) => (word == "0").then_some(0),
+/// Parses `0` or a number with a unit, and returns milliseconds.
+fn duration_ms(word: &str) -> Option<u64> {
+    let (number, unit) = word.split_at(word.find(|it: char| !it.is_ascii_digit()).unwrap_or(0));
+    let unit_ms = match unit {
+        "0" => return Some(0),
+        "ms" => 1,
+        "s" => 1000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        "d" => 86_400_000,
+        _ => return None,
     };
-    ms.filter(|ms| *ms <= super::TIMEOUT_MS_MAX)
+    number.parse::<u64>().ok()?.checked_mul(unit_ms)
+}
+
+pub(super) fn delay_ms(word: &str) -> Result<u64, String> {
+    duration_ms(word)
+        .filter(|ms| *ms <= super::TIMEOUT_MS_MAX)
         .ok_or_else(|| "a duration of at most a day with a unit, such as 500ms or 10s".into())
+}
+
+pub(super) fn retention(word: &str) -> Result<Duration, String> {
+    const ACCEPTED_MS: std::ops::RangeInclusive<u64> = 1000..=3650 * 86_400_000;
+    duration_ms(word)
+        .filter(|ms| ACCEPTED_MS.contains(ms))
+        .map(Duration::from_millis)
+        .ok_or_else(|| "a duration from 1s to 3650d with a unit, such as 10m, 12h or 30d".into())
+}
+
+pub(super) fn retention_or_off(word: &str) -> Result<Option<Duration>, String> {
+    match word {
+        // etcd switches automatic compaction off with 0.
+        "off" | "0" => Ok(None),
+        _ => retention(word).map(Some).map_err(|accepted| format!("'off' or {accepted}")),
+    }
+}
+
+pub(super) fn file_mode(word: &str) -> Result<u32, String> {
+    match u32::from_str_radix(word, 8) {
+        Ok(mode @ 1..=0o777) => Ok(mode),
+        _ => Err("permissions in octal, such as 600 or 660".into()),
+    }
 }
 
 /// Sentinel's events separate their fields with spaces, and INFO with commas.

@@ -1,16 +1,29 @@
 //! A listening port that survives file descriptor exhaustion. A name such as `localhost` may
 //! resolve to several addresses, 127.0.0.1 and ::1; each gets its own socket.
 
+mod local;
+mod unix;
+
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::path::Path;
 use std::time::Duration;
 
-use mio::event::Source;
 use mio::net::{TcpListener, TcpStream};
+use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+
+pub use local::LocalConnector;
+
+use local::LocalQueue;
+use unix::UnixSocket;
+
+/// The address under which logs and quotas know a client of the Unix domain socket.
+const UNIX_PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The listen(2) backlog: connections that the kernel queues between two turns.
 const BACKLOG: i32 = 4096;
@@ -33,31 +46,25 @@ pub enum Accepted {
     Empty,
 }
 
-/// At least one listening socket; all are polled by one token.
+/// The origin of a listener's connections.
 #[derive(Debug)]
-pub struct Sockets(Vec<TcpListener>);
+enum Sockets {
+    /// At least one listening socket.
+    Tcp(Vec<TcpListener>),
+    Unix(UnixSocket),
+    Local(LocalQueue),
+}
 
-impl Source for Sockets {
-    fn register(
-        &mut self,
-        registry: &Registry,
-        token: Token,
-        interest: Interest,
-    ) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(|socket| socket.register(registry, token, interest))
-    }
-
-    fn reregister(
-        &mut self,
-        registry: &Registry,
-        token: Token,
-        interest: Interest,
-    ) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(|socket| socket.reregister(registry, token, interest))
-    }
-
-    fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(|socket| socket.deregister(registry))
+impl Sockets {
+    /// Calls `action` with each descriptor that becomes readable when a connection is pending.
+    fn for_each(&self, mut action: impl FnMut(SourceFd<'_>) -> io::Result<()>) -> io::Result<()> {
+        match self {
+            Sockets::Tcp(sockets) => {
+                sockets.iter().try_for_each(|socket| action(SourceFd(&socket.as_raw_fd())))
+            }
+            Sockets::Unix(socket) => action(SourceFd(&socket.as_raw_fd())),
+            Sockets::Local(queue) => action(SourceFd(&queue.as_raw_fd())),
+        }
     }
 }
 
@@ -70,6 +77,10 @@ pub struct Listener {
 }
 
 impl Listener {
+    fn new(sockets: Sockets) -> Listener {
+        Listener { sockets, spare: spare_descriptor() }
+    }
+
     /// Listens on every local address that `address`, a `HOST:PORT`, resolves to.
     ///
     /// # Errors
@@ -88,7 +99,7 @@ impl Listener {
         loop {
             tries -= 1;
             match listen_on_all(&addresses) {
-                Ok(sockets) => return Ok(Listener { sockets, spare: spare_descriptor() }),
+                Ok(sockets) => return Ok(Listener::new(Sockets::Tcp(sockets))),
                 Err(error)
                     if error.kind() == ErrorKind::AddrInUse
                         && tries > 0
@@ -99,30 +110,60 @@ impl Listener {
         }
     }
 
+    /// Listens on a Unix domain socket with the permissions `mode`. Replaces the socket file that
+    /// a killed process has left, and removes its own when it is dropped.
+    ///
+    /// # Errors
+    /// The path is in use, is too long, or cannot be created.
+    pub fn bind_unix(path: &Path, mode: u32) -> io::Result<Listener> {
+        UnixSocket::bind(path, mode).map(|socket| Listener::new(Sockets::Unix(socket)))
+    }
+
+    /// Returns a listener for the connections of other threads in this process.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn local() -> io::Result<(Listener, LocalConnector)> {
+        let (queue, connector) = LocalQueue::new()?;
+        Ok((Listener::new(Sockets::Local(queue)), connector))
+    }
+
     /// Returns the first bound address, with the actual port.
     ///
     /// # Errors
     /// getsockname(2) fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.sockets.0[0].local_addr()
+        self.local_addrs()?.first().copied().ok_or(ErrorKind::AddrNotAvailable.into())
     }
 
-    /// Returns all bound addresses.
+    /// Returns all bound TCP addresses.
     ///
     /// # Errors
     /// getsockname(2) fails.
     pub fn local_addrs(&self) -> io::Result<Vec<SocketAddr>> {
-        self.sockets.0.iter().map(TcpListener::local_addr).collect()
+        match &self.sockets {
+            Sockets::Tcp(sockets) => sockets.iter().map(TcpListener::local_addr).collect(),
+            Sockets::Unix(_) | Sockets::Local(_) => Ok(Vec::new()),
+        }
     }
 
-    /// Returns the sockets, for registering them.
-    pub fn source(&mut self) -> &mut Sockets {
-        &mut self.sockets
+    /// Makes a pending connection produce an event with `token`.
+    ///
+    /// # Errors
+    /// epoll_ctl(2) fails.
+    pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.sockets
+            .for_each(|mut source| registry.register(&mut source, token, Interest::READABLE))
     }
 
     /// Accepts from the first socket with a pending connection.
     fn accept_any(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        for socket in &self.sockets.0 {
+        let sockets = match &self.sockets {
+            Sockets::Tcp(sockets) => sockets,
+            Sockets::Unix(socket) => return Ok((as_stream(socket.accept()?), UNIX_PEER)),
+            Sockets::Local(queue) => return queue.accept().map(|(it, peer)| (as_stream(it), peer)),
+        };
+        for socket in sockets {
             match socket.accept() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 other => return other,
@@ -178,8 +219,24 @@ impl Listener {
     }
 }
 
+/// Returns the remote and the local address of a connection, as `CLIENT LIST` shows them.
+pub fn addresses_of(socket: &TcpStream, peer: SocketAddr) -> [String; 2] {
+    let local = SockRef::from(socket).local_addr().ok();
+    if let Some(path) = local.as_ref().and_then(|local| local.as_pathname()) {
+        return [(); 2].map(|()| format!("{}:0", path.display()));
+    }
+    let local = local.and_then(|local| local.as_socket());
+    [peer.to_string(), local.map(|local| local.to_string()).unwrap_or_default()]
+}
+
+/// Wraps a Unix domain socket in the type of all connections, which use only system calls that
+/// work on any stream socket.
+fn as_stream(socket: impl Into<OwnedFd>) -> TcpStream {
+    TcpStream::from(socket.into())
+}
+
 /// Listens on those `addresses` that are local, all on one port.
-fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
+fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut sockets: Vec<TcpListener> = Vec::new();
     let mut last = io::Error::new(ErrorKind::InvalidInput, "the host name resolves to no address");
     for address in addresses {
@@ -194,7 +251,7 @@ fn listen_on_all(addresses: &[SocketAddr]) -> io::Result<Sockets> {
             Err(error) => return Err(error),
         }
     }
-    if sockets.is_empty() { Err(last) } else { Ok(Sockets(sockets)) }
+    if sockets.is_empty() { Err(last) } else { Ok(sockets) }
 }
 
 /// Whether a bind error means that the address is not local.
@@ -256,7 +313,7 @@ mod tests {
     fn all_addresses_have_one_port_and_are_served() {
         let addresses = ["127.0.0.1:0", "127.0.0.2:0"].map(|address| address.parse().unwrap());
         let sockets = listen_on_all(&addresses).unwrap();
-        let mut listener = Listener { sockets, spare: None };
+        let mut listener = Listener::new(Sockets::Tcp(sockets));
         let [one, two] = listener.local_addrs().unwrap()[..] else { panic!("two sockets") };
         assert_eq!(one.port(), two.port());
         for address in [two, one, two] {
@@ -272,7 +329,7 @@ mod tests {
     fn an_address_that_is_not_local_is_skipped() {
         // 192.0.2.0/24 is for examples; nothing is sent there.
         let addresses = ["192.0.2.1:0", "127.0.0.1:0"].map(|address| address.parse().unwrap());
-        assert_eq!(listen_on_all(&addresses).unwrap().0.len(), 1);
+        assert_eq!(listen_on_all(&addresses).unwrap().len(), 1);
         assert!(listen_on_all(&addresses[..1]).is_err());
     }
 

@@ -54,13 +54,13 @@ struct HttpServer {
 /// # Errors
 /// A system call fails.
 pub fn open(
-    mut listener: Listener,
+    listener: Listener,
     config: &Config,
     certificate_expiry_s: Option<Arc<AtomicU64>>,
 ) -> io::Result<StatusResponder> {
     let poll = Poll::new()?;
     let http_waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-    poll.registry().register(listener.source(), LISTENER, Interest::READABLE)?;
+    listener.register(poll.registry(), LISTENER)?;
     let (responder, querier) = query_channel(http_waker);
     let server = HttpServer {
         poll,

@@ -148,7 +148,7 @@ impl Connection {
         let frontend = Frontend::new(port, client.peer, &stream);
         Connection {
             stream: Stream::new(stream, None),
-            tls_state: TlsState::Unknown,
+            tls_state: if port == Port::Local { TlsState::Settled } else { TlsState::Unknown },
             frontend,
             client,
             inbox: Vec::new(),

@@ -235,7 +235,9 @@ impl Frontend {
     /// Returns the frontend of a new connection on `port`.
     pub fn new(port: Port, peer: SocketAddr, socket: &TcpStream) -> Frontend {
         match port {
-            Port::Main => Frontend::Undetected { pinged: false, mode: Mode::Standalone },
+            Port::Main | Port::Local | Port::Etcd => {
+                Frontend::Undetected { pinged: false, mode: Mode::Standalone }
+            }
             Port::MainInClusterMode => Frontend::Undetected { pinged: false, mode: Mode::Cluster },
             Port::Resp(mode) => Frontend::Resp(Box::new(RespFrontend::new(mode, peer, socket))),
         }
@@ -285,6 +287,10 @@ pub enum Port {
     MainInClusterMode,
     /// `--resp-listen`, `--cluster-listen` or `--sentinel-listen`.
     Resp(Mode),
+    /// `--unix-socket` and the console. Like `Main`, but never with TLS.
+    Local,
+    /// `--etcd-listen`.
+    Etcd,
 }
 
 impl Port {

@@ -28,6 +28,7 @@ use super::{KEPT_LIST_BYTES, Modes, Protocol};
 use crate::config::{FollowerWrites, Fsync};
 use crate::core::state::store::{Item, KeyHash};
 use crate::server::connection::{Replies, ReplyQueue};
+use crate::server::listener;
 use crate::server::pubsub::{Fanout, Frames};
 use crate::server::request::{
     CatchUp, ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
@@ -245,12 +246,11 @@ impl Protocol for RespFrontend {
 impl RespFrontend {
     /// Creates the state of a new connection.
     pub fn new(mode: Mode, peer: SocketAddr, socket: &TcpStream) -> RespFrontend {
-        let local = socket.local_addr().map_or_else(|_| String::new(), |local| local.to_string());
         RespFrontend {
             replies: ReplyQueue::new(),
             decoder: Decoder::default(),
             state: ConnectionState::new(mode),
-            addresses: [peer.to_string(), local],
+            addresses: listener::addresses_of(socket, peer),
             descriptor: socket.as_raw_fd(),
             input_bytes: 0,
             exec: None,

@@ -9,7 +9,7 @@ use kvorum_protocol::peer::wire::{self, Frame};
 use kvorum_protocol::peer::{Lane, Message, Reason, Rejection, Secret};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use mio::event::Event;
-use mio::{Interest, Registry, Token, Waker};
+use mio::{Registry, Token, Waker};
 
 use super::keepalive::SharedLinks;
 use super::known::Known;
@@ -142,12 +142,12 @@ impl Peers {
     /// # Errors
     /// A system call fails.
     pub fn start(
-        mut config: PeersConfig,
+        config: PeersConfig,
         registry: Registry,
         listener: Token,
         waker: Arc<Waker>,
     ) -> std::io::Result<Peers> {
-        registry.register(config.listener.source(), listener, Interest::READABLE)?;
+        config.listener.register(&registry, listener)?;
         let roster = Roster::new(config.id, config.members, config.join_index);
         let configured = |id| config.configured.as_ref().and_then(|list| list.get(id));
         let routes = roster.others().map(|member| {

@@ -178,7 +178,7 @@ impl Clients {
         port: Port,
         now: Instant,
     ) -> io::Result<()> {
-        if stream.set_nodelay(true).is_err() {
+        if port != Port::Local && stream.set_nodelay(true).is_err() {
             // The client has already disconnected, as health probes do.
             return Ok(());
         }

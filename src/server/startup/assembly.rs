@@ -102,6 +102,8 @@ impl Prepared {
         }
         listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
         listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
+        listeners.extend(ports.etcd.map(|listener| (Port::Etcd, listener)));
+        listeners.extend(ports.local.into_iter().map(|listener| (Port::Local, listener)));
         let group = GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk };
         let responder = ports.http.map(|http| http.responder);
         Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })

@@ -1,4 +1,4 @@
-//! A node's ports: client, RESP-only, cluster, Sentinel, HTTP and peer.
+//! A node's ports: client, RESP-only, cluster, Sentinel, etcd, HTTP and peer, and its Unix socket.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,6 +26,7 @@ pub struct EarlyPorts {
     clients: Option<Listener>,
     resp: Option<Listener>,
     sentinel: Option<Listener>,
+    etcd: Option<Listener>,
     http: Option<HttpPort>,
 }
 
@@ -39,6 +40,10 @@ pub struct Ports {
     pub cluster: Option<Listener>,
     /// The Sentinel port.
     pub sentinel: Option<Listener>,
+    /// The port for etcd clients.
+    pub etcd: Option<Listener>,
+    /// The listeners whose connections do not cross a network.
+    pub local: Vec<Listener>,
     /// The monitoring endpoint.
     pub http: Option<HttpPort>,
     /// The peer port, if this node has a peer address.
@@ -62,10 +67,12 @@ impl EarlyPorts {
         certificates: Option<&Certificates>,
     ) -> Result<EarlyPorts, ServeError> {
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
+        let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
         Ok(EarlyPorts {
             clients: config.listen.as_deref().map(|at| bind("--listen", at)).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
+            etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
             http: config
                 .http_listen
                 .as_deref()
@@ -79,7 +86,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -95,7 +102,15 @@ impl EarlyPorts {
                 Some(bind_peers(address, config.proves_peers())?)
             }
         };
-        Ok(Ports { clients, resp, cluster, sentinel, http, peers })
+        // Bound after recovery: until then a signal ends the process without removing the file.
+        let unix = config.unix_socket.as_deref().map(|path| {
+            Listener::bind_unix(path, config.unix_socket_mode).map_err(|source| {
+                let address = path.display().to_string();
+                ServeError::Listen { flag: "--unix-socket", address, source }
+            })
+        });
+        let local = Vec::from_iter(unix.transpose()?);
+        Ok(Ports { clients, resp, cluster, sentinel, etcd, local, http, peers })
     }
 }
 
@@ -136,7 +151,7 @@ impl Ports {
 
     /// Whether a client port is reachable from other machines.
     pub fn are_exposed(&self) -> bool {
-        let others = [&self.resp, &self.cluster, &self.sentinel].into_iter().flatten();
+        let others = [&self.resp, &self.cluster, &self.sentinel, &self.etcd].into_iter().flatten();
         let listeners = std::iter::once(&self.clients).chain(others);
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())

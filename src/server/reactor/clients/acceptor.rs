@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kvorum_protocol::ErrorCode;
+use mio::Registry;
 use mio::net::TcpStream;
-use mio::{Interest, Registry};
 
 use crate::core::Instant;
 use crate::server::frontends::Port;
@@ -33,11 +33,11 @@ pub struct Acceptor {
 impl Acceptor {
     /// Registers the listeners.
     pub(super) fn new(
-        mut listeners: Vec<(Port, Listener)>,
+        listeners: Vec<(Port, Listener)>,
         registry: &Registry,
     ) -> io::Result<Acceptor> {
-        for (_, listener) in &mut listeners {
-            registry.register(listener.source(), CLIENT_LISTENERS, Interest::READABLE)?;
+        for (_, listener) in &listeners {
+            listener.register(registry, CLIENT_LISTENERS)?;
         }
         Ok(Acceptor { listeners, deadline: Instant::NEVER, opens_at: Instant::default() })
     }
