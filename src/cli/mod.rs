@@ -12,11 +12,13 @@ mod backup;
 mod certificates;
 mod client;
 mod demo;
+mod error;
 mod json;
 mod list;
 mod lock;
 mod manual;
 mod member;
+mod migrate;
 mod pair;
 mod pairs;
 mod part;
@@ -37,21 +39,16 @@ mod user;
 mod wal;
 mod watch;
 
-use std::ffi::OsString;
-use std::fmt;
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use kvorum_protocol::LogIndex;
 
-use crate::bench::{self, BenchError};
-use crate::config::{ConfigError, ServeFlags, redacted};
-use crate::server::{self, ServeError, Tone};
-use crate::snapshot::SnapshotError;
-use crate::wal::WalError;
+use crate::bench;
+use crate::config::{ServeFlags, redacted};
+use crate::server::{self, Tone};
 use access::AccessFlags;
+use error::Error;
 use servers::ClientError;
 use wal::WalCommand;
 
@@ -201,25 +198,11 @@ enum Command {
     /// Downloads a point-in-time snapshot, which includes every write acknowledged so far, from the
     /// first server that responds. FILE appears only after it is complete and verified.
     Backup(backup::BackupFlags),
-    /// Create a data directory for a new cluster from a backup
-    ///
-    /// Nodes of the old cluster cannot join the new one. Prints the command that starts the node.
-    /// For several nodes, restore each from the same file, with its own --id and the same --member
-    /// list.
     Restore(restore::RestoreFlags),
-    /// Export all keys and values as JSON lines
-    ///
-    /// Writes a point-in-time copy, one object per line: {"key":"k","value":"v"}. Bytes that are
-    /// not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is in
-    /// "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
-    /// unless --include-leased is given.
     Export(pairs::ExportFlags),
-    /// Import keys and values from JSON lines or a JSON array
-    ///
-    /// Reads the format of `kvorum export`, in UTF-8 or UTF-16. One of ttl, ttl_ms, expires_at and
-    /// expires_at_ms sets the expiry. Existing keys are overwritten. An invalid line stops the
-    /// import with exit code 1.
     Import(pairs::ImportFlags),
+    Verify(migrate::verify::VerifyFlags),
+    ConvertConfig(migrate::config::ConvertFlags),
     /// Print a shell completion script
     ///
     /// bash: add `source <(kvorum completions bash)` to ~/.bashrc. zsh: save the script as _kvorum
@@ -239,222 +222,6 @@ struct BenchFlags {
     args: bench::Args,
     #[command(flatten, next_help_heading = "Connection")]
     access: AccessFlags,
-}
-
-/// The reason that a command failed.
-#[derive(Debug)]
-enum Error {
-    Usage(clap::Error),
-    Config(ConfigError),
-    Serve(ServeError),
-    Client(ClientError),
-    Bench(BenchError),
-    Wal(WalError),
-    Snapshot(SnapshotError),
-    Backup(backup::BackupError),
-    Restore(restore::RestoreError),
-    Import(pairs::ImportError),
-    Certificates(certificates::CertificatesError),
-    /// The key or user does not exist.
-    NotFound,
-    /// The key's version does not match the condition.
-    Conflict(LogIndex),
-    /// The lock is held by another process. Holds its value, if known.
-    Locked(Option<Vec<u8>>),
-    /// A child command cannot be run.
-    Start {
-        program: OsString,
-        source: io::Error,
-    },
-    /// The child command exited with this code, and has printed its own error.
-    Exited(u8),
-    /// Some nodes did not answer. The output shows which.
-    Unreachable,
-    /// A demo node failed to start.
-    Demo {
-        id: u16,
-        last_line: String,
-    },
-    /// A requested port cannot be bound.
-    Port {
-        port: u16,
-        source: io::Error,
-    },
-    /// There is no password for a new user.
-    NoPassword(String),
-    /// The user to add already exists.
-    UserExists(String),
-    /// No server was reachable. Holds the prompt's error line.
-    NotConnected(String),
-    /// The number of piped requests that failed.
-    Failed(u64),
-    /// The man pages cannot be written.
-    Manual {
-        directory: PathBuf,
-        source: io::Error,
-    },
-    /// The terminal cannot be used.
-    Terminal(io::Error),
-    /// The leadership transfer timed out. Holds the last known leader.
-    TransferTimeout(Option<String>),
-    Output(io::Error),
-}
-
-impl Error {
-    fn exit_code(&self) -> ExitCode {
-        match self {
-            Error::Usage(_) | Error::Config(_) => ExitCode::from(2),
-            Error::Client(error) if error.is_wrong_usage() => ExitCode::from(2),
-            Error::Bench(error) if error.is_usage() => ExitCode::from(2),
-            Error::Restore(restore::RestoreError::Members(_)) => ExitCode::from(2),
-            Error::Exited(code) => ExitCode::from(*code),
-            Error::Serve(_)
-            | Error::Client(_)
-            | Error::Bench(_)
-            | Error::Wal(_)
-            | Error::Snapshot(_)
-            | Error::Backup(_)
-            | Error::Restore(_)
-            | Error::Import(_)
-            | Error::Certificates(_)
-            | Error::NotFound
-            | Error::Conflict(_)
-            | Error::Locked(_)
-            | Error::Start { .. }
-            | Error::NoPassword(_)
-            | Error::UserExists(_)
-            | Error::Unreachable
-            | Error::NotConnected(_)
-            | Error::Failed(_)
-            | Error::Terminal(_)
-            | Error::Manual { .. }
-            | Error::Demo { .. }
-            | Error::Port { .. }
-            | Error::TransferTimeout(_)
-            | Error::Output(_) => ExitCode::FAILURE,
-        }
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Usage(error) => f.write_str(&usage::one_line(error)),
-            Error::Config(error) => error.fmt(f),
-            Error::Serve(error) => error.fmt(f),
-            Error::Client(error) => error.fmt(f),
-            Error::Bench(error) => error.fmt(f),
-            Error::Wal(error) => error.fmt(f),
-            Error::Snapshot(error) => error.fmt(f),
-            Error::Backup(error) => error.fmt(f),
-            Error::Restore(error) => error.fmt(f),
-            Error::Import(error) => error.fmt(f),
-            Error::Certificates(error) => error.fmt(f),
-            Error::NotFound => f.write_str("NOT_FOUND"),
-            Error::NoPassword(name) => write!(
-                f,
-                "no password for user {name} and no terminal to prompt on; use --new-password-file"
-            ),
-            Error::UserExists(name) => {
-                write!(f, "user {name} already exists; change it with `kvorum user set {name}`")
-            }
-            Error::Conflict(version) => write!(f, "CONFLICT version={version}"),
-            Error::Locked(None) => f.write_str("LOCKED"),
-            Error::Locked(Some(holder)) => write!(f, "LOCKED by {}", holder.escape_ascii()),
-            Error::Start { program, source } => {
-                write!(f, "cannot run {}: {source}", program.display())
-            }
-            Error::Exited(code) => write!(f, "the command exited with code {code}"),
-            Error::Unreachable => f.write_str("the request failed on at least one server"),
-            Error::NotConnected(line) => f.write_str(line.strip_prefix("ERROR ").unwrap_or(line)),
-            Error::Failed(1) => f.write_str("1 request failed"),
-            Error::Failed(count) => write!(f, "{count} requests failed"),
-            Error::Manual { directory, source } => {
-                write!(f, "cannot write the man pages to {}: {source}", directory.display())
-            }
-            Error::Terminal(error) => write!(f, "cannot use the terminal: {error}"),
-            Error::Demo { id, last_line } => {
-                write!(f, "node {id} failed to start: {last_line}")
-            }
-            Error::Port { port, source } => {
-                write!(f, "cannot listen on port {port}: {source}; choose another --port")
-            }
-            Error::TransferTimeout(Some(view)) => {
-                write!(f, "the leadership transfer timed out: {view}; try again")
-            }
-            Error::TransferTimeout(None) => f.write_str("the cluster has no leader; try again"),
-            Error::Output(error) => write!(f, "cannot write to standard output: {error}"),
-        }
-    }
-}
-
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Error {
-        Error::Config(error)
-    }
-}
-
-impl From<ServeError> for Error {
-    fn from(error: ServeError) -> Error {
-        match error {
-            ServeError::Config(error) => Error::Config(error),
-            error => Error::Serve(error),
-        }
-    }
-}
-
-impl From<ClientError> for Error {
-    fn from(error: ClientError) -> Error {
-        Error::Client(error)
-    }
-}
-
-impl From<BenchError> for Error {
-    fn from(error: BenchError) -> Error {
-        match error {
-            BenchError::Print(error) => Error::Output(error),
-            error => Error::Bench(error),
-        }
-    }
-}
-
-impl From<WalError> for Error {
-    fn from(error: WalError) -> Error {
-        match error {
-            WalError::Output { source } => Error::Output(source),
-            error => Error::Wal(error),
-        }
-    }
-}
-
-impl From<SnapshotError> for Error {
-    fn from(error: SnapshotError) -> Error {
-        Error::Snapshot(error)
-    }
-}
-
-impl From<backup::BackupError> for Error {
-    fn from(error: backup::BackupError) -> Error {
-        Error::Backup(error)
-    }
-}
-
-impl From<restore::RestoreError> for Error {
-    fn from(error: restore::RestoreError) -> Error {
-        Error::Restore(error)
-    }
-}
-
-impl From<pairs::ImportError> for Error {
-    fn from(error: pairs::ImportError) -> Error {
-        Error::Import(error)
-    }
-}
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Error {
-        Error::Output(error)
-    }
 }
 
 /// Runs the command line of this process.
@@ -512,6 +279,8 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Restore(flags)) => restore::run(&flags),
         Some(Command::Export(flags)) => pairs::export(&flags),
         Some(Command::Import(flags)) => pairs::import(&flags),
+        Some(Command::Verify(flags)) => migrate::verify::run(&flags),
+        Some(Command::ConvertConfig(flags)) => migrate::config::run(&flags),
         Some(Command::Completions(flags)) => manual::completions(&flags, &Cli::command()),
         Some(Command::Man(flags)) => manual::man(&flags, Cli::command()),
     }

@@ -1,1 +1,7 @@
 //! Copies data between kvorum and Redis or etcd.
+
+pub mod config;
+pub mod etcd;
+pub mod files;
+pub mod redis;
+pub mod target;

@@ -1,5 +1,6 @@
 //! Tests of the log, snapshots and backups, with and without disk faults.
 
+mod archive;
 mod backup;
 mod collections;
 mod compaction;

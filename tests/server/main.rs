@@ -2,6 +2,7 @@
 
 mod blocking;
 mod cache;
+mod console;
 mod contract_text;
 mod crowds;
 mod faults;
@@ -15,12 +16,14 @@ mod long_replies;
 mod memory;
 mod messages;
 mod operators;
+mod packaging;
 mod python_client;
 mod resp_compat;
 mod scripts;
 mod sessions;
 mod shared_values;
 mod tls;
+mod unix_socket;
 mod users;
 mod watches;
 

@@ -18,6 +18,12 @@ use crate::cli::snapshot::FileOfDisk;
 use crate::client::{Connection, Reply, RequestId, Value};
 use crate::snapshot::{Export, verify};
 
+/// Export all keys and values as JSON lines
+///
+/// Writes a point-in-time copy, one object per line: {"key":"k","value":"v"}. Bytes that are
+/// not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is in
+/// "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
+/// unless --include-leased is given.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ExportFlags {
     #[command(flatten)]

@@ -29,6 +29,11 @@ const PIPELINED_BYTES_MAX: usize = 1 << 20;
 /// A batch is sent when its keys and values have this many bytes, or [`WRITES_IN_FLIGHT`] pairs.
 const BATCH_BYTES: usize = 256 << 10;
 
+/// Import keys and values from JSON lines or a JSON array
+///
+/// Reads the format of `kvorum export`, in UTF-8 or UTF-16. One of ttl, ttl_ms, expires_at and
+/// expires_at_ms sets the expiry. Existing keys are overwritten. An invalid line stops the
+/// import with exit code 1.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
     #[command(flatten)]

@@ -33,6 +33,11 @@ const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
 /// A margin may advance the counter up to here, which leaves half of all versions for writes.
 const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 
+/// Create a data directory for a new cluster from a backup
+///
+/// Nodes of the old cluster cannot join the new one. Prints the command that starts the node.
+/// For several nodes, restore each from the same file, with its own --id and the same --member
+/// list.
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
     /// A backup file, or a stopped node's data directory, which is not modified and is restored up

@@ -1,0 +1,1 @@
+//! `kvorum import --from redis://` and `kvorum export --to redis://`.

@@ -1,0 +1,1 @@
+//! Converts a `redis.conf` to kvorum's settings.

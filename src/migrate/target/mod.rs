@@ -1,0 +1,1 @@
+//! Writes imported data to a kvorum cluster.

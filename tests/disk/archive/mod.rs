@@ -1,0 +1,1 @@
+//! The archive, and point-in-time recovery.

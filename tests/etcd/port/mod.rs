@@ -1,0 +1,1 @@
+//! The etcd port: limits, users, TLS and the JSON gateway.

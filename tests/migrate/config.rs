@@ -1,0 +1,1 @@
+//! `kvorum convert-config`.

@@ -1,0 +1,1 @@
+//! A running Redis as the source or the destination.

@@ -1,0 +1,1 @@
+//! The service manager protocol, and the container files.
