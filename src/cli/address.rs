@@ -1,4 +1,4 @@
-//! Parses `--servers`: a comma-separated list of addresses and `redis://` URLs.
+//! Parses `--servers`: a comma-separated list of addresses, socket paths and `redis://` URLs.
 //!
 //! An error never quotes the input, which may contain a password.
 
@@ -6,7 +6,8 @@ use crate::config::LISTEN_DEFAULT;
 
 const SCHEMES: [(&str, bool); 2] = [("redis://", false), ("rediss://", true)];
 
-const EXPECTED: &str = "expected HOST:PORT, HOST, PORT or redis[s]://[USER:PASSWORD@]HOST[:PORT]";
+const EXPECTED: &str =
+    "expected HOST:PORT, HOST, PORT, /PATH or redis[s]://[USER:PASSWORD@]HOST[:PORT]";
 
 /// The connection settings that a URL contains.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -23,7 +24,8 @@ impl std::fmt::Debug for UrlSettings {
     }
 }
 
-/// Returns the servers as `HOST:PORT`, and the settings of the URLs. `port` is the value of `-p`.
+/// Returns the servers as `HOST:PORT` or paths, and the settings of the URLs. `port` is the value
+/// of `-p`.
 pub(super) fn parse_servers(
     list: &str,
     port: Option<u16>,
@@ -38,8 +40,7 @@ pub(super) fn parse_servers(
                 }
                 addresses
             }
-            None if group.contains(['@', '/']) => return Err(EXPECTED),
-            None if group.split(',').any(str::is_empty) => return Err(EXPECTED),
+            None if group.split(',').any(is_malformed) => return Err(EXPECTED),
             None => group,
         };
         for address in addresses.split(',') {
@@ -47,6 +48,17 @@ pub(super) fn parse_servers(
         }
     }
     Ok((servers, settings.unwrap_or_default()))
+}
+
+/// Whether a list element that is not a `redis://` URL is neither an address nor a path.
+fn is_malformed(address: &str) -> bool {
+    address.is_empty() || address.contains(['@', '/']) && socket_path(address.trim()).is_none()
+}
+
+/// Returns the path if `address` names a Unix domain socket: `/PATH`, `./PATH` or `unix:///PATH`.
+fn socket_path(address: &str) -> Option<&str> {
+    let path = address.strip_prefix("unix://").unwrap_or(address);
+    ["/", "./", "../"].iter().any(|start| path.starts_with(start)).then_some(path)
 }
 
 /// Splits only at commas that precede a URL, because a password may contain commas.
@@ -97,8 +109,11 @@ fn percent_decode(text: &str) -> Result<String, &'static str> {
     String::from_utf8(bytes).map_err(|_| INVALID)
 }
 
-/// Completes an address to `HOST:PORT`.
+/// Completes an address to `HOST:PORT`, unless it is a path.
 fn parse_address(address: &str, port_flag: Option<u16>) -> Result<String, &'static str> {
+    if let Some(path) = socket_path(address) {
+        return Ok(path.to_owned());
+    }
     let (host_default, port_default) = LISTEN_DEFAULT.rsplit_once(':').expect("HOST:PORT");
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
     let bracketed;
@@ -142,6 +157,7 @@ mod tests {
             ("::1", "[::1]:6379"),
             ("[::1]", "[::1]:6379"),
             ("[::1]:7000, a:1", "[::1]:7000,a:1"),
+            ("/run/k.sock, ./k,unix:///k,a", "/run/k.sock,./k,/k,a:6379"),
             ("redis://", "127.0.0.1:6379"),
             ("redis://a/0", "a:6379"),
             ("a:1,REDIS://u:p,q@b:2,c:3,redis://u:p,q@[::1]:4/", "a:1,b:2,c:3,[::1]:4"),
@@ -171,7 +187,7 @@ mod tests {
 
     #[test]
     fn invalid_servers_are_rejected() {
-        let invalid = "0 70000 a:99999 a:0 a:b a: a,,b 6379:6379 http://a u:p@a redis://a/1 \
+        let invalid = "0 70000 a:99999 a:0 a:b a: a,,b 6379:6379 http://a u:p@a a/b unix://a redis://a/1 \
                        redis://a?db=0 redis://:%zz@a redis://u:p redis://a,rediss://b";
         for list in invalid.split(' ').chain([""]) {
             assert!(servers(list, None).is_err(), "{list}");

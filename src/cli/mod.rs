@@ -288,6 +288,10 @@ fn run(cli: Cli) -> Result<(), Error> {
 
 fn run_bench(BenchFlags { mut args, mut access }: BenchFlags) -> Result<(), Error> {
     (args.servers, access.url) = servers::resolve(&args.servers, None).map_err(Error::Usage)?;
+    if args.servers.iter().any(|server| server.contains('/')) {
+        let reason = "the benchmark connects only over TCP; use HOST:PORT, or redis-benchmark -s";
+        return Err(Error::Usage(servers::invalid("--servers", reason)));
+    }
     if !args.beside.is_empty() {
         let invalid = |reason| Error::Usage(servers::invalid("--beside", reason));
         let (beside, url) =

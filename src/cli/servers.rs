@@ -27,8 +27,8 @@ const SERVERS: &str = "KVORUM_SERVERS";
 
 #[derive(Debug, clap::Args)]
 struct RawClientFlags {
-    /// Comma-separated servers; one reachable server is enough. Each is HOST:PORT, HOST, PORT or
-    /// redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    /// Comma-separated servers; one reachable server is enough. Each is HOST:PORT, HOST, PORT,
+    /// redis[s]://[USER:PASSWORD@]HOST[:PORT], or /PATH or ./PATH of a Unix domain socket
     #[arg(short = 'u', long, env = SERVERS, hide_env_values = true, value_name = "LIST")]
     #[arg(default_value = LISTEN_DEFAULT)]
     servers: Vec<String>,
@@ -49,7 +49,7 @@ struct RawClientFlags {
 /// The validated connection flags.
 #[derive(Debug)]
 pub(super) struct ClientFlags {
-    /// Each is `HOST:PORT`.
+    /// Each is `HOST:PORT` or a path.
     servers: Vec<String>,
     pub timeout_ms: u64,
     access: AccessFlags,

@@ -25,11 +25,12 @@ Commands:
   Prompt     cli
   Cluster    ping, status, top, member, transfer
   Security   user, certificates
-  Data       backup, restore, export, import, snapshot, wal, repair
+  Data       backup, restore, snapshot, wal, repair
+  Migration  import, export, verify, convert-config
   Tools      bench, completions, man
 
 Common connection flags:
-  -u, --servers LIST   HOST:PORT or a redis:// URL [default: 127.0.0.1:6379]
+  -u, --servers LIST   HOST:PORT, socket path or redis:// URL [default: 127.0.0.1:6379]
   -p, --port PORT      Server port
 
 `kvorum help` describes each command in one line. `kvorum COMMAND --help` lists
@@ -153,6 +154,7 @@ fn flag_tip(flag: &str, command: &Command) -> Option<String> {
         }
         "port" | "host" | "bind" if serves => "use --listen HOST:PORT",
         "port" | "host" | "endpoints" if connects => "use --servers HOST:PORT",
+        "s" | "socket" | "unix-socket" if connects => "use --servers /PATH",
         "a" | "pass" | "password" if serves || connects => "use --password-file FILE",
         "cacert" | "cert" | "key" if connects => {
             "use --tls-ca-cert-file, --tls-cert-file and --tls-key-file"

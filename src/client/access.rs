@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_tls::{ClientConfig, ClientFiles, FileStamp, Identity, Session, stamps};
 
+use super::endpoint::is_unix_socket;
 use super::error::{Cause, Error, ErrorKind};
 use super::failure::Failure;
 use super::options::Options;
@@ -123,9 +124,12 @@ impl Access {
         lock(&self.refusals).insert(address.to_owned(), (Instant::now(), failure.clone()));
     }
 
-    /// Creates the TLS session for a connection to `HOST:PORT`; `None` if TLS is off.
+    /// Creates the TLS session for a connection to `HOST:PORT`; `None` if TLS is off, and for a
+    /// Unix domain socket.
     pub(crate) fn session(&self, address: &str) -> Result<Option<Session>, Failure> {
-        let Some(settings) = &self.tls else { return Ok(None) };
+        let Some(settings) = self.tls.as_ref().filter(|_| !is_unix_socket(address)) else {
+            return Ok(None);
+        };
         let host = || lock(&self.names).get(address).cloned().unwrap_or_else(|| host_of(address));
         let name = settings.server_name.clone().unwrap_or_else(host);
         let session = Session::client(&settings.config(), &name);

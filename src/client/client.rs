@@ -29,8 +29,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the cluster that these servers (`HOST:PORT`) belong to. One live server is
-    /// enough.
+    /// Connects to the cluster that these servers (`HOST:PORT`, or the path of a Unix domain
+    /// socket) belong to. One live server is enough.
     ///
     /// # Errors
     /// [`Cause::NoServer`] if each server was tried once and failed; wrong usage as for

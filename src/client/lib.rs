@@ -89,6 +89,7 @@ mod cluster;
 mod collections;
 mod commands;
 mod connection;
+mod endpoint;
 mod error;
 mod failure;
 #[doc(hidden)]

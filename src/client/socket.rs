@@ -1,11 +1,11 @@
-//! A TCP connection to a server. All socket system calls of the client library are here.
+//! A connection to a server, and the system calls on it.
 //!
 //! Blocking callers use [`Socket::open`]. A pipeline performs the same steps without blocking:
 //! [`connect_soon`](Socket::connect_soon), [`is_connected`](Socket::is_connected) and
 //! [`begin`](Socket::begin).
 
 use std::io::{self, ErrorKind};
-use std::net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsRawFd as _;
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,9 @@ use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags, recv, send};
+use rustix::net::{RecvFlags, SendFlags, getpeername, recv, send};
 
+use super::endpoint::Endpoint;
 use super::failure::Failure;
 use super::greeting::{Home, Introduction};
 use super::input::Input;
@@ -54,21 +55,21 @@ impl Socket {
     /// Connects to `HOST:PORT` with `home`'s TLS settings and credentials, and verifies the
     /// server's cluster. Tries each address of the host until one succeeds.
     pub(super) fn open(address: &str, home: &Home, deadline: Instant) -> Result<Opened, Failure> {
-        Socket::open_first(&resolve(address)?, address, home, deadline)
+        Socket::open_first(&Endpoint::resolve(address)?, address, home, deadline)
     }
 
     /// Splits the time among the addresses, so that an unresponsive one does not use it all.
     fn open_first(
-        addresses: &[SocketAddr],
+        addresses: &[Endpoint],
         address: &str,
         home: &Home,
         deadline: Instant,
     ) -> Result<Opened, Failure> {
         let mut last = Failure::Unresolved;
-        for (at, socket_address) in addresses.iter().enumerate() {
+        for (at, endpoint) in addresses.iter().enumerate() {
             let now = Instant::now();
             let part = part(deadline.saturating_duration_since(now), addresses.len() - at);
-            match Socket::open_at(*socket_address, address, home, deadline.min(now + part)) {
+            match Socket::open_at(endpoint, address, home, deadline.min(now + part)) {
                 Ok(opened) => return Ok(opened),
                 Err(failure) => last = last.or(failure),
             }
@@ -77,13 +78,13 @@ impl Socket {
     }
 
     fn open_at(
-        socket_address: SocketAddr,
+        endpoint: &Endpoint,
         address: &str,
         home: &Home,
         deadline: Instant,
     ) -> Result<Opened, Failure> {
         let tls = Secured::new(address, home)?;
-        let stream = TcpStream::connect_timeout(&socket_address, remaining(deadline)?)?;
+        let stream = endpoint.connect(remaining(deadline)?)?;
         stream.set_read_timeout(Some(TICK))?;
         let socket = Socket { stream, tls };
         socket.begin(&home.opening())?;
@@ -111,12 +112,12 @@ impl Socket {
 
     /// Starts a non-blocking connect.
     pub(super) fn connect_soon(
-        socket_address: SocketAddr,
+        endpoint: &Endpoint,
         address: &str,
         home: &Home,
     ) -> Result<Socket, Failure> {
         let tls = Secured::new(address, home)?;
-        Ok(Socket { stream: mio::net::TcpStream::connect(socket_address)?.into(), tls })
+        Ok(Socket { stream: endpoint.connect_soon()?, tls })
     }
 
     /// Registers the socket for read and write events.
@@ -131,17 +132,15 @@ impl Socket {
         if let Some(error) = self.stream.take_error()? {
             return Err(error.into());
         }
-        match self.stream.peer_addr() {
+        match getpeername(&self.stream) {
             Ok(_) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(Errno::NOTCONN) => Ok(false),
+            Err(error) => Err(io::Error::from(error).into()),
         }
     }
 
     /// Sends the handshake bytes on a new connection.
     pub(super) fn begin(&self, words: &[u8]) -> Result<(), Failure> {
-        // The client batches requests itself, so Nagle's algorithm is not needed.
-        self.stream.set_nodelay(true)?;
         // They always fit into an empty send buffer.
         if self.send(words)? == words.len() { Ok(()) } else { Err(Failure::Silent) }
     }
@@ -293,12 +292,6 @@ pub(super) fn receive_now(stream: &TcpStream, into: &mut [u8]) -> io::Result<usi
     Ok(recv(stream, into, RecvFlags::DONTWAIT)?.1)
 }
 
-/// Resolves `HOST:PORT` to at least one address. CAVEAT: the system resolver has no deadline.
-pub(super) fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
-    let addresses: Vec<_> = address.to_socket_addrs().map_err(|_| Failure::Unresolved)?.collect();
-    if addresses.is_empty() { Err(Failure::Unresolved) } else { Ok(addresses) }
-}
-
 /// Returns each address's share of the remaining time.
 pub(super) fn part(left: Duration, addresses: usize) -> Duration {
     (left / u32::try_from(addresses).unwrap_or(u32::MAX)).max(ADDRESS_TIMEOUT_MIN)
@@ -324,7 +317,8 @@ mod tests {
     #[test]
     fn an_address_that_does_not_answer_leaves_time_for_the_others() {
         let [silent, closed, good] = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = [&silent, &closed, &good].map(|listener| listener.local_addr().unwrap());
+        let addresses =
+            [&silent, &closed, &good].map(|listener| Endpoint::Tcp(listener.local_addr().unwrap()));
         drop(closed);
         let server = thread::spawn(move || greeting::greet(&mut good.accept().unwrap().0));
         let deadline = Instant::now() + Duration::from_secs(6);

@@ -1,7 +1,6 @@
 //! A pipeline's non-blocking connection to one server.
 
 use std::io;
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use kvorum_protocol::Request;
@@ -9,10 +8,11 @@ use kvorum_protocol::binary::{RequestHead, ResponseFrame, encode_request};
 use mio::{Registry, Token};
 
 use super::plan::Taken;
+use crate::endpoint::Endpoint;
 use crate::failure::Failure;
 use crate::greeting::Home;
 use crate::input::Input;
-use crate::socket::{OPEN_TIMEOUT, Socket, part, resolve};
+use crate::socket::{OPEN_TIMEOUT, Socket, part};
 
 /// One read receives a whole window of replies, up to this size.
 const SPACE_BYTES_MIN: usize = 128 << 10;
@@ -88,7 +88,7 @@ impl Link {
             _ if self.output.is_empty() => Ok(Taken::default()),
             Stage::Closed => {
                 // CAVEAT: name resolution blocks.
-                self.connect(&resolve(address)?, address, registry, token, now)?;
+                self.connect(&Endpoint::resolve(address)?, address, registry, token, now)?;
                 Ok(Taken::default())
             }
             Stage::Connecting | Stage::Greeting => match self.opens_until {
@@ -101,15 +101,15 @@ impl Link {
 
     fn connect(
         &mut self,
-        addresses: &[SocketAddr],
+        addresses: &[Endpoint],
         address: &str,
         registry: &Registry,
         token: Token,
         now: Instant,
     ) -> Result<(), Failure> {
         self.opens_until = Some(now + part(OPEN_TIMEOUT, addresses.len()));
-        let socket_address = addresses[self.failures % addresses.len()];
-        let socket = Socket::connect_soon(socket_address, address, &self.home)?;
+        let endpoint = &addresses[self.failures % addresses.len()];
+        let socket = Socket::connect_soon(endpoint, address, &self.home)?;
         socket.register(registry, token)?;
         self.socket = Some(socket);
         self.stage = Stage::Connecting;
@@ -226,7 +226,8 @@ mod tests {
     #[test]
     fn an_address_that_does_not_answer_is_left_for_the_next() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let addresses =
+            listeners.each_ref().map(|listener| Endpoint::Tcp(listener.local_addr().unwrap()));
         let poll = Poll::new().unwrap();
         let mut link = Link::new(&Home::default());
         link.append(&RequestHead::default(), &Request::Ping);
