@@ -1,0 +1,28 @@
+//! The messages of `kvorum.Migration/Import`, which loads a copy of another etcd.
+
+use super::define::{message, messages};
+use super::{KeyValue, LeaseGrantRequest, ResponseHeader};
+
+messages! {
+    /// One batch of an import. Any batch but the last may be repeated before the next is sent.
+    ImportRequest {
+        /// The revision at which the source was read; equal in all batches.
+        1 revision: int64,
+        /// Leases to grant before the keys are loaded.
+        2 leases: repeated LeaseGrantRequest,
+        /// Keys to load, with their revisions and versions. A key without its lease is skipped.
+        3 kvs: repeated KeyValue,
+        /// Whether this batch ends the import.
+        4 last: bool,
+        /// Whether this batch begins the import, and discards the keys of an unfinished one.
+        5 first: bool,
+    }
+
+    /// The response to an [`ImportRequest`].
+    ImportResponse {
+        /// The header.
+        1 header: ResponseHeader,
+        /// The number of keys in the keyspace.
+        2 keys: int64,
+    }
+}

@@ -1,0 +1,18 @@
+//! The protobuf messages of etcd's v3 API, with the field numbers of etcd 3.6.
+//!
+//! Each message implements [`prost::Message`] for gRPC, and serde's traits for the JSON gateway.
+
+mod cluster;
+mod concurrency;
+mod define;
+mod import;
+mod kv;
+mod lease;
+mod watch;
+
+pub use cluster::*;
+pub use concurrency::*;
+pub use import::*;
+pub use kv::*;
+pub use lease::*;
+pub use watch::*;
