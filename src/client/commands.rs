@@ -279,6 +279,18 @@ impl<'a> Calls<'a> {
         })
     }
 
+    /// Runs reads, which may be in different databases, on one state, and returns their replies.
+    #[doc(hidden)]
+    pub fn read_each(&self, reads: &TransactionBuilder) -> Result<Vec<Value>, Error> {
+        let mut encoded = Vec::new();
+        reads.encode(&mut encoded);
+        let read = self.read(&Read::Transaction(Transaction::decode(&encoded)?))?;
+        match answer(read, ErrorKind::NotApplied)?.1 {
+            Value::Array(replies) if replies.len() == reads.calls() => Ok(replies),
+            _ => Err(wrong_answer(ErrorKind::NotApplied)),
+        }
+    }
+
     /// Executes a command and returns its log index and reply.
     pub(super) fn run<W: AsRef<[u8]>>(&self, words: &[W]) -> Result<(LogIndex, Value), Error> {
         if words.is_empty() {

@@ -212,6 +212,12 @@ pub trait Keyspace {
     /// Returns log time. Keys that have expired by this time do not exist.
     fn time(&self) -> LogTimeMs;
 
+    /// Returns the time up to which a new expiry time has already passed, so that a command deletes
+    /// the key. This is log time, unless expiry is [suspended](KeyspaceMut::suspend_expiry).
+    fn expiry_time(&self) -> LogTimeMs {
+        self.time()
+    }
+
     /// Returns the last entry whose changes are visible. For a write, this is its own entry.
     fn version(&self) -> LogIndex;
 
@@ -370,6 +376,18 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Reports that the [`SETTINGS`](kvorum_protocol::limits::SETTINGS) database has changed.
     fn reload_settings(&mut self) {}
+
+    /// Makes expired keys exist, as they do for the replication stream of a Redis replica.
+    fn suspend_expiry(&mut self) {}
+
+    /// Ends the suspension, and removes the hash fields that have expired.
+    fn resume_expiry(&mut self) {}
+
+    /// While expiry is suspended, puts back the fields that the hashes with this name have lost to
+    /// expiry during an import.
+    fn restore_expired_fields(&mut self, key: &[u8]) {
+        let _ = key;
+    }
 
     /// Returns write access to leases, or `None` where they are unavailable, as in scripts.
     fn leases(&mut self) -> Option<&mut dyn Leases> {

@@ -10,6 +10,7 @@ use kvorum_protocol::resp::{Args, Arguments, Reply, SharedLongReply, Slice};
 use kvorum_protocol::types::LogIndex;
 
 use crate::command_error::CommandError;
+use crate::data::import::Advance;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::spec::{Handler, StateHandler};
 use crate::table::traits::Role;
@@ -145,6 +146,10 @@ pub fn run_transaction(
 ) {
     let holds = transaction.checks().all(|check| holds(keys, &check));
     let Some((calls, mut end)) = begin(transaction, holds, out) else { return };
+    let mut calls = calls.peekable();
+    if let Some(advance) = calls.next_if(|first| Advance::is_named_by(*first, keys)) {
+        return run_import(keys, advance, calls, args, out);
+    }
     // A pop fails if its reply does not fit, so the capacity left to it must be the same on all
     // nodes. The pages of SCAN are not, and therefore have a limit of their own.
     let mut scan_capacity = REPLY_BYTES_MAX;
@@ -159,6 +164,50 @@ pub fn run_transaction(
             run_up_to(end, Handler::state, keys, call, args, out);
         }
     }
+}
+
+/// Executes an [import transaction](crate::data::import) up to its first failure. Appends that
+/// error, and a null for every other command.
+#[cold]
+fn run_import<'a>(
+    keys: &mut dyn KeyspaceMut,
+    advance: Call<'_>,
+    mut calls: impl Iterator<Item = Call<'a>>,
+    args: &mut Args,
+    out: &mut Vec<u8>,
+) {
+    let mut reply = Reply::neutral(out, usize::MAX);
+    match Advance::check(args.load(advance), keys) {
+        Err(refusal) => refusal.write(&mut reply),
+        Ok(advance) => {
+            reply.null();
+            keys.suspend_expiry();
+            let mut discarded = Vec::new();
+            let has_failed = calls.any(|call| {
+                discarded.clear();
+                run_replicated(keys, call, args, &mut discarded);
+                let has_failed = discarded.starts_with(b"-");
+                if has_failed {
+                    reply.out.append(&mut discarded)
+                } else {
+                    reply.null()
+                }
+                has_failed
+            });
+            advance.finish(keys, has_failed);
+            keys.resume_expiry();
+        }
+    }
+    calls.for_each(|_| reply.null());
+}
+
+fn run_replicated(keys: &mut dyn KeyspaceMut, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
+    let arguments = args.load(call);
+    keys.select(call.database());
+    if let Ok(row) = resolve_in(arguments, keys.cluster_version()) {
+        row.keys(arguments).for_each(|(at, _)| keys.restore_expired_fields(arguments.get(at)));
+    }
+    answer(out, REPLY_BYTES_MAX, |reply| run_row(Handler::state, keys, arguments, reply));
 }
 
 /// Runs a transaction that only reads, as [`run_transaction`] does.

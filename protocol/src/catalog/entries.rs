@@ -192,6 +192,13 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("hstrlen", 3, Read, false, 5, &[keys(1, 1, 1)]),
     entry("httl", -5, Read, false, 5, &[keys(1, 1, 1)]),
     entry("hvals", 2, Read, false, 5, &[keys(1, 1, 1)]),
+    entry("import", -2, Read, false, 7, &[]).with(&[
+        entry("advance", 6, Write, false, 7, &[]),
+        entry("end", 2, Write, false, 7, &[]),
+        entry("flushslots", -4, Write, false, 7, &[]),
+        entry("help", 2, Read, false, 7, &[]),
+        entry("positions", 2, Read, false, 7, &[]),
+    ]),
     entry("incr", 2, Write, true, 2, &[keys(1, 1, 1)]),
     entry("incrby", 3, Write, true, 2, &[keys(1, 1, 1)]),
     entry("incrbyfloat", 3, Write, true, 2, &[keys(1, 1, 1)]),

@@ -17,7 +17,7 @@ use crate::table::{resolve, resolve_numbered};
 use crate::words::is;
 
 /// The number of Redis Cluster's hash slots.
-pub(crate) const SLOTS: u16 = 16_384;
+pub const SLOTS: u16 = 16_384;
 
 /// The commands that a Sentinel port serves.
 const SENTINEL_COMMANDS: &str = "auth client command hello info ping psubscribe punsubscribe quit \
@@ -53,7 +53,8 @@ impl Mode {
 }
 
 /// Returns the hash slot of a key. If the key has a non-empty `{tag}`, only the first is hashed.
-pub(crate) fn hash_slot(key: &[u8]) -> u16 {
+#[must_use]
+pub fn hash_slot(key: &[u8]) -> u16 {
     let tag = || {
         let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
         Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())

@@ -159,8 +159,8 @@ fn restore<'a>(
         return Err(CommandError::Words("BUSYKEY Target key name already exists."));
     }
     let deadline = deadline(args.get(2), options.ttl_unit, now)?;
-    match without_expired_fields(decode(args.get(3), reply)?, now) {
-        Some(value) if deadline.is_none_or(|deadline| deadline > now) => {
+    match without_expired_fields(decode(args.get(3), reply)?, keys.expiry_time()) {
+        Some(value) if deadline.is_none_or(|deadline| deadline > keys.expiry_time()) => {
             value.store(keys, key, deadline);
             if !is_free {
                 // Redis deletes the key before it creates it again.

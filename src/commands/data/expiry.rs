@@ -220,7 +220,7 @@ fn end<'a>(
         return Ok(());
     }
     match u64::try_from(deadline) {
-        Ok(deadline) if deadline > keys.time().0 => {
+        Ok(deadline) if deadline > keys.expiry_time().0 => {
             keys.set_deadline(key, Some(LogTimeMs(deadline)));
             keys.notify(Class::Generic, "expire", key);
         }

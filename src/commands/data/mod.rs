@@ -11,6 +11,7 @@ pub(crate) mod functions;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+pub(crate) mod import;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod list;

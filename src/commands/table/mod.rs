@@ -69,6 +69,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::unsupported::ROWS,
     admin::cluster::ROWS,
     admin::sentinel::ROWS,
+    data::import::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.
@@ -252,6 +253,12 @@ pub fn cluster_version_of(op: &Op<'_>) -> u16 {
 #[must_use]
 pub fn role_of(name: &[u8]) -> traits::Role {
     command(name).map_or(traits::Role::Plain, |row| row.about.role)
+}
+
+/// Returns the first key of a command, if the command exists and has one.
+#[must_use]
+pub fn first_key(args: Arguments<'_>) -> Option<&[u8]> {
+    resolve(args).ok()?.keys(args).next().map(|(at, _)| args.get(at))
 }
 
 /// Whether a command's reply names the leader.

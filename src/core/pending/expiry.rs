@@ -14,6 +14,7 @@ use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::pending::lease_clock::LeaseClock;
 use crate::raft::RaftRole;
+use crate::state::import::is_holding;
 use crate::state::store::leases::id_of;
 use crate::state::store::{Item, KeyHash};
 use crate::time::{Instant, Now};
@@ -110,7 +111,8 @@ impl Node {
                 1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
             fits
         });
-        let is_paused = now.monotonic < self.expiry.paused_until;
+        let is_paused =
+            now.monotonic < self.expiry.paused_until || is_holding(&self.state.store, time);
         self.expiry.is_deferred |= is_paused;
         let keys = self.state.store.due_items(time).take_while(|_| !is_paused);
         let expired = leases.chain(keys).take(removed_max);

@@ -18,6 +18,7 @@ use kvorum_scripting::Scripts;
 use crate::injected_bugs::inject_bug;
 use crate::state::State;
 use crate::state::history::History;
+use crate::state::import::is_holding;
 use crate::state::keyspace::KeyspaceWriter;
 use crate::state::metadata::StateMetadata;
 use crate::state::outcome::{Applied, Outcome};
@@ -321,7 +322,8 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
     let has_gone = parts.store.remove_if(db_index, key, |store, item| {
         item.version() == version
             && match reason {
-                Reason::Ended => store.is_due(item),
+                // An import may have started after the leader selected the key.
+                Reason::Ended => store.is_due(item) && !is_holding(store, store.time()),
                 Reason::Evicted => evicts_any || store.is_evictable(item),
             }
     });

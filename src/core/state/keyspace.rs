@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
+use kvorum_commands::HELD_HASH_SUFFIX;
 use kvorum_commands::keyspace::{
     Found, KeyCount, KeyUsage, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
     Value,
@@ -215,6 +216,7 @@ impl<'a> KeyspaceWriter<'a> {
     pub(super) fn expire_fields(&mut self) {
         let time = self.store.time();
         while let Some((db_index, key)) = self.store.take_hash_with_expired_fields() {
+            self.hold_hash(db_index, &key);
             let (hash, name) = (self.store.hash_in(db_index, &key), (db_index, &*key));
             let mut expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
             let exists =
@@ -262,7 +264,9 @@ impl<'a> KeyspaceWriter<'a> {
 
     /// Records an event for the database that is currently mapped to a store index.
     pub(super) fn note_at(&mut self, db_index: u8, what: What<'_>) {
-        if let Some(database) = self.metadata.database_at(db_index) {
+        let is_held_hash = matches!(what, What::Expired(key) | What::Evicted(key)
+            if key.ends_with(HELD_HASH_SUFFIX));
+        if !is_held_hash && let Some(database) = self.metadata.database_at(db_index) {
             self.note(database, what);
         }
     }
@@ -313,13 +317,17 @@ impl<'a> KeyspaceWriter<'a> {
 
     /// Returns a read-only view. It has no random number generator.
     fn view(&self) -> KeyspaceReader<'_> {
-        let time = self.store.time();
+        let time = self.time();
         KeyspaceReader::new(self.store, self.metadata, self.scripts, self.database, time, None)
     }
 }
 
 impl Keyspace for KeyspaceWriter<'_> {
     fn time(&self) -> LogTimeMs {
+        self.store.suspended_at().unwrap_or(self.store.time())
+    }
+
+    fn expiry_time(&self) -> LogTimeMs {
         self.store.time()
     }
 
@@ -535,8 +543,21 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         }
     }
 
+    fn suspend_expiry(&mut self) {
+        self.store.suspend_expiry();
+    }
+
+    fn resume_expiry(&mut self) {
+        self.store.resume_expiry();
+        self.expire_fields();
+    }
+
+    fn restore_expired_fields(&mut self, key: &[u8]) {
+        self.restore_held_hashes(key);
+    }
+
     fn leases(&mut self) -> Option<&mut dyn Leases> {
-        Some(self)
+        self.store.suspended_at().is_none().then_some(self)
     }
 
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {

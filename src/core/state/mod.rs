@@ -8,6 +8,7 @@
 pub mod apply;
 pub mod digest;
 pub mod history;
+pub(crate) mod import;
 pub(crate) mod keyspace;
 pub mod leases;
 pub mod metadata;

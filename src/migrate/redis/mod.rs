@@ -1,1 +1,3 @@
-//! Reads and writes a running Redis.
+//! Reads from and writes to a running Redis.
+
+pub mod replay;

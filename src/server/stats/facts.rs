@@ -47,7 +47,8 @@ pub fn with_facts<R>(
         && turn.node.forwards_writes();
     let listen = turn.server.config.listen.as_ref().unwrap_or(&turn.server.address);
     let state = turn.node.state().view(0);
-    let databases: Vec<KeyCount> = (0..DATABASES).map(|number| state.count(number)).collect();
+    let databases: Vec<KeyCount> =
+        (0..DATABASES).map(|number| turn.node.state().reported_count(number)).collect();
     let mut stats = stats_facts(turn, &process, &turn.server.control.baseline);
     // Tools divide by `used_memory`, which in Redis includes fixed allocations and is never 0.
     for bytes in [&mut stats.used_memory, &mut stats.used_memory_peak, &mut stats.buffer_memory] {

@@ -297,7 +297,7 @@ fn expire<'a>(
     hash(keys, args.get(1))?;
     let deadline = deadline(command, unit, args.get(2), keys.time())?;
     let (condition, fields) = condition_and_fields(args)?;
-    let change = Change::expire_at(deadline, keys.time());
+    let change = Change::expire_at(deadline, keys.expiry_time());
     let changed = if change == Change::Remove { 2 } else { 1 };
     let action = (change, Answer::Status { changed, unchanged: 0 });
     change_fields(args, fields, action, |before| condition.holds(before, deadline), keys, reply)
@@ -365,7 +365,7 @@ fn hgetex<'a>(
     let hash = hash(keys, args.get(1))?;
     let Options { mut fields, deadline, has_flag, .. } = HGETEX.parse(args, keys.time())?;
     let change = match deadline {
-        Some(deadline) => Change::expire_at(deadline, keys.time()),
+        Some(deadline) => Change::expire_at(deadline, keys.expiry_time()),
         None if has_flag => Change::SetDeadline(None),
         None => {
             reply.array(fields.len());
@@ -402,7 +402,7 @@ fn hsetex<'a>(
     if !holds {
         return Ok(());
     }
-    if deadline.is_some_and(|deadline| deadline <= keys.time().0) {
+    if deadline.is_some_and(|deadline| deadline <= keys.expiry_time().0) {
         if pairs.clone().any(exists) {
             keys.notify(Class::Hash, "hset", key);
             update(keys, key, CollectionKind::Hash, "hdel", |collection| {

@@ -412,7 +412,7 @@ fn getex<'a>(
     reply.bulk(value);
     match deadline {
         // The expiry time has passed, so delete the key now.
-        Some(deadline) if deadline <= keys.time() => {
+        Some(deadline) if deadline <= keys.expiry_time() => {
             delete_one(keys, key);
         }
         Some(_) => {

@@ -87,11 +87,21 @@ impl Store {
         self.databases[usize::from(database)].keys > 0
     }
 
+    /// Like [`count`](Store::count), but includes the expired keys that are not removed yet.
+    #[must_use]
+    pub fn count_with_expired(&self, database: u8) -> (usize, usize) {
+        let Database { keys, deadlines, .. } = self.databases[usize::from(database)];
+        (keys, deadlines)
+    }
+
     /// How many keys exist in a database, and how many of them have a deadline.
     #[must_use]
     pub fn count(&self, database: u8) -> (usize, usize) {
-        let Database { keys, deadlines, .. } = self.databases[usize::from(database)];
-        // Few keys are expired at any time, because their removal follows promptly.
+        let (keys, deadlines) = self.count_with_expired(database);
+        if deadlines == 0 {
+            return (keys, 0);
+        }
+        // Few keys are expired at any time, unless an import holds them.
         let due = self.due_items(self.time).filter(|item| item.database() == database).count();
         (keys - due, deadlines - due)
     }

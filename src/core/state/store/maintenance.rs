@@ -69,6 +69,22 @@ impl Store {
         !self.deadlines.is_empty() || self.field_expiry.bytes() > 0
     }
 
+    /// Sets the store's time to 0 within an entry, so that expired keys exist again.
+    pub(in crate::state) fn suspend_expiry(&mut self) {
+        self.suspended_at.get_or_insert(std::mem::take(&mut self.time));
+    }
+
+    /// Returns to the log time of the entry.
+    pub(in crate::state) fn resume_expiry(&mut self) {
+        self.time = self.suspended_at.take().unwrap_or(self.time);
+    }
+
+    /// Returns the log time of the entry while expiry is suspended.
+    #[inline]
+    pub(in crate::state) fn suspended_at(&self) -> Option<LogTimeMs> {
+        self.suspended_at
+    }
+
     /// How many deadlines were set since the last call.
     #[inline]
     pub fn take_new_deadlines(&mut self) -> usize {

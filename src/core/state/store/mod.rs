@@ -79,6 +79,8 @@ pub struct Store {
     time: LogTimeMs,
     /// The log time of the entry before it.
     previous_time: LogTimeMs,
+    /// See [`Store::suspended_at`].
+    suspended_at: Option<LogTimeMs>,
     /// Whether an item keeps the entry that created its key: from cluster version 2 on.
     keeps_creation: bool,
     databases: [Database; DB_SLOTS],
@@ -124,6 +126,7 @@ impl Store {
             applied: LogIndex(0),
             time: LogTimeMs(0),
             previous_time: LogTimeMs(0),
+            suspended_at: None,
             keeps_creation: false,
             databases: [Database::default(); DB_SLOTS],
             deadlines: Deadlines::default(),

@@ -1,0 +1,281 @@
+//! `IMPORT`: the replicated state of `kvorum import` while it replays the commands of a Redis.
+//!
+//! An *import transaction* starts with `IMPORT ADVANCE`, which moves a *position*, such as a
+//! replication offset, from an expected value to a new one. The other commands run only if the
+//! expected value is recorded. The writes and the position share a log entry, so no crash, retry
+//! or second importer can apply a write twice.
+//!
+//! A Redis replica never expires a key by its own clock, because a command that extends the TTL
+//! may still be on its way. While a position is recorded, the state machine therefore *holds*
+//! expired keys and hash fields: clients do not see them, but import transactions do.
+//!
+//! All positions are in one item, whose TTL limits the hold. A position thus never outlives a key
+//! that the commands after it may need.
+
+use kvorum_protocol::cluster_version::ETCD;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::{DATABASES, SETTINGS};
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::types::LogTimeMs;
+
+use super::collection::Checked;
+use super::keys::delete_one;
+use crate::admin::command::help;
+use crate::command_error::CommandError::{Syntax, Words};
+use crate::connection::routing::{SLOTS, hash_slot};
+use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::table::flag::Flag;
+use crate::table::spec::{ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, many};
+use crate::words::{integer, is};
+
+/// The key of the positions in the [`SETTINGS`] database.
+pub const IMPORT_RECORD: &[u8] = b"import";
+
+/// The position after a command of an import transaction has failed.
+pub const IMPORT_FAILED: &str = "failed";
+
+/// Ends the name of the hidden key that holds a hash with its expired fields.
+pub const HELD_HASH_SUFFIX: &[u8] = b"\0kvorum-held";
+
+const POSITIONS_MAX: usize = 1024;
+const NAME_BYTES_MAX: usize = 64;
+const POSITION_BYTES_MAX: usize = 512;
+const HOLD_MS_MAX: u64 = 86_400_000;
+
+const FAMILY: About = About {
+    flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
+    categories: &["@write", "@admin", "@slow", "@dangerous"],
+    since: "8.4.0",
+    group: "server",
+    complexity: "O(N) where N is the number of positions",
+    cluster_version: ETCD,
+    ..ABOUT
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "import",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands with which kvorum import follows a Redis.",
+    about: About {
+        flags: &[],
+        categories: &["@slow"],
+        complexity: "Depends on the subcommand.",
+        subcommands: SUBCOMMANDS,
+        ..FAMILY
+    },
+}];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "import|advance",
+        arity: 6,
+        run: Handler::Write(advance),
+        summary: "Changes a position. A transaction that starts with it runs as on a replica.",
+        about: About {
+            arguments: &[
+                argument("name", Kind::String),
+                argument("expected", Kind::String),
+                argument("new", Kind::String),
+                argument("hold-milliseconds", Kind::Integer),
+            ],
+            ..FAMILY
+        },
+    },
+    CommandSpec {
+        name: "import|end",
+        arity: 2,
+        run: Handler::Write(end),
+        summary: "Removes all positions, which stops the imports and frees the expired keys.",
+        about: FAMILY,
+    },
+    CommandSpec {
+        name: "import|flushslots",
+        arity: -4,
+        run: Handler::Write(flush_slots),
+        summary: "Removes the keys in ranges of hash slots from all databases.",
+        about: About {
+            complexity: "O(N) where N is the number of keys",
+            arguments: &[many(argument(
+                "range",
+                Kind::Block(&[argument("first", Kind::Integer), argument("last", Kind::Integer)]),
+            ))],
+            ..FAMILY
+        },
+    },
+    CommandSpec {
+        name: "import|positions",
+        arity: 2,
+        run: Handler::Read(positions),
+        summary: "Returns the position of each import that can be resumed.",
+        about: About {
+            flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript],
+            categories: &["@admin", "@slow", "@dangerous"],
+            ..FAMILY
+        },
+    },
+    CommandSpec {
+        name: "import|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About {
+            flags: &[Flag::Loading, Flag::Stale],
+            categories: &["@slow"],
+            complexity: "O(1)",
+            ..FAMILY
+        },
+    },
+];
+
+/// The item at [`IMPORT_RECORD`]: one line with a name, a space and a position for each import.
+#[derive(Default)]
+struct Record {
+    positions: Vec<(String, String)>,
+    deadline: LogTimeMs,
+}
+
+impl Record {
+    fn read(keys: &dyn Keyspace) -> Record {
+        let settings = keys.of(SETTINGS);
+        let Some(found) = settings.find(IMPORT_RECORD) else { return Record::default() };
+        let text = String::from_utf8_lossy(found.value.as_string().unwrap_or_default());
+        let pairs = text.lines().filter_map(|line| line.split_once(' '));
+        Record {
+            positions: pairs.map(|(name, position)| (name.into(), position.into())).collect(),
+            deadline: found.deadline.unwrap_or_default(),
+        }
+    }
+
+    fn store(&self, keys: &mut dyn KeyspaceMut) {
+        let lines = self.positions.iter().flat_map(|(name, position)| [name, " ", position, "\n"]);
+        let text: String = lines.collect();
+        within(keys, SETTINGS, |settings| match text.is_empty() {
+            true => _ = settings.remove(IMPORT_RECORD),
+            false => settings.set(IMPORT_RECORD, text.as_bytes(), Some(self.deadline)),
+        });
+    }
+}
+
+/// An `IMPORT ADVANCE` whose expected position is the recorded one.
+pub(crate) struct Advance {
+    /// The record without the position that changes.
+    others: Record,
+    name: String,
+    new: String,
+}
+
+impl Advance {
+    /// Returns whether a transaction with this first call is an import transaction.
+    pub(crate) fn is_named_by(call: Call<'_>, keys: &dyn Keyspace) -> bool {
+        let mut words = call.iter();
+        let mut is_next = |name| words.next().is_some_and(|word| is(word, name));
+        call.len() == 6 && is_next("IMPORT") && is_next("ADVANCE") && keys.cluster_version() >= ETCD
+    }
+
+    /// Validates the arguments, and compares the expected position with the recorded one.
+    pub(crate) fn check(args: Arguments<'_>, keys: &dyn Keyspace) -> Checked<Advance> {
+        let name = text(args.get(2), NAME_BYTES_MAX);
+        let name = name.filter(|name| !name.is_empty() && !name.contains(' '));
+        let name =
+            name.ok_or(Words("ERR a name must have 1 to 64 printable bytes and no space"))?;
+        let new = text(args.get(4), POSITION_BYTES_MAX);
+        let new = new.ok_or(Words("ERR a position must have at most 512 printable bytes"))?;
+        let hold_ms = u64::try_from(integer(args.get(5))?).ok();
+        let hold_ms = hold_ms.filter(|hold_ms| (1..=HOLD_MS_MAX).contains(hold_ms));
+        let hold_ms = hold_ms.ok_or(Words("ERR the hold must be from 1 to 86400000 ms"))?;
+
+        let mut others = Record::read(keys);
+        let at = others.positions.iter().position(|(known, _)| *known == name);
+        let recorded = at.map(|at| others.positions.remove(at).1).unwrap_or_default();
+        if recorded.as_bytes() != args.get(3) {
+            return Err(Words("IMPORTCONFLICT the recorded position is not the expected one"));
+        }
+        if others.positions.len() >= POSITIONS_MAX {
+            return Err(Words("ERR the limit of 1024 positions is reached; run IMPORT END"));
+        }
+        others.deadline = others.deadline.max(LogTimeMs(keys.time().0.saturating_add(hold_ms)));
+        Ok(Advance { others, name, new })
+    }
+
+    /// Records the new position, or [`IMPORT_FAILED`].
+    pub(crate) fn finish(self, keys: &mut dyn KeyspaceMut, has_failed: bool) {
+        let Advance { others: mut record, name, new } = self;
+        let new = if has_failed { IMPORT_FAILED.to_owned() } else { new };
+        if !new.is_empty() {
+            record.positions.push((name, new));
+        }
+        record.store(keys);
+    }
+}
+
+/// Returns a word if it is printable ASCII of a limited length.
+fn text(word: &[u8], bytes_max: usize) -> Option<String> {
+    let is_valid = word.len() <= bytes_max && word.iter().all(|byte| (b' '..=b'~').contains(byte));
+    is_valid.then(|| String::from_utf8_lossy(word).into_owned())
+}
+
+/// `IMPORT ADVANCE name expected new hold-milliseconds`. An empty position stands for none.
+fn advance<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    Advance::check(args, keys)?.finish(keys, false);
+    reply.simple("OK");
+    Ok(())
+}
+
+/// `IMPORT END`. Returns the number of positions removed.
+fn end<'a>(_: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(Record::read(keys).positions.len() as u64);
+    Record::default().store(keys);
+    Ok(())
+}
+
+fn positions<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let Record { positions, .. } = Record::read(keys);
+    reply.map(positions.len());
+    for (name, position) in positions {
+        reply.bulk(name.as_bytes());
+        reply.bulk(position.as_bytes());
+    }
+    Ok(())
+}
+
+/// `IMPORT FLUSHSLOTS first last [first last ...]`.
+fn flush_slots<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    if !args.len().is_multiple_of(2) || args.len() / 2 - 1 > SLOTS.into() {
+        return Err(Syntax);
+    }
+    let mut is_flushed = vec![false; SLOTS.into()];
+    for (first, last) in args.pairs_from(2) {
+        let range = usize::try_from(integer(first)?).ok().zip(usize::try_from(integer(last)?).ok());
+        let slots = range.and_then(|(first, last)| is_flushed.get_mut(first..=last));
+        slots.ok_or(Words("ERR Invalid or out of range slot"))?.fill(true);
+    }
+    for database in 0..DATABASES {
+        let mut flushed = Vec::new();
+        keys.of(database).each(&mut |key| {
+            let hash = key.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(key);
+            if is_flushed[usize::from(hash_slot(hash))] {
+                flushed.push(Box::<[u8]>::from(key));
+            }
+        });
+        // The order of the table differs between nodes.
+        flushed.sort_unstable();
+        within(keys, database, |keys| {
+            for key in flushed {
+                let hash = key.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(&key);
+                keys.restore_expired_fields(hash);
+                delete_one(keys, hash);
+            }
+        });
+    }
+    reply.simple("OK");
+    Ok(())
+}

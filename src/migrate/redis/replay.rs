@@ -1,0 +1,174 @@
+//! Translates the commands that Redis propagates, to a replica or an AOF, into commands for kvorum.
+//!
+//! Most are ordinary commands already. An unknown one passes unchanged and fails on the target, so
+//! nothing that changes data is skipped.
+
+/// The bytes of a call beyond those of its words: for the call, and for each word.
+const CALL_OVERHEAD: usize = 9;
+const WORD_OVERHEAD: usize = 4;
+
+/// The channel on which Sentinels announce themselves to each other.
+const SENTINEL_CHANNEL: &[u8] = b"__sentinel__:hello";
+
+/// Commands that end in a list of independent elements: the name, the number of words before the
+/// list, and the number of words in an element.
+const VARIADIC: [(&str, usize, usize); 18] = [
+    ("DEL", 1, 1),
+    ("HDEL", 2, 1),
+    ("HMSET", 2, 2),
+    ("HSET", 2, 2),
+    ("LPUSH", 2, 1),
+    ("LPUSHX", 2, 1),
+    ("MSET", 1, 2),
+    ("MSETNX", 1, 2),
+    ("PFADD", 2, 1),
+    ("RPUSH", 2, 1),
+    ("RPUSHX", 2, 1),
+    ("SADD", 2, 1),
+    ("SREM", 2, 1),
+    ("UNLINK", 1, 1),
+    ("XACK", 3, 1),
+    ("XDEL", 2, 1),
+    ("ZADD", 2, 2),
+    ("ZREM", 2, 1),
+];
+
+pub(super) fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
+
+/// Returns the size of a command in a transaction.
+pub(super) fn call_bytes(words: &[&[u8]]) -> usize {
+    CALL_OVERHEAD + words.iter().map(|word| WORD_OVERHEAD + word.len()).sum::<usize>()
+}
+
+/// Calls `emit` with the commands, each of at most `bytes_max` bytes, that have the effect of a
+/// propagated command. The caller handles `SELECT`, `MULTI` and `EXEC`.
+///
+/// # Errors
+/// The command is too large and cannot be split. Some of its parts may have been emitted.
+pub fn translate(
+    words: &[&[u8]],
+    bytes_max: usize,
+    emit: &mut dyn FnMut(&[&[u8]]),
+) -> Result<(), String> {
+    match *words {
+        [] => Ok(()),
+        [name, ..] if is(name, "PING") || is(name, "REPLCONF") => Ok(()),
+        [name, SENTINEL_CHANNEL, _] if is(name, "PUBLISH") => Ok(()),
+        [name, ref rest @ ..] if is(name, "RESTORE-ASKING") => {
+            split(&[&[&b"RESTORE"[..]], rest].concat(), bytes_max, emit)
+        }
+        [name, ..] if is(name, "XADD") || is(name, "XTRIM") => {
+            split(&without_trim_limit(words), bytes_max, emit)
+        }
+        _ => split(words, bytes_max, emit),
+    }
+}
+
+/// Redis propagates an approximate trim as the exact one that it turned out to be, but keeps its
+/// `LIMIT`, which only a replica accepts and ignores.
+fn without_trim_limit<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let (mut words, mut at) = (words.to_vec(), 2);
+    while let Some(&option) = words.get(at) {
+        let is_any = |names: &[&str]| names.iter().any(|name| is(option, name));
+        if is(option, "LIMIT") && at + 1 < words.len() {
+            words.drain(at..at + 2);
+        } else if is_any(&["MAXLEN", "MINID"]) {
+            at += 2 + usize::from(matches!(words.get(at + 1), Some(&(b"=" | b"~"))));
+        } else if is_any(&["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) {
+            at += 1;
+        } else {
+            break;
+        }
+    }
+    words
+}
+
+fn split(words: &[&[u8]], bytes_max: usize, emit: &mut dyn FnMut(&[&[u8]])) -> Result<(), String> {
+    if call_bytes(words) <= bytes_max {
+        emit(words);
+        return Ok(());
+    }
+    let too_large = || {
+        let key = words.get(1).map_or(&[][..], |key| &key[..key.len().min(128)]);
+        format!(
+            "{} \"{}\" has {} bytes, but a request may have {bytes_max}; raise --value-bytes-max",
+            words[0].escape_ascii(),
+            key.escape_ascii(),
+            call_bytes(words),
+        )
+    };
+    let variadic = VARIADIC.iter().find(|(name, ..)| is(words[0], name));
+    let &(name, mut start, step) = variadic.ok_or_else(too_large)?;
+    let is_option = |word: &&[u8]| ["NX", "XX", "GT", "LT", "CH"].iter().any(|it| is(word, it));
+    while name == "ZADD" && words.get(start).is_some_and(is_option) {
+        start += 1;
+    }
+    let (head, elements) = words.split_at_checked(start).ok_or_else(too_large)?;
+    let mut part = head.to_vec();
+    if name == "MSETNX" {
+        // The command was propagated, so its condition held. A key may occur in two parts.
+        part[0] = b"MSET";
+    }
+    let mut bytes = call_bytes(head);
+    for element in elements.chunks(step) {
+        let element_bytes = call_bytes(element) - CALL_OVERHEAD;
+        if call_bytes(head) + element_bytes > bytes_max {
+            return Err(too_large());
+        }
+        if bytes + element_bytes > bytes_max {
+            emit(&part);
+            part.truncate(start);
+            bytes = call_bytes(head);
+        }
+        part.extend(element);
+        bytes += element_bytes;
+    }
+    if bytes > bytes_max {
+        return Err(too_large());
+    }
+    emit(&part);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn translated(command: &str, bytes_max: usize) -> Result<String, String> {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let mut commands = Vec::new();
+        translate(&words, bytes_max, &mut |words| {
+            assert!(call_bytes(words) <= bytes_max);
+            commands.push(String::from_utf8(words.join(&b' ')).unwrap());
+        })?;
+        Ok(commands.join(", "))
+    }
+
+    #[test]
+    fn forms_that_only_replicas_accept_are_rewritten() {
+        for (command, expected) in [
+            ("ping", ""),
+            ("REPLCONF GETACK *", ""),
+            ("PUBLISH __sentinel__:hello x", ""),
+            ("PUBLISH news x", "PUBLISH news x"),
+            ("RESTORE-ASKING k 0 v", "RESTORE k 0 v"),
+            ("XADD s MAXLEN = 5 LIMIT 9 1-1 LIMIT 2", "XADD s MAXLEN = 5 1-1 LIMIT 2"),
+            ("XTRIM LIMIT LIMIT 9 MINID = 5", "XTRIM LIMIT MINID = 5"),
+            ("JSON.SET k $ 1", "JSON.SET k $ 1"),
+        ] {
+            assert_eq!(translated(command, 1000).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_long_command_is_split_between_its_elements() {
+        assert_eq!(translated("RPUSH k a b c", 33).unwrap(), "RPUSH k a b, RPUSH k c");
+        assert_eq!(translated("zadd k GT 1 a 2 b", 40).unwrap(), "zadd k GT 1 a, zadd k GT 2 b");
+        assert_eq!(translated("MSETNX a 1 a 2", 30).unwrap(), "MSET a 1, MSET a 2");
+        for command in ["SET k 0123456789", "RPUSH k a 0123456789", "SADD 01234567890123456"] {
+            assert!(translated(command, 33).unwrap_err().contains("--value-bytes-max"));
+        }
+    }
+}
