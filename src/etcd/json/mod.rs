@@ -1,107 +1,144 @@
-//! The JSON mapping of protobuf's types, to which the fields of the messages refer.
+//! The bodies of the JSON gateway.
+//!
+//! Bytes are base64, 64-bit integers are strings, and enum values are names. Output omits zero
+//! values. Input may also have numbers for integers and enum values, either spelling of a field
+//! name, `null` for a zero value, and unknown fields.
 
-use std::fmt::Display;
-use std::str::FromStr;
+mod fields;
+#[cfg(test)]
+mod tests;
 
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
 
-/// Whether a field has its zero value, and is omitted.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Deserializer, Value, json};
 
-/// Reads the member of a `oneof` from the remaining fields of its message.
-pub(crate) fn one_of<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<T>, D::Error> {
-    Option::deserialize(from)
-}
+pub(crate) use fields::{Enumeration, bytes, bytes_list, filters, integer, is_default, one_of};
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum NumberOrText<T> {
-    Number(T),
-    Text(String),
-}
+/// The most values in one request, which bounds the memory of its parsed form. The largest flat
+/// transaction has about 5,000.
+const VALUES_MAX: usize = 16_384;
 
-/// An enumeration, whose values are written as names, and read as names or numbers.
-pub(crate) trait Enumeration {
-    const NAMES: &'static [(i32, &'static str)];
+/// A message that has a JSON form.
+pub trait Json: Serialize + DeserializeOwned + Default {}
 
-    fn serialize<S: Serializer>(number: &i32, to: S) -> Result<S::Ok, S::Error> {
-        match Self::NAMES.iter().find(|(known, _)| known == number) {
-            Some((_, name)) => name.serialize(to),
-            None => number.serialize(to),
-        }
-    }
+impl<M: Serialize + DeserializeOwned + Default> Json for M {}
 
-    fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<i32, D::Error> {
-        match NumberOrText::deserialize(from)? {
-            NumberOrText::Number(number) => Ok(number),
-            NumberOrText::Text(text) => (Self::NAMES.iter())
-                .find_map(|&(number, name)| (name == text).then_some(number))
-                .ok_or_else(|| D::Error::custom(format!("invalid enum value {text:?}"))),
-        }
+/// The reason that a body is not a valid request.
+#[derive(Debug)]
+pub struct Error(String);
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 
-/// 64-bit integers are written as strings, and read as strings or numbers.
-pub(crate) mod integer {
-    use super::*;
+impl std::error::Error for Error {}
 
-    pub fn serialize<T: Display, S: Serializer>(number: &T, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(number)
-    }
+/// An error may quote the input, so its text is cut to this length.
+const ERROR_CHARACTERS_MAX: usize = 200;
 
-    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
-    where
-        T: Deserialize<'de> + FromStr<Err: Display>,
-        D: Deserializer<'de>,
-    {
-        match NumberOrText::deserialize(from)? {
-            NumberOrText::Number(number) => Ok(number),
-            NumberOrText::Text(text) => text.parse().map_err(D::Error::custom),
-        }
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Error {
+        Error(error.to_string().chars().take(ERROR_CHARACTERS_MAX).collect())
     }
 }
 
-/// Bytes are base64.
-pub(crate) mod bytes {
-    use ::bytes::Bytes;
-    use base64::prelude::{BASE64_STANDARD, Engine as _};
-
-    use super::*;
-
-    pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&BASE64_STANDARD.encode(bytes))
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        let text = String::deserialize(from)?;
-        BASE64_STANDARD.decode(text).map(Bytes::from).map_err(D::Error::custom)
+/// Decodes the body of a unary call. An empty body is the default message.
+///
+/// # Errors
+/// The body does not begin with a valid message.
+pub fn decode<M: Json>(body: &[u8]) -> Result<M, Error> {
+    match decode_next(body)? {
+        Some((message, _)) => Ok(message),
+        None if body.trim_ascii().is_empty() => Ok(M::default()),
+        None => Err(Error("unexpected EOF".into())),
     }
 }
 
-/// Defines the mapping of a repeated field from that of its elements.
-macro_rules! list {
-    ($name:ident, $type:ty, $with:tt) => {
-        pub(crate) mod $name {
-            use super::*;
-
-            #[derive(Serialize, Deserialize)]
-            struct Element(#[serde(with = $with)] $type);
-
-            pub fn serialize<S: Serializer>(list: &[$type], to: S) -> Result<S::Ok, S::Error> {
-                to.collect_seq(list.iter().cloned().map(Element))
-            }
-
-            pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<$type>, D::Error> {
-                Ok(Vec::deserialize(from)?.into_iter().map(|Element(it)| it).collect())
-            }
-        }
+/// Decodes the first message of a stream, and returns it with its length. Returns `None` while the
+/// message is incomplete.
+///
+/// # Errors
+/// The bytes do not begin with a valid message.
+pub fn decode_next<M: Json>(bytes: &[u8]) -> Result<Option<(M, usize)>, Error> {
+    // Every value but the first follows one of these bytes. Base64 has none of them.
+    let mut separators = (0..).zip(bytes).filter(|(_, byte)| matches!(byte, b'{' | b'[' | b','));
+    let excess = separators.nth(VALUES_MAX).map(|(offset, _)| offset);
+    let mut values = Deserializer::from_slice(&bytes[..excess.unwrap_or(bytes.len())]).into_iter();
+    let mut value: Value = match values.next() {
+        Some(Ok(value)) => value,
+        Some(Err(error)) if !error.is_eof() => return Err(error.into()),
+        _ if excess.is_none() => return Ok(None),
+        _ => return Err(Error(format!("the request has more than {VALUES_MAX} JSON values"))),
     };
+    if !value.is_object() {
+        return Err(Error("the request is not a JSON object".into()));
+    }
+    remove_nulls(&mut value);
+    Ok(Some((M::deserialize(value)?, values.byte_offset())))
 }
 
-list!(bytes_list, ::bytes::Bytes, "crate::json::bytes");
-list!(filters, i32, "crate::messages::FilterType");
+/// The parser limits the depth of this recursion.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(remove_nulls),
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        _ => {}
+    }
+}
+
+/// Appends a message.
+pub fn encode(message: &impl Serialize, body: &mut Vec<u8>) {
+    serde_json::to_writer(body, message).expect("a vector accepts all bytes, and keys are strings");
+}
+
+/// Appends a message as one line of a stream.
+pub fn encode_result(message: &impl Serialize, body: &mut Vec<u8>) {
+    body.extend_from_slice(br#"{"result":"#);
+    encode(message, body);
+    body.extend_from_slice(b"}\n");
+}
+
+/// Appends the error of a unary call. Clients written for etcd 3.5 or earlier read `error`.
+pub fn encode_error(code: u32, message: &str, body: &mut Vec<u8>) {
+    encode(&json!({ "error": message, "code": code, "message": message }), body);
+}
+
+/// Appends the line that ends a failed stream. Clients written for etcd 3.5 or earlier read
+/// `grpc_code` and `http_code`.
+pub fn encode_stream_error(code: u32, message: &str, body: &mut Vec<u8>) {
+    let (http_code, http_status) = http_status(code);
+    let error = json!({
+        "code": code,
+        "grpc_code": code,
+        "http_code": http_code,
+        "http_status": http_status,
+        "message": message,
+    });
+    encode(&json!({ "error": error }), body);
+    body.push(b'\n');
+}
+
+/// Returns the HTTP status and its reason phrase for a gRPC status code.
+#[must_use]
+pub fn http_status(code: u32) -> (u16, &'static str) {
+    match code {
+        0 => (200, "OK"),
+        1 => (499, "Client Closed Request"),
+        3 | 9 | 11 => (400, "Bad Request"),
+        4 => (504, "Gateway Timeout"),
+        5 => (404, "Not Found"),
+        7 => (403, "Forbidden"),
+        8 => (429, "Too Many Requests"),
+        12 => (501, "Not Implemented"),
+        14 => (503, "Service Unavailable"),
+        16 => (401, "Unauthorized"),
+        _ => (500, "Internal Server Error"),
+    }
+}
