@@ -1,1 +1,6 @@
-//! Reads a running etcd.
+//! A gRPC client for etcd's API.
+
+mod client;
+mod transport;
+
+pub use client::{Call, Client, Error, Options};
