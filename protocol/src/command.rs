@@ -185,7 +185,7 @@ impl<'a> Command<'a> {
             _ if key_length != 0 => return Err(DecodeError::Invalid("key_length")),
             opcode::SET_MANY => Op::SetMany(PairList::decode(rest)?),
             opcode::DELETE_MANY => Op::DeleteMany(KeyList::decode(rest)?),
-            opcode::CALL => Op::Call(Call::decode(rest)?),
+            opcode::CALL => Op::Call(Call::decode_entry(rest)?),
             opcode::TRANSACTION => Op::Transaction(Transaction::decode(rest)?),
             _ if session.is_some() => return Err(no_session_has(opcode)),
             opcode::OPEN_SESSION => Op::OpenSession { window: decode_window(rest)? },
@@ -269,10 +269,11 @@ impl<'a> Command<'a> {
         put(rest);
     }
 
-    /// Compares every key and value with the configured limits.
+    /// Checks a client's command, and compares every key and value with the configured limits.
     ///
     /// # Errors
-    /// [`DecodeError::TooLarge`] naming what is over its limit.
+    /// [`DecodeError::TooLarge`] naming what is over its limit, or a command that no client may
+    /// send.
     #[inline]
     pub fn check(&self, limits: &Limits) -> Result<(), DecodeError> {
         match self.op {
@@ -282,6 +283,7 @@ impl<'a> Command<'a> {
                 check_key(key, limits).and(check_value(value, limits))
             }),
             Op::DeleteMany(keys) => keys.iter().try_for_each(|key| check_key(key, limits)),
+            Op::Call(call) if call.is_etcd() => Err(DecodeError::Invalid("database")),
             Op::Call(call) => crate::catalog::check_call(call, limits),
             Op::Transaction(transaction) => transaction
                 .calls(true)

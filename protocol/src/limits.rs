@@ -48,8 +48,11 @@ pub const USERS: u8 = DATABASES + 3;
 /// Holds the replicated settings, from cluster version 4 on.
 pub const SETTINGS: u8 = DATABASES + 4;
 
+/// Holds the etcd keyspace, from cluster version 7 on.
+pub const ETCD: u8 = DATABASES + 5;
+
 /// The number of databases in a store, including the internal ones.
-pub const DB_SLOTS: usize = SETTINGS as usize + 1;
+pub const DB_SLOTS: usize = ETCD as usize + 1;
 
 /// The most commands of one transaction: it is one entry of the log, applied at once.
 pub const TRANSACTION_CALLS_MAX: usize = 1 << 17;

@@ -23,6 +23,15 @@ pub struct SalvagedState {
     pub skipped: BTreeMap<LogIndex, Option<String>>,
 }
 
+impl SalvagedState {
+    /// Moves the revision of the etcd keyspace above all that clients can have seen by the
+    /// wall-clock time `now_ms`, and compacts its history there.
+    pub fn advance_etcd_revision(&mut self, now_ms: u64) {
+        self.state.advance_etcd_revision(now_ms);
+        self.head.state_hash = self.state.hash();
+    }
+}
+
 impl Recovery {
     /// Treats the entries at these indexes as no-ops. Only a restore may do so, because the state
     /// then differs from that of the other members.

@@ -7,9 +7,12 @@
 //! |    u8    |  u32  | the first one is the command's name    |
 //! +----------+-------+----------------------------------------+
 //! ```
+//!
+//! From cluster version 7 on, a call in the log may name the database [`ETCD`], which no client can
+//! send. It holds a request of etcd's API (`src/etcd/FORMAT.md`).
 
 use crate::error::DecodeError;
-use crate::limits::{DATABASES, RESP_ARGS_MAX};
+use crate::limits::{DATABASES, ETCD, RESP_ARGS_MAX};
 
 const HEAD_BYTES: usize = 5;
 const LENGTH_BYTES: usize = 4;
@@ -28,9 +31,20 @@ impl<'a> Call<'a> {
     /// Inconsistent lengths, a database that does not exist, or no name.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Call<'a>, DecodeError> {
+        Call::decode_with(bytes, false)
+    }
+
+    /// Like [`decode`](Call::decode), for a log entry, which may belong to the etcd keyspace.
+    #[inline]
+    pub(crate) fn decode_entry(bytes: &'a [u8]) -> Result<Call<'a>, DecodeError> {
+        Call::decode_with(bytes, true)
+    }
+
+    #[inline]
+    fn decode_with(bytes: &'a [u8], allows_etcd: bool) -> Result<Call<'a>, DecodeError> {
         let (&[database, c0, c1, c2, c3], mut rest) =
             bytes.split_first_chunk::<HEAD_BYTES>().ok_or(DecodeError::Truncated)?;
-        if database >= DATABASES {
+        if database >= DATABASES && !(allows_etcd && database == ETCD) {
             return Err(DecodeError::Invalid("database"));
         }
         let count = u32::from_le_bytes([c0, c1, c2, c3]) as usize;
@@ -67,6 +81,21 @@ impl<'a> Call<'a> {
             out.extend_from_slice(argument);
         }
         start
+    }
+
+    /// Replaces the contents of `out` with a call of the etcd keyspace.
+    pub fn encode_etcd(name: &[u8], message: &[u8], out: &'a mut Vec<u8>) -> Call<'a> {
+        out.clear();
+        Call::encode(0, [name, message].into_iter(), out);
+        out[0] = ETCD;
+        Call { bytes: out }
+    }
+
+    /// Whether the call belongs to the etcd keyspace, and not to the command table.
+    #[inline]
+    #[must_use]
+    pub fn is_etcd(&self) -> bool {
+        self.database() == ETCD
     }
 
     /// Wraps exactly the output of [`encode`](Call::encode).

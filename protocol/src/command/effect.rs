@@ -70,6 +70,7 @@ impl<'a> Op<'a> {
             Op::Set { .. } | Op::SetMany(_) | Op::Delete { .. } | Op::DeleteMany(_) => 1,
             Op::OpenSession { .. } | Op::Membership(_) | Op::Noop => 1,
             Op::Remove(_) | Op::Raise { .. } => 2,
+            Op::Call(call) if call.is_etcd() => crate::cluster_version::ETCD,
             Op::Call(call) => cluster_version_of(*call),
             Op::Transaction(transaction) => {
                 let calls = transaction.calls(true).chain(transaction.calls(false));

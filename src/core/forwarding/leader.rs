@@ -160,7 +160,9 @@ fn is_valid(command: &Command<'_>) -> bool {
         Op::Noop | Op::OpenSession { .. } | Op::Remove(_) => false,
         Op::Membership(_) | Op::Raise { .. } => false,
     };
+    // A request of the etcd keyspace is checked where it is applied.
+    let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
     is_of_client
         && command.encoded_len() <= COMMAND_BYTES_MAX
-        && command.check(&Limits::MAX).is_ok()
+        && (is_etcd || command.check(&Limits::MAX).is_ok())
 }

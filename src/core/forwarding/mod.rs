@@ -48,6 +48,7 @@ use crate::time::{Instant, Now};
 pub(crate) use handover::UnansweredRead;
 pub(crate) use leader::Origins;
 use reads::Reads;
+pub(crate) use reads::empty_read;
 use replication::Replication;
 pub(crate) use writes::Match;
 use writes::Writes;

@@ -163,7 +163,8 @@ impl Node {
         index.min(LogIndex(self.log.next_index().0 - 1))
     }
 
-    fn barrier_quorum(&self) -> Quorum {
+    /// Returns the read quorum of barriers, which are never local.
+    pub(crate) fn barrier_quorum(&self) -> Quorum {
         match self.config.read_quorum {
             Quorum::Count(1) => Quorum::Majority,
             quorum => quorum,
@@ -180,9 +181,8 @@ impl Node {
         let options = Options { quorum: Some(self.barrier_quorum()), timeout: None };
         let to = ReplyTo::new(BARRIERS, low_bits(number));
         let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
-        let nothing = Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"));
         let now = Now { monotonic: self.now, ..Now::default() };
-        let outcome = self.defer(&now, &asker, &nothing);
+        let outcome = self.defer(&now, &asker, &empty_read());
         let reads = &mut self.pending.forwarding.reads;
         match outcome {
             None => reads.confirm(|_, _| true),
@@ -250,6 +250,11 @@ impl Node {
         }
         false
     }
+}
+
+/// Returns the read that a barrier executes.
+pub(crate) fn empty_read() -> Read<'static> {
+    Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "far fewer barriers are in flight")]

@@ -46,6 +46,9 @@ pub struct NodeConfig {
     pub history_bytes: usize,
     /// Maximum age of the watch history, in log time.
     pub history_ms: Option<u64>,
+    /// The age at which the history of the etcd keyspace is compacted. `None` also switches off
+    /// compaction under memory pressure.
+    pub etcd_retention: Option<Duration>,
     /// Bytes of applied batches that stay in memory for members that lag a little.
     pub log_cache_bytes: usize,
     /// The leader's heartbeat interval.
@@ -83,6 +86,7 @@ impl NodeConfig {
             evict: Evict::None,
             history_bytes: HISTORY_BYTES_DEFAULT,
             history_ms: None,
+            etcd_retention: Some(Duration::from_hours(1)),
             log_cache_bytes: HISTORY_BYTES_DEFAULT,
             heartbeat: Duration::from_millis(50),
             election_timeout: Duration::from_millis(300),

@@ -2,6 +2,7 @@
 
 mod applying;
 mod config;
+mod etcd;
 mod outbox;
 mod requests;
 mod status;
@@ -14,6 +15,7 @@ use rand::rngs::SmallRng;
 
 use crate::injected_bugs::inject_bug;
 use crate::output::{Output, Record, Refusal};
+use crate::pending::compaction::Compactor;
 use crate::pending::eviction::Evictor;
 use crate::pending::expiry::Expiry;
 use crate::pending::queues::PendingRequests;
@@ -90,6 +92,7 @@ pub struct Node {
     pub(super) hashes: StateHashes,
     pub(super) expiry: Expiry,
     pub(super) evictor: Evictor,
+    pub(super) compactor: Compactor,
     pub(super) read_counts: ReadCounts,
     pub(super) events: EventRecorder,
     /// The injected bug, if any.
@@ -137,6 +140,7 @@ impl Node {
             hashes: StateHashes::new(config.checkpoint_entries, applied),
             expiry: Expiry::default(),
             evictor: Evictor::default(),
+            compactor: Compactor::default(),
             read_counts: ReadCounts::default(),
             events: EventRecorder::default(),
             #[cfg(feature = "seeded-bugs")]
@@ -208,6 +212,7 @@ impl Node {
         inject_bug!(self, OwnClockEndsKeys, self.expire_keys_by(now.wall_ms));
         self.remove_expired(now);
         self.evict();
+        self.compact_etcd();
         self.append_queued_writes(now);
         self.state.store.do_maintenance();
         self.applying.resume();
@@ -312,7 +317,8 @@ impl Node {
         let requests = requests.min(self.forwarding_deadline());
         match &self.leading {
             Some(leading) => {
-                requests.min(leading.deadline(self.is_alone())).min(self.expiry_deadline())
+                let upkeep = self.expiry_deadline().min(self.compaction_deadline());
+                requests.min(leading.deadline(self.is_alone())).min(upkeep)
             }
             None => {
                 let votes = self.raft.vote_lsn() > self.log.durable_lsn();

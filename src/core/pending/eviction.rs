@@ -76,7 +76,7 @@ impl Node {
     }
 
     /// Returns whether eviction is expected to free memory for further writes.
-    pub(super) fn can_evict(&self) -> bool {
+    pub(crate) fn can_evict(&self) -> bool {
         let is_full = || self.config.memory_max.is_some_and(|max| self.state.bytes() as u64 > max);
         self.config.evict != Evict::None && !(self.evictor.exhausted_until.is_some() && is_full())
     }

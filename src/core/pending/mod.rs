@@ -8,11 +8,13 @@
 //!   applied (`read_queue`).
 //! - `version_upgrade` raises the cluster version for commands that need it; `expiry` removes
 //!   expired keys; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
+//! - `compaction` compacts and purges the history of the etcd keyspace.
 //! - `lease_clock` keeps time in which no renewal was possible from counting against leases.
 //! - `forwards` sends pub/sub messages and settings to the leader during a rolling upgrade.
 //! - [`replica_wait`] implements `WAIT` and `WAITAOF`.
 //! - `lookup` executes reads against the state.
 
+pub(crate) mod compaction;
 pub mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod forwards;

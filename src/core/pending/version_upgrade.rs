@@ -75,6 +75,7 @@ impl Node {
         self.versions.set_proposed(0);
         self.expiry.begin_leadership();
         self.evictor.begin_leadership();
+        self.compactor.begin_leadership();
         let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
         if self.state.metadata.version > cluster_version::OLDEST {
             return self.push_raise(self.state.metadata.version);

@@ -2,6 +2,7 @@
 //! every command that a validated batch can contain.
 
 mod ahead;
+mod etcd;
 mod memory;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
@@ -253,6 +254,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             let deleted = keys.iter().filter(|key| delete_one(&mut writer, key)).count();
             Applied::Deleted(u32::try_from(deleted).expect("bounded by KEYS_PER_REQUEST_MAX"))
         }
+        Op::Call(call) if call.is_etcd() => etcd::apply(parts, entry, call),
         Op::Call(_) | Op::Transaction(_) if memory::refuses(parts, entry) => Applied::MemoryFull,
         Op::Call(call) if call.len() > parts.slice.keys_max() => change_slice(parts, entry, call),
         Op::Call(call) => {

@@ -25,7 +25,7 @@ use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use crate::state::keyspace::KeyspaceWriter;
-use crate::state::store::leases::{OUTAGES, Outages, Terms, id_of};
+use crate::state::store::leases::{OUTAGES, Outages, Terms, etcd_id_of, id_of};
 use crate::state::store::{Item, Store};
 
 const CHECKED: &str = "items of leases are checked when they are loaded";
@@ -44,7 +44,7 @@ fn outages(store: &Store) -> Outages {
 }
 
 /// Returns when a lease expires unless it is renewed, and the terms that go with this deadline.
-fn expiry<'a>(store: &Store, item: &'a Item) -> (LogTimeMs, Terms<'a>) {
+pub(super) fn expiry<'a>(store: &Store, item: &'a Item) -> (LogTimeMs, Terms<'a>) {
     let (terms, outages) = (terms(item), outages(store));
     let whole_ttl_from = |time: LogTimeMs| time.0.saturating_add(terms.ttl_ms);
     let base = deadline(item).0.max(whole_ttl_from(outages.restarted_at));
@@ -107,14 +107,17 @@ impl KeyspaceWriter<'_> {
         {
             self.record_outage(since);
         }
-        let Some(id) = id_of(named.key) else { return 0 };
-        let Some(item) = self.store.lease(id) else { return 0 };
+        let item = self.store.item(LEASES, named.key).filter(|_| named.key != OUTAGES);
+        let Some(item) = item else { return 0 };
         let (end, terms) = expiry(self.store, item);
-        if end <= self.store.time() {
+        if end > self.store.time() {
+            if item.deadline() < Some(end) {
+                self.store.put(self.version, LEASES, named.key, Some(end), &terms.encode());
+            }
+        } else if let Some(id) = id_of(named.key) {
             return self.end_lease(id, true);
-        }
-        if item.deadline() < Some(end) {
-            self.put_lease(id, end, &terms.encode());
+        } else if let Some(id) = etcd_id_of(named.key) {
+            self.write_etcd(false, |writer| writer.expire(id));
         }
         0
     }
@@ -147,7 +150,7 @@ impl KeyspaceWriter<'_> {
     }
 
     /// Returns the deadline and the value of a lease whose TTL starts now.
-    fn started(&self, terms: Terms<'_>) -> (LogTimeMs, Vec<u8>) {
+    pub(super) fn started(&self, terms: Terms<'_>) -> (LogTimeMs, Vec<u8>) {
         let paused_ms = outages(self.store).paused_ms;
         let deadline = LogTimeMs(self.store.time().0.saturating_add(terms.ttl_ms));
         (deadline, Terms { paused_ms, has_used_grace: false, ..terms }.encode())

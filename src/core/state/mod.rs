@@ -4,9 +4,11 @@
 //! [`outcome`] for each. Commands access the state only through `keyspace`, which also runs
 //! scripts and manages [`leases`]. [`metadata`] holds the state's metadata, [`digest`] hashes
 //! the state, [`snapshot`] describes it at one index, and [`history`] records recent changes.
+//! `etcd` stores the keyspace of etcd's API.
 
 pub mod apply;
 pub mod digest;
+mod etcd;
 pub mod history;
 pub(crate) mod import;
 pub(crate) mod keyspace;

@@ -5,14 +5,14 @@
 mod cluster;
 mod concurrency;
 mod define;
-mod import;
+mod internal;
 mod kv;
 mod lease;
 mod watch;
 
 pub use cluster::*;
 pub use concurrency::*;
-pub use import::*;
+pub use internal::*;
 pub use kv::*;
 pub use lease::*;
 pub use watch::*;

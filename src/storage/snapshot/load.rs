@@ -8,7 +8,7 @@ use std::thread;
 use kvorum_core::state::State;
 use kvorum_core::state::store::{HashSecret, Loaded, ShardLoader};
 use kvorum_core::{SessionBounds, SnapshotHead};
-use kvorum_protocol::ClusterId;
+use kvorum_protocol::{ClusterId, DecodeError};
 
 use super::SnapshotInfo;
 use super::error::SnapshotError;
@@ -49,6 +49,10 @@ pub fn load(
     source.load_items(&head, &locations, threads, &mut state)?;
     if state.hash() != head.state_hash {
         return Err(corrupt(disk, &name, &last, Fault::StateHash));
+    }
+    if !state.index_etcd() {
+        let fault = Fault::Body(DecodeError::Invalid("etcd keyspace"));
+        return Err(corrupt(disk, &name, &last, fault));
     }
     Ok((head, state))
 }

@@ -29,21 +29,32 @@ pub(super) fn refuses(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
         return false;
     }
     parts.store.is_full = false;
-    entry.memory_limit.get().is_some_and(|(when_full, limit)| {
-        parts.metadata.version >= HARDENED
-            && parts.store.data_bytes() >= limit
-            && refuses_at_limit(parts, entry, when_full, limit)
+    reached_limit(parts, entry).is_some_and(|limit| {
+        let need = MemoryNeed::of(&entry.command.op, parts.metadata.version);
+        refuses_at_limit(parts, entry, need, limit)
     })
+}
+
+/// Returns whether the memory is too full for an entry to add anything.
+pub(super) fn refuses_growth(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
+    reached_limit(parts, entry)
+        .is_some_and(|limit| refuses_at_limit(parts, entry, MemoryNeed::Always, limit))
+}
+
+#[inline]
+fn reached_limit(parts: &Parts<'_>, entry: &Entry<'_>) -> Option<(WhenFull, u64)> {
+    let is_reached =
+        |limit| parts.metadata.version >= HARDENED && parts.store.data_bytes() >= limit;
+    entry.memory_limit.get().filter(|(_, limit)| is_reached(*limit))
 }
 
 #[cold]
 fn refuses_at_limit(
     parts: &mut Parts<'_>,
     entry: &Entry<'_>,
-    when_full: WhenFull,
-    limit: u64,
+    need: MemoryNeed,
+    (when_full, limit): (WhenFull, u64),
 ) -> bool {
-    let need = MemoryNeed::of(&entry.command.op, parts.metadata.version);
     if need > MemoryNeed::None && when_full != WhenFull::Refuse {
         evict(parts, entry, when_full, limit - limit / FREED_PART);
     }

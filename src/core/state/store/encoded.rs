@@ -21,7 +21,7 @@
 //! pieces.
 
 use kvorum_collections::{Piece, Summary, check_packed};
-use kvorum_protocol::limits::{DATABASES, LEASES, SETTINGS, VALUE_BYTES_MAX};
+use kvorum_protocol::limits::{DATABASES, ETCD, LEASES, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::state::digest;
@@ -84,6 +84,9 @@ impl<'a> EncodedItem<'a> {
         let (value, rest) = rest.split_at_checked(value_len).ok_or(DecodeError::Truncated)?;
         if fields.database == LEASES && !are_sound(key, value) {
             return Err(DecodeError::Invalid("lease"));
+        }
+        if fields.database == ETCD && (fields.deadline.is_some() || fields.lease.is_some()) {
+            return Err(DecodeError::Invalid("record of the etcd keyspace"));
         }
         let item = EncodedItem { version, fields, key, value };
         if fields.form != Form::String {
@@ -168,8 +171,7 @@ fn decode_fields(
     if flags.has_database() {
         let database;
         (database, rest) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
-        let ([number @ 1..=SETTINGS, form, 0, 0] | [number @ 0, form @ 1..=u8::MAX, 0, 0]) =
-            *database
+        let ([number @ 1..=ETCD, form, 0, 0] | [number @ 0, form @ 1..=u8::MAX, 0, 0]) = *database
         else {
             return Err(DecodeError::Invalid("database of an item"));
         };

@@ -13,7 +13,7 @@ use super::hasher::KeyHash;
 use super::{Fields, Item, Store, shard_of};
 
 pub(super) use records::are_sound;
-pub use records::{Lock, OUTAGES, Outages, Terms, id_of};
+pub use records::{Lock, OUTAGES, Outages, Terms, etcd_id_of, etcd_key, id_of};
 
 /// The approximate size of a leased key in the index.
 const KEY_BYTES: usize = 24;
@@ -212,6 +212,15 @@ impl Store {
     #[must_use]
     pub fn lease_keys_max(&self, id: LogIndex) -> usize {
         self.leases.keys.get(&id).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns an upper bound of the number of keys that expire with the item of a lease.
+    #[must_use]
+    pub fn keys_ending_with(&self, lease: &Item) -> usize {
+        match etcd_id_of(lease.key()) {
+            Some(id) => self.etcd.lease_key_count(id),
+            None => id_of(lease.key()).map_or(0, |id| self.lease_keys_max(id)),
+        }
     }
 
     /// Returns the number of a lease's keys. It is the same on all nodes, however far each has

@@ -97,6 +97,8 @@ pub struct Store {
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
     leases: Leases,
+    /// The indexes of the etcd keyspace.
+    pub etcd: kvorum_etcd::Keyspace,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
     /// Sum of `bytes` of all shards.
@@ -137,6 +139,7 @@ impl Store {
             placeholder: None,
             orders: Orders::default(),
             leases: Leases::default(),
+            etcd: kvorum_etcd::Keyspace::default(),
             item_bytes: 0,
             table_bytes: 0,
             sweeping: None,
@@ -171,7 +174,7 @@ impl Store {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
-        let indexes = indexes + self.field_expiry.bytes();
+        let indexes = indexes + self.field_expiry.bytes() + self.etcd.index_bytes();
         self.item_bytes + self.table_bytes + indexes + self.stray_bytes()
     }
 

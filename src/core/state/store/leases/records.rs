@@ -6,6 +6,7 @@
 //!                      u64 token
 //!                      extension: u64 paused ms, u8 grace used, u8 length of the user, user
 //!                      lock, if any: u8 db_index, u16 length of the key, key, value
+//! `e`, i64 id          a lease of the etcd keyspace: as above, without a token, user or lock
 //! empty                u64 restarted at; from cluster version 4 on: u64 resumed at, u64 paused ms
 //! ```
 //!
@@ -145,11 +146,26 @@ pub fn id_of(key: &[u8]) -> Option<LogIndex> {
     key.try_into().ok().map(u64::from_be_bytes).map(LogIndex)
 }
 
+/// Returns the key of a lease of the etcd keyspace.
+#[must_use]
+pub fn etcd_key(id: i64) -> [u8; 9] {
+    let mut key = [b'e'; 9];
+    key[1..].copy_from_slice(&id.to_be_bytes());
+    key
+}
+
+/// Returns the id in the key of a lease of the etcd keyspace.
+#[must_use]
+pub fn etcd_id_of(key: &[u8]) -> Option<i64> {
+    key.strip_prefix(b"e")?.try_into().ok().map(i64::from_be_bytes)
+}
+
 /// Whether a key and a value form a valid item of the lease database.
 pub(in crate::state::store) fn are_sound(key: &[u8], value: &[u8]) -> bool {
     match key {
         OUTAGES => Outages::decode(value).is_some(),
-        key => id_of(key).is_some() && Terms::decode(value).is_some(),
+        key if id_of(key).is_none() && etcd_id_of(key).is_none() => false,
+        _ => Terms::decode(value).is_some(),
     }
 }
 

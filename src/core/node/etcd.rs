@@ -1,0 +1,67 @@
+//! Access to the etcd keyspace. Its writes are [ordinary writes](Node::write).
+
+use kvorum_etcd::{Error, View};
+use kvorum_protocol::{LogIndex, Response};
+
+use super::{Node, Options, ReadContext, ReadOutcome};
+use crate::forwarding::empty_read;
+use crate::output::{Refusal, ReplyTo};
+use crate::time::Now;
+
+impl Node {
+    /// Returns the etcd keyspace as far as it is applied, or `None` while a snapshot is loaded.
+    #[inline]
+    #[must_use]
+    pub fn etcd(&self) -> Option<View<'_>> {
+        (!self.is_loading()).then(|| self.state.etcd())
+    }
+
+    /// Whether the etcd keyspace has ever been written to.
+    #[inline]
+    #[must_use]
+    pub fn has_etcd_data(&self) -> bool {
+        self.state.store.etcd.is_used()
+    }
+
+    /// Whether the state has reached the memory limit, and eviction cannot help.
+    #[must_use]
+    pub fn is_out_of_memory(&self) -> bool {
+        let is_full = self.config.memory_max.is_some_and(|max| self.state.bytes() as u64 >= max);
+        is_full && !self.can_evict()
+    }
+
+    /// Starts a linearizable read of nothing. Once it is answered, [`etcd`](Node::etcd) includes
+    /// every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// The reason for rejecting the read.
+    pub fn etcd_barrier(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+    ) -> Result<ReadOutcome<'static>, Refusal> {
+        let options = Options { quorum: Some(self.barrier_quorum()), timeout: None };
+        let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
+        let deferred = self.defer(now, &asker, &empty_read());
+        deferred.unwrap_or(Ok(ReadOutcome::Ready(Response::Ok, None)))
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        match refusal {
+            Refusal::NoLeader | Refusal::NotLeader { .. } => Error::NoLeader,
+            Refusal::LeaderChanged => Error::LeaderChanged,
+            Refusal::MemoryLimit | Refusal::DiskFull => Error::NoSpace,
+            Refusal::Busy => Error::TooManyRequests,
+            Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Error::NotCapable,
+            Refusal::RequestTooLarge => Error::RequestTooLarge,
+            Refusal::QuorumTimeout | Refusal::ReadTimeout => Error::Timeout,
+            // These concern other requests. A timeout promises nothing about the outcome.
+            Refusal::SessionExpired | Refusal::SequenceTooOld | Refusal::ReplyTooLarge => {
+                Error::Timeout
+            }
+            Refusal::WrongType | Refusal::SnapshotFailed => Error::Timeout,
+        }
+    }
+}

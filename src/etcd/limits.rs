@@ -1,0 +1,52 @@
+//! The limits of the etcd keyspace. Those of writes decide the outcome of log entries, so they can
+//! only change with a cluster version.
+
+/// The most bytes of an encoded request, as in etcd.
+pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
+
+/// The most bytes of one batch of an import. The largest key fits with its metadata.
+pub const IMPORT_BYTES_MAX: usize = 2 << 20;
+
+/// The most comparisons of a transaction, or operations of a branch, as in etcd. A nested
+/// transaction gets the remainder of its parent.
+pub const TXN_OPS_MAX: usize = 128;
+
+/// The most comparisons and operations of a transaction, including all nested ones.
+pub const TXN_TOTAL_OPS_MAX: usize = 4096;
+
+/// The most levels of transactions.
+pub const TXN_DEPTH_MAX: usize = 16;
+
+/// The most bytes of stored keys and values that a transaction or a deletion may return or copy.
+pub const TXN_BYTES_MAX: usize = 128 << 20;
+
+/// The most keys that the comparisons and reads of a transaction may examine.
+pub const TXN_KEYS_MAX: usize = 1 << 22;
+
+/// The most bytes of the response to a Range.
+pub const RANGE_BYTES_MAX: usize = 1 << 30;
+
+/// A slice of a Range ends after this many keys.
+pub const SLICE_KEYS_MAX: usize = 4096;
+
+/// A slice of a Range ends once it has copied this many bytes.
+pub const SLICE_BYTES_SOFT: usize = 1 << 20;
+
+/// The most leases.
+pub const LEASES_MAX: usize = 1 << 20;
+
+/// The most leases that one entry renews.
+pub const RENEWALS_MAX: usize = 1024;
+
+/// A shorter TTL is raised to this many seconds, as in etcd with its default timeouts.
+pub const LEASE_TTL_MIN: i64 = 2;
+
+/// The longest TTL in seconds, as in etcd.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+
+/// The most replaced values that one entry frees.
+pub const PURGED_MAX: u64 = 4096;
+
+/// The highest revision or version that is accepted from a snapshot, so that counting cannot
+/// overflow. An import may use half of it.
+pub const REVISION_MAX: i64 = 1 << 62;
