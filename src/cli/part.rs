@@ -107,9 +107,8 @@ impl Part {
         parts
     }
 
-    /// Calls `take` with the commands that prepare a key for the first part.
-    pub(super) fn reset(&self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
-        take(&[b"DEL", key]);
+    /// Calls `take` with the commands that prepare an absent key for the first part.
+    pub(super) fn create(&self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
         if self.kind == Kind::Stream {
             stream::create(key, take);
         }

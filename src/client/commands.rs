@@ -267,12 +267,7 @@ impl<'a> Calls<'a> {
     /// error of the first write that failed; the others still take effect.
     #[doc(hidden)]
     pub fn write_all(&self, writes: &TransactionBuilder) -> Result<(), Error> {
-        let mut encoded = Vec::new();
-        writes.encode(&mut encoded);
-        let written = self.write(Op::Transaction(Transaction::decode(&encoded)?))?;
-        let Value::Array(answers) = answer(written, UNKNOWN)?.1 else {
-            return Err(wrong_answer(UNKNOWN));
-        };
+        let answers = self.write_each(writes)?.ok_or_else(|| wrong_answer(UNKNOWN))?;
         answers.iter().try_for_each(|answer| match answer {
             Value::Error(words) => Err(Error::failed(words)),
             _ => Ok(()),
@@ -288,6 +283,19 @@ impl<'a> Calls<'a> {
         match answer(read, ErrorKind::NotApplied)?.1 {
             Value::Array(replies) if replies.len() == reads.calls() => Ok(replies),
             _ => Err(wrong_answer(ErrorKind::NotApplied)),
+        }
+    }
+
+    /// Like `write_all`, but returns the reply of each command, or `None` if a check failed.
+    #[doc(hidden)]
+    pub fn write_each(&self, writes: &TransactionBuilder) -> Result<Option<Vec<Value>>, Error> {
+        let mut encoded = Vec::new();
+        writes.encode(&mut encoded);
+        let written = self.write(Op::Transaction(Transaction::decode(&encoded)?))?;
+        match answer(written, UNKNOWN)?.1 {
+            Value::Array(answers) => Ok(Some(answers)),
+            Value::Null => Ok(None),
+            _ => Err(wrong_answer(UNKNOWN)),
         }
     }
 

@@ -35,7 +35,7 @@ mod effects;
 mod glob;
 pub mod keyspace;
 mod memory;
-mod rdb;
+pub mod rdb;
 mod run;
 mod script;
 mod stats;

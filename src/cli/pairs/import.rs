@@ -146,7 +146,8 @@ fn add_commands(pair: &Pair, writes: &mut TransactionBuilder) {
             add(&[b"SET", &pair.key, value, b"PXAT", ms.to_string().as_bytes()]);
         }
         (Content::Collection(part), expiry) => {
-            part.reset(&pair.key, &mut add);
+            add(&[b"DEL", &pair.key]);
+            part.create(&pair.key, &mut add);
             part.commands(&pair.key, &mut DeferredMetadata::default(), &mut add);
             if let Some(expiry) = expiry {
                 expiry.set(&pair.key, &mut add);

@@ -28,7 +28,9 @@ pub(crate) fn decode(payload: &[u8], budget: &mut Budget) -> Result<OwnedValue> 
             ensure(!collection.as_ref().is_empty())?;
             OwnedValue::Collection(collection)
         }
-        Type::Stream(layout) => OwnedValue::Collection(stream::read(&mut reader, layout)?.into()),
+        Type::Stream(layout) => {
+            OwnedValue::Collection(stream::read(&mut reader, layout, None)?.into())
+        }
     };
     reader.finish()?;
     Ok(value)

@@ -91,6 +91,9 @@ impl Elements<'_, '_> {
 
     fn container(&mut self, encoding: Encoding) -> Result {
         let bytes = self.reader.string()?;
+        if self.reader.deferred().is_some() {
+            return Ok(());
+        }
         let entries: &mut dyn Container<'_> = match encoding {
             Encoding::Zipmap => &mut Zipmap::open(&bytes)?,
             Encoding::Ziplist => &mut Ziplist::open(&bytes)?,
@@ -130,8 +133,8 @@ impl Elements<'_, '_> {
     }
 
     fn emit(&mut self, element: Element<'_>, longest: usize) -> Result {
-        check_limit("element", longest, ELEMENT_BYTES_MAX)?;
+        check_limit("element", longest, ELEMENT_BYTES_MAX).or_else(|it| self.reader.defer(it))?;
         self.reader.budget.count_element()?;
-        (self.visit)(element)
+        if self.reader.deferred().is_some() { Ok(()) } else { (self.visit)(element) }
     }
 }

@@ -5,6 +5,7 @@
 
 use kvorum_collections::{CollectionRef, Element, Kind};
 
+use super::dialect::{Dialect, Loss};
 use super::payload::Version;
 use super::writer::Writer;
 use super::{Result, stream, types};
@@ -12,7 +13,19 @@ use crate::keyspace::Value;
 
 /// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
 pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
-    let mut writer = Writer::new(bytes_max);
+    dump(value, Dialect::Redis8_8, bytes_max).map(|(payload, _)| payload)
+}
+
+/// Returns the payload of a value for a dialect, and what that dialect cannot represent.
+///
+/// # Errors
+/// The payload would be much longer than `bytes_max`.
+pub fn dump(
+    value: Value<'_>,
+    dialect: Dialect,
+    bytes_max: usize,
+) -> Result<(Vec<u8>, Option<Loss>)> {
+    let mut writer = Writer::new(bytes_max, dialect);
     match value {
         Value::String(string) => {
             writer.raw(&[types::STRING])?;
@@ -20,11 +33,15 @@ pub(crate) fn encode(value: Value<'_>, bytes_max: usize) -> Result<Vec<u8>> {
         }
         Value::Collection(collection) => write_collection(&mut writer, collection)?,
     }
-    Ok(writer.finish())
+    let loss = writer.loss;
+    Ok((writer.finish(), loss))
 }
 
 fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Result {
-    let earliest = collection.first_deadline();
+    let mut earliest = collection.first_deadline();
+    if writer.dialect < Dialect::Redis7_4 && earliest.take().is_some() {
+        writer.loss = Some(Loss::FieldTtls);
+    }
     let type_byte = match collection.kind() {
         Kind::Hash if earliest.is_some() => types::HASH_WITH_TTLS,
         Kind::Hash => types::HASH,

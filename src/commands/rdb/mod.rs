@@ -1,9 +1,10 @@
-//! RDB, the serialization format of Redis and Valkey, as `DUMP` and `FUNCTION DUMP` use it.
+//! RDB, the serialization format of Redis and Valkey, as `DUMP` and `FUNCTION DUMP` use it. The
+//! public items let `kvorum import` and `kvorum export` read and write the values of RDB files.
 //!
 //! | module | job |
 //! |---|---|
 //! | `payload` | the version and the checksum that end a payload |
-//! | `cursor` | bounds-checked bytes |
+//! | `cursor`, `source` | bounds-checked bytes, in memory or from a file |
 //! | `reader`, `writer` | lengths and strings, of which everything else is made |
 //! | `lzf` | compressed strings |
 //! | `containers` | the formats that pack many elements into one string |
@@ -11,6 +12,8 @@
 //! | `elements` | the elements of a collection, one at a time, whatever its encoding |
 //! | `stream` | streams and their consumer groups |
 //! | `decode`, `encode` | whole values |
+//! | `walk` | collections that need not fit in memory |
+//! | `dialect` | the releases of Redis for which `encode` can write |
 //! | `libraries` | function libraries |
 //!
 //! The input is untrusted, and is decoded while a log entry is applied. The decoders therefore
@@ -23,28 +26,39 @@
 mod containers;
 mod cursor;
 mod decode;
+mod dialect;
 mod elements;
 mod encode;
 pub(crate) mod libraries;
 mod lzf;
 mod payload;
 mod reader;
+mod source;
 mod stream;
 mod types;
+mod walk;
 mod writer;
 
 use kvorum_collections::Invalid;
 use kvorum_protocol::DecodeError;
 
 pub(crate) use decode::decode;
+pub use dialect::{Dialect, Loss};
+pub use encode::dump;
 pub(crate) use encode::encode;
-pub(crate) use reader::Budget;
+pub use payload::{Checksum, Version, seal, unseal};
+pub use reader::{Budget, Reader};
+pub use source::Source;
+pub use stream::Fields;
+pub use types::STRING;
+pub use walk::{CollectionType, Item};
+pub use writer::put_length;
 
 use crate::command_error::CommandError;
 
 /// The reason why a payload is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Error {
+pub enum Error {
     /// The checksum is wrong, or the version is unknown.
     Footer,
     /// The content violates the format.
@@ -52,10 +66,16 @@ pub(crate) enum Error {
     /// The content is valid in Redis, but kvorum cannot store it. Holds the error reply.
     Unsupported(&'static str),
     /// The content exceeds a limit.
-    TooLarge { what: &'static str, limit: usize },
+    TooLarge {
+        /// The limited quantity.
+        what: &'static str,
+        /// Its maximum.
+        limit: usize,
+    },
 }
 
-type Result<T = ()> = std::result::Result<T, Error>;
+/// The result of a decoder.
+pub type Result<T = ()> = std::result::Result<T, Error>;
 
 /// Fails as malformed unless the condition holds.
 fn ensure(condition: bool) -> Result {

@@ -17,11 +17,14 @@
 
 use std::borrow::Cow;
 
+use kvorum_protocol::limits::VALUE_BYTES_MAX;
+
 use super::cursor::Cursor;
+use super::source::{Source, pull};
 use super::{Error, Result, check_limit, ensure, lzf};
 
 /// Counts and bounds the work of decoding, which compression makes independent of the input's size.
-pub(crate) struct Budget {
+pub struct Budget {
     /// The elements decoded so far.
     pub(crate) elements: usize,
     /// The bytes so far that were decompressed, or that the format stores once for many elements.
@@ -31,7 +34,9 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(elements_max: usize, inflated_bytes_max: usize) -> Budget {
+    /// Returns an unused budget.
+    #[must_use]
+    pub fn new(elements_max: usize, inflated_bytes_max: usize) -> Budget {
         Budget { elements: 0, inflated_bytes: 0, elements_max, inflated_bytes_max }
     }
 
@@ -48,31 +53,102 @@ impl Budget {
     }
 }
 
+enum Input<'a> {
+    Slice(Cursor<'a>),
+    Source(&'a mut dyn Source),
+}
+
 /// The only way in which the decoders consume their input.
-pub(super) struct Reader<'a> {
-    input: Cursor<'a>,
+///
+/// The reader of a slice fails at the first thing that kvorum cannot store. The reader of a
+/// [`Source`] cannot go back, so it *defers* that error and skips to the end of the value.
+pub struct Reader<'a> {
+    input: Input<'a>,
     pub(super) budget: &'a mut Budget,
+    deferred: Option<Error>,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(input: &'a [u8], budget: &'a mut Budget) -> Reader<'a> {
-        Reader { input: Cursor(input), budget }
+    /// Returns a reader of a slice, whose strings it borrows.
+    pub fn new(input: &'a [u8], budget: &'a mut Budget) -> Reader<'a> {
+        Reader { input: Input::Slice(Cursor(input)), budget, deferred: None }
+    }
+
+    /// Returns a reader of a source. It skips strings longer than [`VALUE_BYTES_MAX`].
+    pub fn streaming(source: &'a mut dyn Source, budget: &'a mut Budget) -> Reader<'a> {
+        Reader { input: Input::Source(source), budget, deferred: None }
+    }
+
+    /// Returns the reason why something was skipped. Whatever was read since is meaningless.
+    #[must_use]
+    pub fn deferred(&self) -> Option<Error> {
+        self.deferred
+    }
+
+    /// Reports valid content that kvorum cannot store, once that content is consumed.
+    pub(super) fn defer(&mut self, error: Error) -> Result {
+        match self.input {
+            Input::Slice(_) => return Err(error),
+            Input::Source(_) => self.deferred.get_or_insert(error),
+        };
+        Ok(())
+    }
+
+    /// Returns the unread bytes that are in memory, which are none only at the end.
+    pub fn buffered(&mut self) -> &[u8] {
+        match &mut self.input {
+            Input::Slice(cursor) => cursor.0,
+            Input::Source(source) => source.buffered(),
+        }
     }
 
     /// Returns the next byte without consuming it, or `None` at the end.
-    pub(super) fn peek(&self) -> Option<u8> {
-        self.input.0.first().copied()
+    pub(super) fn peek(&mut self) -> Option<u8> {
+        self.buffered().first().copied()
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8> {
-        self.input.byte()
+    /// Reads one byte.
+    pub fn byte(&mut self) -> Result<u8> {
+        self.array().map(|[byte]| byte)
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        self.input.array()
+    /// Reads `N` bytes.
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        match &mut self.input {
+            Input::Slice(cursor) => cursor.array(),
+            Input::Source(source) => {
+                let (mut array, mut filled) = ([0; N], 0);
+                pull(*source, N, |chunk| {
+                    array[filled..][..chunk.len()].copy_from_slice(chunk);
+                    filled += chunk.len();
+                })?;
+                Ok(array)
+            }
+        }
     }
 
-    pub(super) fn length(&mut self) -> Result<u64> {
+    fn take(&mut self, len: usize) -> Result<Cow<'a, [u8]>> {
+        let mut bytes = Vec::new();
+        match &mut self.input {
+            Input::Slice(cursor) => return cursor.take(len).map(Cow::Borrowed),
+            Input::Source(source) => pull(*source, len, |chunk| bytes.extend_from_slice(chunk))?,
+        }
+        Ok(bytes.into())
+    }
+
+    /// Skips `len` bytes of a source if the string that they encode is too long to hold.
+    fn skips(&mut self, len: usize, string_len: usize) -> Result<bool> {
+        let Input::Source(source) = &mut self.input else { return Ok(false) };
+        let Err(error) = check_limit("length of a string", len.max(string_len), VALUE_BYTES_MAX)
+        else {
+            return Ok(false);
+        };
+        pull(*source, len, |_| {})?;
+        self.defer(error).map(|()| true)
+    }
+
+    /// Reads a length.
+    pub fn length(&mut self) -> Result<u64> {
         match self.byte()? {
             first @ ..0x40 => Ok(first.into()),
             first @ 0x40..0x80 => Ok(u16::from_be_bytes([first & 0x3f, self.byte()?]).into()),
@@ -92,18 +168,24 @@ impl<'a> Reader<'a> {
         ensure(time >= -1).map(|()| time.try_into().ok())
     }
 
-    pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>> {
+    /// Reads a string. One that is skipped reads as empty.
+    pub fn string(&mut self) -> Result<Cow<'a, [u8]>> {
         if self.peek() < Some(0xc0) {
             let len = self.size()?;
-            return self.input.take(len).map(Cow::Borrowed);
+            return if self.skips(len, len)? { Ok(Cow::default()) } else { self.take(len) };
         }
         match self.byte()? {
-            first @ 0xc0..=0xc2 => self.input.signed(1 << (first & 3)).map(digits),
+            0xc0 => Ok(digits(i8::from_le_bytes(self.array()?).into())),
+            0xc1 => Ok(digits(i16::from_le_bytes(self.array()?).into())),
+            0xc2 => Ok(digits(i32::from_le_bytes(self.array()?).into())),
             0xc3 => {
                 let (compressed_len, len) = (self.size()?, self.size()?);
-                let compressed = self.input.take(compressed_len)?;
+                if self.skips(compressed_len, len)? {
+                    return Ok(Cow::default());
+                }
+                let compressed = self.take(compressed_len)?;
                 self.budget.inflate(len)?;
-                lzf::decompress(compressed, len).map(Cow::Owned)
+                lzf::decompress(&compressed, len).map(Cow::Owned)
             }
             _ => Err(Error::Malformed),
         }
@@ -116,12 +198,12 @@ impl<'a> Reader<'a> {
             253 => Ok(f64::NAN),
             254 => Ok(f64::INFINITY),
             255 => Ok(f64::NEG_INFINITY),
-            len => parse(self.input.take(len.into())?),
+            len => parse(&self.take(len.into())?),
         }
     }
 
     /// Checks that the whole input was read.
-    pub(super) fn finish(self) -> Result {
+    pub(super) fn finish(mut self) -> Result {
         ensure(self.peek().is_none())
     }
 }

@@ -6,7 +6,8 @@ use super::payload::Version;
 use super::stream::Layout;
 use super::{Error, Result};
 
-pub(super) const STRING: u8 = 0;
+/// The type byte of a string.
+pub const STRING: u8 = 0;
 pub(super) const LIST: u8 = 1;
 pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;

@@ -1,8 +1,21 @@
 //! Writes lengths and strings, in the formats that [`reader`](super::reader) describes. Strings are
 //! never compressed.
 
+use super::dialect::{Dialect, Loss};
 use super::payload::{self, Version};
 use super::{Result, check_limit};
+
+/// Appends a length.
+pub fn put_length(number: u64, out: &mut Vec<u8>) {
+    let (first, width) = match number {
+        ..0x40 => (number, 0),
+        0x40..0x4000 => (0x40 | number >> 8, 1),
+        0x4000..=0xffff_ffff => (0x80, 4),
+        _ => (0x81, 8),
+    };
+    out.push(first.to_le_bytes()[0]);
+    out.extend_from_slice(&number.to_be_bytes()[8 - width..]);
+}
 
 /// Builds a payload.
 pub(super) struct Writer {
@@ -10,12 +23,15 @@ pub(super) struct Writer {
     bytes_max: usize,
     /// The oldest version that can read the content so far.
     version: Version,
+    /// The oldest server that must be able to read the content.
+    pub(super) dialect: Dialect,
+    pub(super) loss: Option<Loss>,
 }
 
 impl Writer {
     /// Returns a writer that fails once its output exceeds `bytes_max`.
-    pub(super) fn new(bytes_max: usize) -> Writer {
-        Writer { out: Vec::new(), bytes_max, version: Version::REDIS_5 }
+    pub(super) fn new(bytes_max: usize, dialect: Dialect) -> Writer {
+        Writer { out: Vec::new(), bytes_max, version: Version::REDIS_5, dialect, loss: None }
     }
 
     /// Records that servers before `version` cannot read the content.
@@ -30,14 +46,7 @@ impl Writer {
     }
 
     pub(super) fn length(&mut self, number: u64) {
-        let (first, width) = match number {
-            ..0x40 => (number, 0),
-            0x40..0x4000 => (0x40 | number >> 8, 1),
-            0x4000..=0xffff_ffff => (0x80, 4),
-            _ => (0x81, 8),
-        };
-        self.out.push(first.to_le_bytes()[0]);
-        self.out.extend_from_slice(&number.to_be_bytes()[8 - width..]);
+        put_length(number, &mut self.out);
     }
 
     pub(super) fn count(&mut self, count: usize) {

@@ -1,1 +1,365 @@
-//! Writes imported data to a kvorum cluster.
+//! Writes the keys and the commands of a Redis to a kvorum cluster.
+//!
+//! Every request is a transaction in the client's session, so it is applied exactly once, even
+//! across a failover. Requests are sent by threads, while the caller prepares the next one.
+//!
+//! | what | how | order |
+//! |---|---|---|
+//! | small keys | `SET` or `RESTORE`, thousands in a [`Batch`] | a few batches at once |
+//! | a large key | an [`Upload`] of parts | one part at a time |
+//! | commands | the caller's [`Batch`] | alone, after everything before it |
+//!
+//! Keys replace keys, so an import that fails can be repeated. Commands cannot.
+
+mod batch;
+mod capacity;
+mod error;
+mod parts;
+mod upload;
+
+use std::collections::VecDeque;
+use std::thread::{self, JoinHandle};
+
+use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
+use kvorum_protocol::Limits;
+use kvorum_protocol::limits::DATABASES;
+
+pub use batch::Batch;
+pub use capacity::{Capacity, Memory};
+pub use error::{Error, TargetError};
+use parts::{Part, Parts};
+pub use upload::{Add, Staging, Upload, UploadError};
+
+use crate::files::{Input, Key, Name, RdbReader, Record, Value};
+
+/// The batches of keys in flight: while one is applied, the next ones are synced and received.
+const KEY_BATCHES_MAX: usize = 4;
+
+/// The bytes that a request may need beside its key, its value and its guard's arguments.
+const REQUEST_OVERHEAD_BYTES: usize = 2048;
+
+/// A cluster that is being filled. After an error, it sends nothing that was queued before.
+pub struct Target {
+    client: Client,
+    capacity: Capacity,
+    /// The beginning of every batch.
+    empty: Batch,
+    /// Keys that are not sent yet.
+    keys: Batch,
+    /// Either batches of keys, oldest first, or one batch of commands.
+    in_flight: VecDeque<JoinHandle<Result<(), TargetError>>>,
+    has_commands_in_flight: bool,
+    warnings: Vec<String>,
+}
+
+impl Target {
+    /// Reads the limits of the cluster.
+    ///
+    /// # Errors
+    /// No leader answered.
+    pub fn connect(client: &Client) -> Result<Target, TargetError> {
+        Ok(Target {
+            client: client.clone(),
+            capacity: Capacity::of(client)?,
+            empty: Batch::default(),
+            keys: Batch::default(),
+            in_flight: VecDeque::new(),
+            has_commands_in_flight: false,
+            warnings: Vec::new(),
+        })
+    }
+
+    /// Returns the capacity at the time of [`connect`](Self::connect).
+    #[must_use]
+    pub fn capacity(&self) -> Capacity {
+        self.capacity
+    }
+
+    /// Returns the limits on keys and values.
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        self.capacity.limits
+    }
+
+    /// Returns the size that a [`Batch`] must not exceed.
+    #[must_use]
+    pub fn request_bytes_max(&self) -> usize {
+        self.limits().request_bytes_max() - REQUEST_OVERHEAD_BYTES
+    }
+
+    /// Counts the keys in all databases.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn keys(&self) -> Result<u64, TargetError> {
+        let mut batch = Batch::default();
+        (0..DATABASES).for_each(|database| batch.command(0, database, &[b"DBSIZE"]));
+        let counts = self.client.with(CallOptions::default()).read_each(&batch.writes)?;
+        let total =
+            counts.iter().map(Reply::as_integer).sum::<Option<i64>>().map(i64::unsigned_abs);
+        total.ok_or_else(|| kvorum_client::Error::failed("ERR DBSIZE failed").into())
+    }
+
+    /// Sets or removes the *guard*: a command that precedes the others in every later request of
+    /// keys or functions, and in every [`batch`](Self::batch). It must make the later guards fail
+    /// if its request does. With a guard, large keys are written in place.
+    ///
+    /// # Errors
+    /// An earlier write failed.
+    pub fn set_guard(&mut self, words: Option<&[&[u8]]>) -> Result<(), TargetError> {
+        self.flush()?;
+        self.empty = words.map_or_else(Batch::default, Batch::guarded);
+        self.keys = self.batch();
+        Ok(())
+    }
+
+    /// Returns a batch that has only the guard.
+    #[must_use]
+    pub fn batch(&self) -> Batch {
+        self.empty.clone()
+    }
+
+    /// Stores a key in place of any other with its name.
+    ///
+    /// # Errors
+    /// This write or an earlier one failed, or a large value cannot be read.
+    pub fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
+        let (offset, database, limits) = (key.offset, key.database, self.limits());
+        let Some((bytes, inflated_bytes)) = single_size(&key, limits) else {
+            return self.upload(key);
+        };
+        if !self.keys.is_empty() && self.keys.bytes() + bytes > self.request_bytes_max() {
+            self.send_keys()?;
+        }
+        single_command(&key, &mut |words| self.keys.command(offset, database, words));
+        self.keys.inflated_bytes += inflated_bytes;
+        Ok(if self.keys.is_full() { self.send_keys() } else { Ok(()) }?)
+    }
+
+    /// Stores the value in a payload of `DUMP`, whatever its size.
+    ///
+    /// # Errors
+    /// Those of [`key`](Self::key), or the payload is invalid or unsupported.
+    pub fn restore(
+        &mut self,
+        database: u8,
+        name: &[u8],
+        expires_at: Option<u64>,
+        payload: &[u8],
+    ) -> Result<(), Error> {
+        let limits = self.limits();
+        RdbReader::read_payload((database, name, expires_at), payload, limits, |key| self.key(key))
+    }
+
+    /// Stores a library of functions in place of any other with its name.
+    ///
+    /// # Errors
+    /// An earlier write failed.
+    pub fn function(&mut self, offset: u64, code: &[u8]) -> Result<(), TargetError> {
+        self.submit_one(offset, &[b"FUNCTION", b"LOAD", b"REPLACE", code])
+    }
+
+    fn submit_one(&mut self, offset: u64, words: &[&[u8]]) -> Result<(), TargetError> {
+        let mut batch = self.batch();
+        batch.command(offset, 0, words);
+        self.submit(batch)
+    }
+
+    /// Stores what a record of an RDB file holds.
+    ///
+    /// # Errors
+    /// Those of [`key`](Self::key), or the record is unsupported.
+    pub fn record(&mut self, record: Record<'_>) -> Result<(), Error> {
+        match record {
+            Record::Key(key) => self.key(key),
+            Record::Function { offset, code } => Ok(self.function(offset, &code)?),
+            // The commands after the file may call these scripts by their digests.
+            Record::Aux { name, value } if name == b"lua" => {
+                Ok(self.submit_one(0, &[b"SCRIPT", b"LOAD", &value])?)
+            }
+            Record::Aux { .. } => Ok(()),
+            Record::Unsupported(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits for all earlier writes, and then sends a batch in the background.
+    ///
+    /// # Errors
+    /// An earlier write failed, and the batch is not sent.
+    pub fn submit(&mut self, batch: Batch) -> Result<(), TargetError> {
+        self.flush()?;
+        let client = self.client.clone();
+        self.in_flight.push_back(thread::spawn(move || batch.send_commands(&client)));
+        self.has_commands_in_flight = true;
+        Ok(())
+    }
+
+    /// Waits until all writes are acknowledged.
+    ///
+    /// # Errors
+    /// A write failed.
+    pub fn flush(&mut self) -> Result<(), TargetError> {
+        if !self.keys.is_empty() {
+            self.send_keys()?;
+        }
+        self.wait_for(0)
+    }
+
+    /// Returns the warnings since the last call.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
+    fn send_keys(&mut self) -> Result<(), TargetError> {
+        let batch = std::mem::replace(&mut self.keys, self.empty.clone());
+        self.wait_for(if self.has_commands_in_flight { 0 } else { KEY_BATCHES_MAX - 1 })?;
+        let client = self.client.clone();
+        self.in_flight.push_back(thread::spawn(move || batch.send_keys(&client)));
+        Ok(())
+    }
+
+    /// Waits until at most `count` batches are in flight. After a failure it waits for all.
+    fn wait_for(&mut self, count: usize) -> Result<(), TargetError> {
+        let mut errors = Vec::new();
+        while (self.in_flight.len() > count || !errors.is_empty())
+            && let Some(batch) = self.in_flight.pop_front()
+        {
+            errors.extend(batch.join().expect("a panic aborts the process").err());
+        }
+        self.has_commands_in_flight &= !self.in_flight.is_empty();
+        // A key that fails makes the guards of the other batches fail, in any order.
+        let cause = errors.into_iter().min_by_key(|it| !matches!(it, TargetError::Key { .. }));
+        cause.map_or(Ok(()), |cause| {
+            self.keys = self.batch();
+            Err(cause)
+        })
+    }
+
+    fn upload(&mut self, key: Key<'_>) -> Result<(), Error> {
+        self.flush()?;
+        let Key { offset, database, name, expires_at, value } = key;
+        let failed = |error| match error {
+            UploadError::Call(error) if *error.cause() != Cause::CommandFailed => error.into(),
+            error => TargetError::Key { offset, name: name.clone(), message: error.to_string() },
+        };
+        let staging = match self.empty.writes.calls() {
+            0 => Staging::Reused,
+            _ => Staging::InPlace(self.empty.writes.clone()),
+        };
+        let limits = self.limits();
+        let mut upload = Upload::new(&self.client, database, name.clone(), staging);
+        let lost = split(&name, value, limits, &mut |part| {
+            let written = upload.write(part.is_lasting, &mut |key, add| part.commands(key, add));
+            written.map(|warning| self.warnings.extend(warning)).map_err(failed)
+        })?;
+        upload.commit(|key, add| expire(key, expires_at, add)).map_err(failed)?;
+        if lost > 0 {
+            self.warnings.push(format!(
+                "stream {} lost {lost} pending entries that were deleted, because its groups \
+                 exceed --value-bytes-max",
+                Name(&name)
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Target {
+    fn drop(&mut self) {
+        // Nothing is written after the caller has reported its own failure.
+        let _ = self.wait_for(0);
+    }
+}
+
+/// Returns the size of the command that stores a key, and that of its content, if one suffices.
+fn single_size(key: &Key<'_>, limits: Limits) -> Option<(usize, usize)> {
+    match &key.value {
+        Value::String(string) => {
+            let bytes = key.name.len() + string.len();
+            let fits = string.len() <= limits.value_bytes_max
+                && bytes + REQUEST_OVERHEAD_BYTES <= limits.request_bytes_max();
+            fits.then_some((bytes, bytes))
+        }
+        // It has at most a quarter of the smallest request, and so has a batch that is not full.
+        Value::Small(small) => Some((0, usize::try_from(small.size.bytes).ok()?)),
+        Value::Large(_) => None,
+    }
+}
+
+/// Adds the command that stores a string or a small collection.
+fn single_command(key: &Key<'_>, add: Add<'_>) {
+    let expires_at = key.expires_at.map(|at| at.to_string());
+    match (&key.value, expires_at.as_deref().map(str::as_bytes)) {
+        (Value::String(string), None) => add(&[b"SET", &key.name, string]),
+        (Value::String(string), Some(at)) => add(&[b"SET", &key.name, string, b"PXAT", at]),
+        (Value::Small(small), at) if !small.size.is_empty() => {
+            let at = at.unwrap_or(b"0");
+            add(&[b"RESTORE", &key.name, at, &small.payload(), b"REPLACE", b"ABSTTL"]);
+        }
+        _ => add(&[b"DEL", &key.name]),
+    }
+}
+
+/// Passes on the parts of a large value. Returns the number of pending entries that it loses.
+fn split(
+    name: &[u8],
+    value: Value<'_>,
+    limits: Limits,
+    take: &mut dyn FnMut(&Part) -> Result<(), TargetError>,
+) -> Result<usize, Error> {
+    let parts = Parts::new(name, limits, take);
+    match value {
+        Value::String(string) => Ok(parts.string(&string).map(|()| 0)?),
+        Value::Large(collection) => parts.collection(collection),
+        Value::Small(_) => unreachable!("a small collection needs one command"),
+    }
+}
+
+fn expire(key: &[u8], expires_at: Option<u64>, add: Add<'_>) {
+    if let Some(at) = expires_at {
+        add(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
+    }
+}
+
+/// Adds commands that store a key in place, and that each fit in a request. Returns the number of
+/// pending entries that they lose.
+///
+/// # Errors
+/// A large value cannot be read.
+pub fn commands_of(key: Key<'_>, limits: Limits, add: Add<'_>) -> Result<usize, Error> {
+    if single_size(&key, limits).is_some() {
+        single_command(&key, add);
+        return Ok(0);
+    }
+    add(&[b"DEL", &key.name]);
+    let lost = split(&key.name, key.value, limits, &mut |part| {
+        part.commands(&key.name, add);
+        Ok(())
+    })?;
+    expire(&key.name, key.expires_at, add);
+    Ok(lost)
+}
+
+/// Stores an RDB file. `observe` sees each record first, and returns false to skip it. It also sees
+/// a large key that turns out to be unsupported a second time, as such.
+///
+/// # Errors
+/// The file is invalid, a record is unsupported and not skipped, or a write failed.
+pub fn load(
+    input: &mut Input<'_>,
+    target: &mut Target,
+    observe: &mut dyn FnMut(&Record<'_>) -> bool,
+) -> Result<(), Error> {
+    let mut reader = RdbReader::open(input)?.with_limits(target.limits());
+    while let Some(record) = reader.next()? {
+        let is_key = matches!(record, Record::Key(_));
+        match if observe(&record) { target.record(record) } else { Ok(()) } {
+            Err(Error::File(error)) if is_key && error.is_unsupported() => {
+                let record = Record::Unsupported(error);
+                if observe(&record) { target.record(record) } else { Ok(()) }
+            }
+            stored => stored,
+        }?;
+    }
+    Ok(target.flush()?)
+}

@@ -17,6 +17,7 @@ use std::borrow::Cow;
 
 use super::{Container, END, check_end};
 use crate::rdb::cursor::Cursor;
+use crate::rdb::dialect::{Dialect, Loss};
 use crate::rdb::payload::Version;
 use crate::rdb::reader::digits;
 use crate::rdb::writer::Writer;
@@ -89,14 +90,20 @@ impl<'a> Container<'a> for Listpack<'a> {
 }
 
 /// Builds a listpack.
-#[derive(Default)]
 pub(in crate::rdb) struct ListpackWriter {
+    /// Whether disputed back lengths are written as Redis 7.0 does.
+    pads: bool,
     entries: Vec<u8>,
     count: usize,
     has_disputed_entry: bool,
 }
 
 impl ListpackWriter {
+    pub(in crate::rdb) fn new(dialect: Dialect) -> Self {
+        let pads = dialect < Dialect::Redis8_8;
+        ListpackWriter { pads, entries: Vec::new(), count: 0, has_disputed_entry: false }
+    }
+
     pub(in crate::rdb) fn integer(&mut self, number: i64) {
         let bytes = number.to_le_bytes();
         match number {
@@ -125,14 +132,21 @@ impl ListpackWriter {
         let size = head.len() + body.len();
         self.entries.extend_from_slice(head);
         self.entries.extend_from_slice(body);
-        self.entries.extend(back_length(size));
+        if self.pads && is_disputed(size) {
+            self.entries.push(0);
+            self.entries.extend(back_length(size).map(|byte| byte | 0x80));
+        } else {
+            self.entries.extend(back_length(size));
+        }
         self.count += 1;
         self.has_disputed_entry |= is_disputed(size);
     }
 
     /// Writes the listpack as a string.
     pub(in crate::rdb) fn finish(self, writer: &mut Writer) -> Result {
-        if self.has_disputed_entry {
+        if self.has_disputed_entry && self.pads {
+            writer.loss = Some(Loss::DisputedLength);
+        } else if self.has_disputed_entry {
             // A server that expects the other back length accepts the listpack, and crashes when
             // it reads the entry. This version makes all of those reject the payload instead.
             writer.require(Version::REDIS_8_8);

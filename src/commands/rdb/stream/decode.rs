@@ -7,16 +7,23 @@ use kvorum_collections::stream::{
     StreamId,
 };
 
-use super::{Layout, node};
+use super::{Fields, Layout, node};
 use crate::rdb::reader::Reader;
 use crate::rdb::{Error, Result, check_limit, ensure};
 
 const RELEASED: &str = "ERR the payload holds stream entries that XNACK released, which kvorum \
     does not support; claim or acknowledge them first";
 
-pub(in crate::rdb) fn read(reader: &mut Reader<'_>, layout: Layout) -> Result<Stream> {
+type VisitEntry<'v> = &'v mut dyn FnMut(StreamId, &Fields<'_>) -> Result;
+
+/// Reads a stream. If there is a `visit`, it receives the entries, and the result has none.
+pub(in crate::rdb) fn read(
+    reader: &mut Reader<'_>,
+    layout: Layout,
+    visit: Option<VisitEntry<'_>>,
+) -> Result<Stream> {
     let mut decoder = Decoder { reader, layout, builder: StreamBuilder::default() };
-    let (len, first_id) = decoder.entries()?;
+    let (len, first_id) = decoder.entries(visit)?;
     let metadata = decoder.metadata(len)?;
     for _ in 0..decoder.reader.length()? {
         let (name, last_id) = (decoder.name()?, decoder.id()?);
@@ -56,22 +63,32 @@ struct Decoder<'r, 'a> {
 
 impl<'a> Decoder<'_, 'a> {
     /// Reads the nodes. Returns the number of entries and the id of the first.
-    fn entries(&mut self) -> Result<(u64, Option<StreamId>)> {
+    fn entries(&mut self, mut visit: Option<VisitEntry<'_>>) -> Result<(u64, Option<StreamId>)> {
         let (mut len, mut first_id) = (0, None);
         for _ in 0..self.reader.length()? {
             let master = self.reader.string()?.as_ref().try_into().map(StreamId::from_bytes);
             let (master, listpack) = (master.map_err(|_| Error::Malformed)?, self.reader.string()?);
-            node::read(master, &listpack, self.reader.budget, |id, fields| {
+            if self.reader.deferred().is_some() {
+                continue;
+            }
+            let node = node::read(master, &listpack, self.reader.budget, |id, fields| {
                 len += 1;
                 first_id.get_or_insert(id);
-                Ok(self.builder.entry(id, fields.iter().copied())?)
-            })?;
+                match &mut visit {
+                    Some(visit) => visit(id, fields),
+                    None => Ok(self.builder.entry(id, fields.iter().copied())?),
+                }
+            });
+            match node {
+                Err(error @ Error::TooLarge { .. }) => self.reader.defer(error),
+                node => node,
+            }?;
         }
         Ok((len, first_id))
     }
 
     fn metadata(&mut self, len: u64) -> Result<Metadata> {
-        ensure(self.reader.length()? == len)?;
+        ensure(self.reader.length()? == len || self.reader.deferred().is_some())?;
         let last_id = self.id()?;
         if self.layout == Layout::Redis5 {
             return Ok(Metadata { last_id, max_deleted_id: StreamId::MIN, entries_added: len });
@@ -105,8 +122,11 @@ impl<'a> Decoder<'_, 'a> {
                 owned += 1;
             }
         }
-        if self.layout >= Layout::Redis8_8 && self.reader.length()? > 0 {
-            return Err(Error::Unsupported(RELEASED));
+        let released = if self.layout >= Layout::Redis8_8 { self.reader.length()? } else { 0 };
+        for _ in 0..released {
+            self.reader.defer(Error::Unsupported(RELEASED))?;
+            self.raw_id()?;
+            owned += 1;
         }
         ensure(owned == pending.len())
     }

@@ -21,6 +21,7 @@ mod node;
 
 pub(super) use decode::read;
 pub(super) use encode::write;
+pub use node::Fields;
 
 /// The layout of a stream, by the release of Redis that introduced it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,7 +21,7 @@ const DELETED: usize = 1;
 const HAS_MASTER_FIELDS: usize = 2;
 
 /// The names and values of an entry.
-pub(super) type Fields<'a> = [(&'a [u8], &'a [u8])];
+pub type Fields<'a> = [(&'a [u8], &'a [u8])];
 
 /// Returns the number that ends an entry.
 fn footprint(fields: usize, has_master_fields: bool) -> usize {
@@ -88,7 +88,7 @@ fn strings<'a>(
 pub(super) fn write(writer: &mut Writer, block: Block<'_>) -> Result {
     let master = block.entries().next().expect("a block is never empty");
     let master_names = master.fields().map(|(name, _)| name);
-    let mut node = ListpackWriter::default();
+    let mut node = ListpackWriter::new(writer.dialect);
     [block.entry_count(), 0, master.field_count()].into_iter().for_each(|it| node.count(it));
     master_names.clone().for_each(|name| node.string(name));
     node.count(0);

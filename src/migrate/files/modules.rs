@@ -1,0 +1,50 @@
+//! Skips data that kvorum cannot store: that of modules, and the arrays of Redis 8.8.
+//!
+//! A module writes numbers and strings, each after a tag, so that they can be skipped without it.
+
+use kvorum_commands::rdb::{Error, Reader, Result};
+
+/// The characters of a module type's name, which has nine, in the upper 54 bits of its id.
+const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// Skips a module's value or auxiliary data. Returns the name of its type.
+pub(super) fn skip_value(reader: &mut Reader<'_>) -> Result<String> {
+    let id = reader.length()?;
+    skip_tagged(reader)?;
+    let character = |at: u32| ALPHABET[(id >> (58 - 6 * at) & 63) as usize];
+    Ok((0..9).map(character).map(char::from).collect())
+}
+
+/// Skips what modules have attached to the next key.
+pub(super) fn skip_key_metadata(reader: &mut Reader<'_>) -> Result {
+    (0..reader.length()?).try_for_each(|_| {
+        let _class: [u8; 4] = reader.array()?;
+        skip_tagged(reader)
+    })
+}
+
+fn skip_tagged(reader: &mut Reader<'_>) -> Result {
+    loop {
+        match reader.length()? {
+            0 => return Ok(()),
+            1 | 2 => _ = reader.length()?,
+            3 => _ = reader.array::<4>()?,
+            4 => _ = reader.array::<8>()?,
+            5 => _ = reader.string()?,
+            _ => return Err(Error::Malformed),
+        }
+    }
+}
+
+/// Skips an array: a count, an optional cursor, and elements with an index and a tag each.
+pub(super) fn skip_array(reader: &mut Reader<'_>) -> Result {
+    let count = reader.length()?;
+    if reader.length()? == 1 {
+        let _cursor = reader.length()?;
+    }
+    (0..count).try_for_each(|_| match (reader.length()?, reader.length()?) {
+        (_, 0 | 3) => reader.string().map(drop),
+        (_, 1 | 2) => reader.array::<8>().map(drop),
+        _ => Err(Error::Malformed),
+    })
+}

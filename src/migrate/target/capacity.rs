@@ -1,0 +1,66 @@
+//! The limits of a cluster and its use of them, according to the leader.
+
+use kvorum_client::{Cause, Client, Error};
+use kvorum_protocol::Limits;
+
+/// The limits of a cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    /// The limits on keys and values.
+    pub limits: Limits,
+    /// `None` if the user may not run `INFO`.
+    pub memory: Option<Memory>,
+}
+
+/// The memory for keys and values, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Memory {
+    /// `--memory-max`.
+    pub max: Option<u64>,
+    /// The amount that counts against it.
+    pub used: u64,
+}
+
+impl Capacity {
+    /// Asks the leader.
+    ///
+    /// # Errors
+    /// No leader answered.
+    pub fn of(client: &Client) -> Result<Capacity, Error> {
+        // Unlike the requests below, a read waits for an election.
+        match client.command(&["DBSIZE"]) {
+            Err(error) if *error.cause() != Cause::Denied => return Err(error),
+            _ => {}
+        }
+        let no_leader = || Error::failed("TRYAGAIN the cluster has no leader");
+        let leader = client.leader()?.ok_or_else(no_leader)?;
+        let status = if_permitted(client.status(&leader))?.unwrap_or_default();
+        let limit = |name| number(status.split(' '), name);
+        let default = Limits::default();
+        let limits = Limits {
+            key_bytes_max: limit("key_bytes_max=").unwrap_or(default.key_bytes_max),
+            value_bytes_max: limit("value_bytes_max=").unwrap_or(default.value_bytes_max),
+        };
+        let info = if_permitted(client.ask_server(&leader, &["INFO", "memory"]))?;
+        let memory = info.and_then(|info| {
+            let lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
+            let max = number(lines.clone(), "maxmemory:").filter(|max| *max > 0);
+            Some(Memory { max, used: number(lines, "used_memory_dataset:")? })
+        });
+        Ok(Capacity { limits, memory })
+    }
+}
+
+fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if *error.cause() == Cause::Denied => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn number<'a, T: std::str::FromStr>(
+    mut fields: impl Iterator<Item = &'a str>,
+    prefix: &str,
+) -> Option<T> {
+    fields.find_map(|field| field.strip_prefix(prefix)?.parse().ok())
+}

@@ -1,0 +1,228 @@
+//! Stores a value that takes several requests, so that its key has all of it or none.
+//!
+//! The parts go to a temporary key, and one `RENAME` replaces the real key. The temporary key has a
+//! TTL, so it disappears even if the import is killed. It can also be evicted or flushed, so each
+//! request checks that it still exists.
+
+use std::fmt;
+
+use kvorum_client::{CallOptions, Cause, Client, Error, ErrorKind, Value};
+use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
+use kvorum_protocol::limits::KEY_BYTES_MAX;
+
+/// How long the temporary key outlives its last part, in milliseconds.
+const TEMPORARY_TTL_MS: &[u8] = b"3600000";
+
+/// Adds a command to a request.
+pub type Add<'a> = &'a mut dyn FnMut(&[&[u8]]);
+
+/// The key that receives the parts.
+pub enum Staging {
+    /// `KEY:kvorum-import-RANDOM`, so that concurrent imports of a key all succeed.
+    Unique,
+    /// `KEY:kvorum-import-parts`, so that the next import replaces the parts of one that was killed.
+    /// `KEY:kvorum-import-owner` names the latest import, and any earlier one fails.
+    Reused,
+    /// The key itself. Each request begins with these commands.
+    InPlace(TransactionBuilder),
+}
+
+/// The reason that an upload failed.
+#[derive(Debug)]
+pub enum UploadError {
+    /// A request or one of its commands failed.
+    Call(Error),
+    /// The temporary key is gone, or belongs to another import.
+    Lost,
+}
+
+impl fmt::Display for UploadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            UploadError::Call(error) => error.fmt(f),
+            UploadError::Lost => f.write_str(
+                "the collection's temporary key was evicted, was deleted or has expired; check \
+                 --memory-max and other clients",
+            ),
+        }
+    }
+}
+
+/// A value that is being stored. Dropping it before [`Upload::commit`] deletes its parts.
+pub struct Upload<'a> {
+    client: &'a Client,
+    database: u8,
+    key: Vec<u8>,
+    /// `None` if the parts go to the real key.
+    temporary: Option<Vec<u8>>,
+    /// The name of the key that identifies the owner of the temporary key, and its value.
+    owner: Option<(Vec<u8>, String)>,
+    /// Whether a temporary key was wanted.
+    is_staged: bool,
+    first_commands: TransactionBuilder,
+    /// Whether any part may have been stored.
+    has_parts: bool,
+    /// Whether the parts so far keep their key alive. Hash fields with a TTL do not.
+    must_exist: bool,
+}
+
+impl<'a> Upload<'a> {
+    /// Prepares an upload without sending anything.
+    #[must_use]
+    pub fn new(client: &'a Client, database: u8, key: Vec<u8>, staging: Staging) -> Upload<'a> {
+        // A suffix keeps the key within the prefixes that the user may write.
+        let named = |suffix: &str| {
+            let name = [&key, &b":kvorum-import-"[..], suffix.as_bytes()].concat();
+            Some(name).filter(|name| name.len() <= KEY_BYTES_MAX)
+        };
+        let token = format!("{:016x}", rand::random::<u64>());
+        let is_staged = !matches!(staging, Staging::InPlace(_));
+        let (temporary, owner, first_commands) = match staging {
+            Staging::Unique => (named(&token), None, TransactionBuilder::default()),
+            Staging::Reused => {
+                (named("parts"), named("owner").zip(Some(token)), TransactionBuilder::default())
+            }
+            Staging::InPlace(first_commands) => (None, None, first_commands),
+        };
+        let (has_parts, must_exist) = (false, false);
+        Upload {
+            client,
+            database,
+            key,
+            temporary,
+            owner,
+            is_staged,
+            first_commands,
+            has_parts,
+            must_exist,
+        }
+    }
+
+    /// Returns whether no part is stored yet.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        !self.has_parts
+    }
+
+    /// Stores the next part, whose commands `part` adds for a given key. That key is absent before
+    /// the first part. Returns a warning if the parts must go to the real key after all.
+    ///
+    /// # Errors
+    /// The part may be incomplete, so the upload must be dropped.
+    pub fn write(
+        &mut self,
+        is_lasting: bool,
+        part: &mut dyn FnMut(&[u8], Add<'_>),
+    ) -> Result<Option<String>, UploadError> {
+        let is_first = self.is_new();
+        let mut result = self.try_write(part);
+        if let Err(UploadError::Call(error)) = &result
+            && is_first
+            && matches!(error.cause(), Cause::Denied | Cause::TooLarge)
+            && self.temporary.take().is_some()
+        {
+            self.owner = None;
+            result = self.try_write(part);
+        }
+        result?;
+        self.must_exist |= is_lasting;
+        Ok((is_first && self.is_staged && self.temporary.is_none()).then(|| {
+            format!(
+                "importing {} in place, because its temporary key is too long or not permitted; \
+                 grant +rename +persist +pexpire, and read and write permission on the key with \
+                 any suffix",
+                self.key.escape_ascii()
+            )
+        }))
+    }
+
+    fn try_write(&mut self, part: &mut dyn FnMut(&[u8], Add<'_>)) -> Result<(), UploadError> {
+        let mut writes = self.request(self.must_exist);
+        let key = self.temporary.as_ref().unwrap_or(&self.key);
+        let mut add = |words: &[&[u8]]| writes.call(self.database, words.iter().copied());
+        if self.is_new() {
+            add(&[b"DEL", key]);
+        }
+        part(key, &mut add);
+        if let Some((name, token)) = &self.owner {
+            add(&[b"SET", name, token.as_bytes(), b"PX", TEMPORARY_TTL_MS]);
+        }
+        if self.temporary.is_some() {
+            add(&[b"PEXPIRE", key, TEMPORARY_TTL_MS]);
+            if self.is_new() {
+                // These never run, but reveal whether the user may run those of `commit`.
+                writes.otherwise(self.database, [&b"RENAME"[..], key, key].into_iter());
+                writes.otherwise(self.database, [&b"PERSIST"[..], key].into_iter());
+            }
+        }
+        let result = self.send(&writes);
+        self.has_parts |= match &result {
+            Err(UploadError::Call(error)) => {
+                error.kind() == ErrorKind::OutcomeUnknown || *error.cause() == Cause::CommandFailed
+            }
+            _ => true,
+        };
+        result
+    }
+
+    /// Gives the value its name. `expire` adds the command that sets a given key's expiry time.
+    ///
+    /// # Errors
+    /// The request failed, or the parts are gone.
+    pub fn commit(mut self, expire: impl FnOnce(&[u8], Add<'_>)) -> Result<(), UploadError> {
+        let (key, mut writes) = (&self.key[..], self.request(self.must_exist));
+        let mut add = |words: &[&[u8]]| writes.call(self.database, words.iter().copied());
+        if let Some(temporary) = &self.temporary {
+            if !self.must_exist {
+                add(&[b"DEL", key]);
+            }
+            add(&[b"RENAME", temporary, key]);
+            add(&[b"PERSIST", key]);
+        }
+        if let Some((name, _)) = &self.owner {
+            add(&[b"DEL", name]);
+        }
+        expire(key, &mut add);
+        match if writes.calls() > 0 { self.send(&writes) } else { Ok(()) } {
+            // All elements have expired.
+            Err(UploadError::Call(error)) if error.message() == Some("no such key") => {}
+            result => result?,
+        }
+        self.has_parts = false;
+        Ok(())
+    }
+
+    /// Begins a request that runs only while the temporary key is this upload's.
+    fn request(&self, must_exist: bool) -> TransactionBuilder {
+        let (mut writes, database) = (self.first_commands.clone(), self.database);
+        if let Some(key) = self.temporary.as_deref().filter(|_| must_exist) {
+            writes.check(&Check { database, key, expected: Expected::Exists(true) });
+        }
+        if let Some((key, token)) = self.owner.as_ref().filter(|_| self.has_parts) {
+            writes.check(&Check { database, key, expected: Expected::Value(token.as_bytes()) });
+        }
+        writes
+    }
+
+    fn send(&self, writes: &TransactionBuilder) -> Result<(), UploadError> {
+        let replies = self.client.with(CallOptions::default()).write_each(writes);
+        let replies = replies.map_err(UploadError::Call)?.ok_or(UploadError::Lost)?;
+        replies.iter().try_for_each(|reply| match reply {
+            Value::Error(message) => Err(UploadError::Call(Error::failed(message))),
+            _ => Ok(()),
+        })
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        if self.has_parts {
+            let mut writes = self.request(false);
+            let mut words = vec![&b"DEL"[..], self.temporary.as_ref().unwrap_or(&self.key)];
+            words.extend(self.owner.as_ref().map(|(name, _)| &name[..]));
+            writes.call(self.database, words.into_iter());
+            // The import reports the failure that stopped it.
+            let _ = self.send(&writes);
+        }
+    }
+}
