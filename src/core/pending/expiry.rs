@@ -15,7 +15,6 @@ use crate::node::Node;
 use crate::pending::lease_clock::LeaseClock;
 use crate::raft::RaftRole;
 use crate::state::import::is_holding;
-use crate::state::store::leases::id_of;
 use crate::state::store::{Item, KeyHash};
 use crate::time::{Instant, Now};
 
@@ -107,8 +106,7 @@ impl Node {
         let leases = leases_until.into_iter().flat_map(|time| self.state.store.due_leases(time));
         let leases = leases.take_while(|item| {
             let fits = lease_keys < removed_max;
-            lease_keys +=
-                1 + self.state.store.lease_keys_max(id_of(item.key()).unwrap_or_default());
+            lease_keys += 1 + self.state.store.keys_ending_with(item);
             fits
         });
         let is_paused =

@@ -161,6 +161,7 @@ fn node_config(config: &Config, start: Start) -> NodeConfig {
         },
         history_bytes: config.history_bytes,
         history_ms: config.history_ms,
+        etcd_retention: config.etcd_compaction_retention,
         log_cache_bytes: config.log_cache_bytes,
         heartbeat: Duration::from_millis(config.heartbeat_ms),
         election_timeout: Duration::from_millis(config.election_timeout_ms),
