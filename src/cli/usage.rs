@@ -144,6 +144,9 @@ fn flag_tip(flag: &str, command: &Command) -> Option<String> {
     if command.get_name() == "set" && ["EX", "PX", "NX", "XX"].contains(&&*flag.to_uppercase()) {
         return Some("use --ttl and --if-absent, or `kvorum cli SET ...`".to_owned());
     }
+    if serves && !flag.starts_with('-') {
+        return file_tip(flag);
+    }
     let name = flag.strip_prefix('-')?.trim_start_matches('-');
     let tip = match name {
         "servers" | "u" if serves => {
@@ -175,7 +178,19 @@ fn command_tip(name: &str, parent: &Command) -> Option<String> {
     if names.contains(&"cli") && !is_own && is_redis_command(name.as_bytes()) {
         return Some(format!("to run a Redis command, use `kvorum cli {name} ...`"));
     }
-    closest_name(name, &names).map(|name| format!("did you mean '{name}'?"))
+    let closest = closest_name(name, &names).map(|name| format!("did you mean '{name}'?"));
+    closest.or_else(|| file_tip(name))
+}
+
+/// Returns the tip for a configuration file without a flag, as `redis-server` takes it.
+fn file_tip(file: &str) -> Option<String> {
+    match file.rsplit_once('.')?.1 {
+        "conf" => {
+            Some(format!("convert a Redis configuration with `kvorum convert-config {file}`"))
+        }
+        "toml" => Some(format!("use --config {file}")),
+        _ => None,
+    }
 }
 
 /// Condenses clap's message to one line: the error, the tips and a pointer to `--help`.

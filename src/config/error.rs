@@ -69,6 +69,13 @@ pub enum ConfigError {
         /// The value.
         value: String,
     },
+    /// The file is a `redis.conf`, or has a line from one.
+    RedisSyntax {
+        /// The file.
+        path: PathBuf,
+        /// The line, counted from 1.
+        line: usize,
+    },
     /// The file is not TOML.
     Syntax {
         /// The file.
@@ -265,6 +272,12 @@ impl fmt::Display for ConfigError {
                 let (path, value) = (path.display(), shown(value));
                 write!(f, "{path}:{line}: invalid TOML: put {value} in quotes: \"{value}\"")
             }
+            ConfigError::RedisSyntax { path, line } => write!(
+                f,
+                "{0}:{line}: this is a Redis directive, but the file must be TOML; convert it with \
+                 `kvorum convert-config {0}`",
+                path.display()
+            ),
             ConfigError::Syntax { path, line, message } => {
                 // The parser's message may have several lines.
                 let message = message.lines().collect::<Vec<_>>().join(", ");

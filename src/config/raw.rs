@@ -160,7 +160,9 @@ impl RawConfig {
         };
         let table = DeTable::parse(text).map_err(|error| {
             let (path, line) = (path.to_owned(), line(error.span().map_or(0, |span| span.start)));
-            match text.lines().nth(line - 1).and_then(unquoted) {
+            let faulty = text.lines().nth(line - 1).unwrap_or_default();
+            match unquoted(faulty) {
+                None if is_redis_directive(faulty) => ConfigError::RedisSyntax { path, line },
                 Some(value) => ConfigError::Unquoted { path, line, value: value.to_owned() },
                 None => ConfigError::Syntax { path, line, message: error.message().to_owned() },
             }
@@ -208,6 +210,13 @@ fn unquoted(line: &str) -> Option<&str> {
     let is_bare = !value.is_empty() && !value.contains(['"', '\'', '[', '{']);
     // The syntax error may originate in an earlier line, so check the value on its own.
     (is_bare && DeTable::parse(&format!("value = {value}")).is_err()).then_some(value)
+}
+
+/// Whether a line has the syntax of a `redis.conf`, such as `port 6379`.
+fn is_redis_directive(line: &str) -> bool {
+    let mut words = line.split_ascii_whitespace();
+    words.next().is_some_and(kvorum_migrate::config::is_directive)
+        && words.next().is_some_and(|value| !value.starts_with('='))
 }
 
 /// The name of the setting, if one has this name.

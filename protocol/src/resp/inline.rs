@@ -5,8 +5,11 @@
 use super::args::Args;
 use super::decode::ProtocolError;
 
-/// Splits a line (without its `\n`) into words.
-pub(super) fn split(line: &[u8], args: &mut Args) -> Result<(), ProtocolError> {
+/// Splits a line (without its `\n`) into words, and appends them to `args`.
+///
+/// # Errors
+/// The quotes are unbalanced.
+pub fn split(line: &[u8], args: &mut Args) -> Result<(), ProtocolError> {
     let mut rest = line.trim_ascii();
     while !rest.is_empty() {
         args.push_word(|word| {

@@ -21,6 +21,7 @@ pub use decode::{Decoded, Decoder, ProtocolError};
 pub use encode::{
     BULK_END, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
 };
+pub use inline::split as split_inline;
 pub use long::{LongReply, SharedLongReply};
 pub use neutral::{elements, pair_count};
 pub use shape::Shape;

@@ -1,10 +1,38 @@
 //! `kvorum convert-config`: translates a `redis.conf`.
 
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
 use crate::cli::Error;
 
+/// Convert a redis.conf to kvorum's settings and ACL commands
+///
+/// Prints the TOML file for `kvorum serve --config` on standard output. Standard error lists the
+/// directives that are not needed or not supported, the differences to check, and the ACL commands.
+/// Reads the files of `include` and `aclfile` too. Passwords are printed only as hashes, and never
+/// in the TOML.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct ConvertFlags {}
+pub(in crate::cli) struct ConvertFlags {
+    /// The configuration of Redis or Valkey
+    file: PathBuf,
 
-pub(in crate::cli) fn run(_flags: &ConvertFlags) -> Result<(), Error> {
-    Err(Error::Migration("this command is not available yet".into()))
+    /// Print only the ACL commands, on standard output, to pipe them into redis-cli
+    #[arg(long)]
+    acl: bool,
+}
+
+pub(in crate::cli) fn run(flags: &ConvertFlags) -> Result<(), Error> {
+    let conversion = kvorum_migrate::config::convert(&flags.file);
+    let conversion = conversion.map_err(|error| Error::Migration(error.into()))?;
+    let commands = conversion.acl_commands();
+    if flags.acl {
+        return Ok(io::stdout().write_all(commands.as_bytes())?);
+    }
+    io::stdout().write_all(conversion.toml().as_bytes())?;
+    let mut report = conversion.report();
+    if !commands.is_empty() {
+        report += "\nRun these ACL commands once after the first start; --acl prints only them:\n";
+        report += &commands;
+    }
+    Ok(io::stderr().write_all(report.as_bytes())?)
 }
