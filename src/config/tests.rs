@@ -469,3 +469,13 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn the_id_of_a_host_is_its_ordinal_plus_one() {
+    for (host, id) in [("kvorum-0", 1), ("db-2-11.peers.zone-7", 12), ("a-65534", 65535)] {
+        assert_eq!(value::id_of_host(host), Ok(NodeId(id)));
+    }
+    for host in ["", "kvorum", "kvorum7", "kvorum-", "db.zone-7", "a-65535", "a-1x"] {
+        assert!(value::id_of_host(host).unwrap_err().contains("such as kvorum-0"), "{host}");
+    }
+}

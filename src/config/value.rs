@@ -13,8 +13,22 @@ use super::{Evict, FollowerWrites, Fsync, LogFormat, TlsMode};
 pub(super) fn node_id(word: &str) -> Result<NodeId, String> {
     match word.parse() {
         Ok(id @ 1..) => Ok(NodeId(id)),
+        _ if word == "ordinal" => id_of_host(&rustix::system::uname().nodename().to_string_lossy()),
         _ => Err("a node id, a number from 1 to 65535".into()),
     }
+}
+
+/// Returns the id of a host such as `kvorum-0`. A StatefulSet counts from 0, and ids count from 1.
+pub(super) fn id_of_host(host: &str) -> Result<NodeId, String> {
+    let name = host.split('.').next().unwrap_or_default();
+    let ordinal = name.rsplit_once('-').and_then(|(_, ordinal)| ordinal.parse::<u16>().ok());
+    ordinal.and_then(|ordinal| ordinal.checked_add(1)).map(NodeId).ok_or_else(|| {
+        format!(
+            "usable on the host '{}': its name must end in a hyphen and a number from 0 to 65534, \
+             such as kvorum-0",
+            host.escape_debug()
+        )
+    })
 }
 
 /// A number from 1 to `max`.
