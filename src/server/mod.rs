@@ -15,6 +15,7 @@
 //! - `workers`: the threads that write and read the log and the snapshots, and the watchdog;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
 //! - `logging`: the server log and the audit log;
+//! - `service_manager`: reports readiness and progress to systemd;
 //! - `startup`: turns a configuration into a running node, or into an error message.
 //!
 //! A SET arrives on a `connection`, a frontend decodes it, and `request` submits it to the core.
@@ -34,6 +35,7 @@ mod peer;
 mod pubsub;
 mod reactor;
 mod request;
+mod service_manager;
 mod startup;
 mod stats;
 mod workers;

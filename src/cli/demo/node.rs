@@ -118,7 +118,7 @@ impl Node {
             command.args(["--member", member]);
         }
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("KVORUM_") {
+            if name.to_string_lossy().starts_with("KVORUM_") || name == "NOTIFY_SOCKET" {
                 command.env_remove(name);
             }
         }

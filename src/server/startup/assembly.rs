@@ -23,6 +23,7 @@ use crate::server::logging::{AuditFile, AuditLog};
 use crate::server::peer::{PeersConfig, load_known};
 use crate::server::reactor::{GroupParts, Parts, Reactor};
 use crate::server::request::ServerContext;
+use crate::server::service_manager::Reload;
 use crate::server::startup::signals::{ControlReceiver, ControlSender};
 use crate::snapshot::SnapshotInfo;
 use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
@@ -49,7 +50,7 @@ pub struct Shared {
     /// Commands from the signal thread.
     pub controls: ControlReceiver,
     /// Requests to reload the certificates.
-    pub read_certificates: Receiver<()>,
+    pub read_certificates: Receiver<Reload>,
     /// Sends reloaded certificates to the reactor.
     pub control_sender: ControlSender,
     /// The audit log.

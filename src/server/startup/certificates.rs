@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::config::{Config, TlsMode};
 use crate::server::peer;
+use crate::server::service_manager::Reload;
 use crate::server::startup::signals::{Control, ControlSender};
 use crate::tls::{
     Concern, FileError, FileStamp, Identity, ServerConfig, ServerFiles, Validity, stamps,
@@ -79,15 +80,15 @@ impl Certificates {
 
     /// Watches the files on a separate thread, which may block on the disk. A message on
     /// `reload_requests` forces a reload. The thread ends when that channel closes.
-    pub fn watch(mut self, reload_requests: Receiver<()>, node: ControlSender) {
+    pub fn watch(mut self, reload_requests: Receiver<Reload>, node: ControlSender) {
         let watch = move || loop {
             self.warn_about_validity(SystemTime::now());
-            let is_forced = match reload_requests.recv_timeout(CHECK_INTERVAL) {
-                Ok(()) => true,
-                Err(RecvTimeoutError::Timeout) => false,
+            let request = match reload_requests.recv_timeout(CHECK_INTERVAL) {
+                Ok(request) => Some(request),
+                Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            if let Some(loaded) = self.reload_if_changed(is_forced) {
+            if let Some(loaded) = self.reload_if_changed(request.is_some()) {
                 node.send(Control::UseCertificates(loaded));
             }
         };

@@ -22,6 +22,7 @@ use crate::config::{Config, LogFormat, Relaxed};
 use crate::disk::Disk;
 use crate::server::logging::AuditFile;
 use crate::server::reactor::{Fatal, Reactor};
+use crate::server::service_manager::ServiceManager;
 use crate::server::startup::signals;
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
@@ -45,8 +46,9 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
     if let Some((level, plan)) = config.memory_plan() {
         log::log!(level, "{plan}");
     }
-    let (signals, controls) =
-        signals::register().map_err(ServeError::system("install the signal handlers"))?;
+    let manager = ServiceManager::from_environment();
+    let (signals, controls) = signals::register(manager.clone())
+        .map_err(ServeError::system("install the signal handlers"))?;
     let (secret_file, password_file) =
         (config.cluster_secret_file.clone(), config.password_file.clone());
     let audit = config.audit_log_file.as_deref().map(|path| {
@@ -60,7 +62,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
         Shared { controls, read_certificates: asked, control_sender, audit: audit.clone() };
     thread::scope(|scope| {
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
-        let node = node.spawn_scoped(scope, || run(config, ask, shared));
+        let node = node.spawn_scoped(scope, || run(config, ask, shared, &manager));
         let node = node.map_err(ServeError::system("start the node thread"))?;
         let (secret_file, password_file) = (secret_file.as_deref(), password_file.as_deref());
         signals.watch(
@@ -71,17 +73,23 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
             audit.as_ref(),
         );
         let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
+        manager.stopping();
         audit.iter().for_each(AuditFile::finish);
         result
     })
 }
 
 /// Runs the startup stages, then the node.
-fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeError> {
+fn run(
+    config: Config,
+    ask: AskMembers<'_>,
+    shared: Shared,
+    manager: &ServiceManager,
+) -> Result<(), ServeError> {
     crate::crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(&config)?;
     let ports = EarlyPorts::bind(&config, credentials.certificates.as_ref())?;
-    let opened = data::open(&config, ask)?;
+    let opened = data::open(&config, ask, manager)?;
     let (members, recovery) = (&opened.start.members, &opened.data.recovery);
     let addresses = Addresses::find(&config, members, recovery)?;
     let others = match addresses.has_peer_address() {
@@ -100,7 +108,11 @@ fn run(config: Config, ask: AskMembers<'_>, shared: Shared) -> Result<(), ServeE
     };
     log::info!("{}", directory::describe_contents(&config.data, recovery.last_index()));
     let prepared = Prepared { credentials, opened, addresses, ports, connections_max };
-    service.run(prepared.assemble(config, shared)?)
+    let probe = shared.controls.probe(shared.control_sender.clone());
+    let reactor = prepared.assemble(config, shared)?;
+    let feeder = manager.feed_watchdog(move || probe.is_alive());
+    let _feeder = feeder.map_err(ServeError::system("start the thread that notifies systemd"))?;
+    service.run(reactor, manager)
 }
 
 /// The details that a running node logs, or records when it must stop.
@@ -118,7 +130,7 @@ struct Service {
 
 impl Service {
     /// Serves until a stop signal or a fatal error.
-    fn run(self, mut reactor: Reactor) -> Result<(), ServeError> {
+    fn run(self, mut reactor: Reactor, manager: &ServiceManager) -> Result<(), ServeError> {
         let served = reactor.run_until_ready().and_then(|is_ready| {
             for relaxed in &self.relaxed {
                 log::warn!("relaxed: {}", relaxed.words());
@@ -130,6 +142,7 @@ impl Service {
                     .iter()
                     .try_for_each(|addresses| reactor.update_own_addresses(addresses))?;
                 announce(self.id, self.listen);
+                manager.ready(&format!("node {} is listening on {}", self.id, self.listen));
             }
             reactor.run()
         });

@@ -24,6 +24,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::certificates::Loaded;
 use crate::server::logging::{AuditFile, Tone, finish, say_event};
 use crate::server::peer::{SecretError, read_password, read_secret};
+use crate::server::service_manager::{Reload, ServiceManager};
 use crate::server::workers::watchdog::Activity;
 
 /// The shutdown time limit, even with a stuck disk. With the final log flush it makes two seconds.
@@ -65,6 +66,7 @@ pub struct Signals {
     stop: UnixStream,
     reload: UnixStream,
     node: ControlSender,
+    manager: ServiceManager,
     is_serving: Arc<AtomicBool>,
     activity: Arc<Activity>,
 }
@@ -82,6 +84,10 @@ impl ControlSender {
     pub fn send(&self, control: Control) {
         // Errors mean that the node is already stopping.
         let _ = self.controls.send(control);
+        self.wake();
+    }
+
+    fn wake(&self) {
         let _ = (&*self.wake_pipe).write_all(&[0]);
     }
 }
@@ -91,15 +97,37 @@ pub struct ControlReceiver {
     controls: Receiver<Control>,
     /// Readable when commands are pending.
     wake_pipe: UnixStream,
+    /// Set whenever the reactor takes its commands, and cleared by a [`Probe`].
+    has_answered: Arc<AtomicBool>,
     is_serving: Arc<AtomicBool>,
     activity: Arc<Activity>,
+}
+
+/// Checks the reactor's progress from another thread. An idle reactor sleeps and looks like a stuck
+/// one, so the probe wakes it.
+pub struct Probe {
+    node: ControlSender,
+    has_answered: Arc<AtomicBool>,
+    activity: Arc<Activity>,
+}
+
+impl Probe {
+    /// Returns whether the reactor has answered the previous call, or is executing a long command.
+    pub fn is_alive(&self) -> bool {
+        // At most one wake-up is outstanding, so a stuck reactor's pipe does not fill up.
+        let has_answered = self.has_answered.swap(false, Ordering::AcqRel);
+        if has_answered {
+            self.node.wake();
+        }
+        has_answered || self.activity.is_busy()
+    }
 }
 
 /// Installs the signal handlers, which replace the default actions.
 ///
 /// # Errors
 /// A system call fails.
-pub fn register() -> io::Result<(Signals, ControlReceiver)> {
+pub fn register(manager: ServiceManager) -> io::Result<(Signals, ControlReceiver)> {
     let pipe = |signals: &[i32]| {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_nonblocking(true)?;
@@ -118,10 +146,11 @@ pub fn register() -> io::Result<(Signals, ControlReceiver)> {
     let controls = ControlReceiver {
         controls,
         wake_pipe,
+        has_answered: Arc::new(AtomicBool::new(true)),
         is_serving: is_serving.clone(),
         activity: activity.clone(),
     };
-    Ok((Signals { stop, reload, node, is_serving, activity }, controls))
+    Ok((Signals { stop, reload, node, manager, is_serving, activity }, controls))
 }
 
 impl Signals {
@@ -136,7 +165,7 @@ impl Signals {
         shutdown_delay: Duration,
         secret_file: Option<&Path>,
         password_file: Option<&Path>,
-        certificates: &Sender<()>,
+        certificates: &Sender<Reload>,
         audit: Option<&AuditFile>,
     ) {
         let mut phase = Phase::Serving;
@@ -157,13 +186,19 @@ impl Signals {
                 );
                 let use_secret = |file: &Path| read_secret(file).map(Control::UseSecret);
                 let use_password = |file: &Path| read_password(file).map(Control::UsePassword);
-                secret_file.inspect(|file| reload(file, use_secret, &self.node));
-                password_file.inspect(|file| reload(file, use_password, &self.node));
+                let running = self.manager.reload();
+                secret_file.inspect(|file| reload(file, use_secret, &self.node, &running));
+                password_file.inspect(|file| reload(file, use_password, &self.node, &running));
                 audit.inspect(|audit| audit.reopen());
+                // A node that waits to join does not read this channel yet.
+                let is_serving = self.is_serving.load(Ordering::Acquire);
                 // There is no receiver on a node without TLS.
-                let _ = certificates.send(());
+                let _ = certificates.send(if is_serving { running } else { Reload::default() });
             }
             let has_signal = self.stop.read(&mut signals).is_ok();
+            if has_signal {
+                self.manager.stopping();
+            }
             phase = self.next_phase(phase, has_signal, shutdown_delay);
         }
     }
@@ -227,11 +262,15 @@ fn reload(
     file: &Path,
     read: impl FnOnce(&Path) -> Result<Control, SecretError> + Send + 'static,
     node: &ControlSender,
+    running: &Reload,
 ) {
-    let (file, node) = (file.to_owned(), node.clone());
-    let read = move || match read(&file) {
-        Ok(control) => node.send(control),
-        Err(error) => log::error!("{error}; keeping the current value"),
+    let (file, node, running) = (file.to_owned(), node.clone(), running.clone());
+    let read = move || {
+        match read(&file) {
+            Ok(control) => node.send(control),
+            Err(error) => log::error!("{error}; keeping the current value"),
+        }
+        drop(running);
     };
     if let Err(error) = thread::Builder::new().name("kvorum-secret".into()).spawn(read) {
         log::error!("cannot start a thread to reload a secret: {error}");
@@ -259,6 +298,11 @@ impl ControlReceiver {
         Arc::clone(&self.activity)
     }
 
+    /// Returns a probe of the reactor, to which `node` sends its commands.
+    pub fn probe(&self, node: ControlSender) -> Probe {
+        Probe { node, has_answered: Arc::clone(&self.has_answered), activity: self.activity() }
+    }
+
     /// Returns a descriptor that is readable when commands are pending.
     pub fn descriptor(&self) -> RawFd {
         self.wake_pipe.as_raw_fd()
@@ -268,6 +312,28 @@ impl ControlReceiver {
     pub fn take(&mut self) -> Vec<Control> {
         // Drain the pipe first: the sender writes to it after queueing, so no wake-up is lost.
         while self.wake_pipe.read(&mut [0; 16]).is_ok_and(|count| count > 0) {}
+        self.has_answered.store(true, Ordering::Release);
         self.controls.try_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_fails_until_the_reactor_answers() {
+        let (ours, wake_pipe) = UnixStream::pair().unwrap();
+        wake_pipe.set_nonblocking(true).unwrap();
+        let (sender, controls) = channel();
+        let (has_answered, is_serving, activity) = Default::default();
+        let mut reactor =
+            ControlReceiver { controls, wake_pipe, has_answered, is_serving, activity };
+        let probe = reactor.probe(ControlSender { controls: sender, wake_pipe: Arc::new(ours) });
+        reactor.take();
+        assert_eq!([probe.is_alive(), probe.is_alive(), probe.is_alive()], [true, false, false]);
+        assert_eq!(reactor.wake_pipe.read(&mut [0; 16]).unwrap(), 1, "one wake-up");
+        reactor.take();
+        assert!(probe.is_alive());
     }
 }

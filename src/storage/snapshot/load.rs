@@ -33,10 +33,27 @@ pub fn load(
     secret: impl Into<HashSecret>,
     bounds: SessionBounds,
 ) -> Result<(SnapshotHead, State), SnapshotError> {
+    load_observed(disk, info, cluster, threads, secret, bounds, &|| {})
+}
+
+/// Like [`load`], but each thread calls `on_chunk` before it reads a chunk or its header.
+///
+/// # Errors
+/// Those of [`load`].
+pub fn load_observed(
+    disk: &dyn Disk,
+    info: &SnapshotInfo,
+    cluster: Option<ClusterId>,
+    threads: usize,
+    secret: impl Into<HashSecret>,
+    bounds: SessionBounds,
+    on_chunk: &(dyn Fn() + Sync),
+) -> Result<(SnapshotHead, State), SnapshotError> {
     let name = snapshot_name(info.index);
     let io = |source| SnapshotError::Io { action: "read", path: disk.path(&name), source };
     let contents = disk.read(&name).map_err(io)?;
-    let source = Source { disk, name: &name, contents: &contents, is_streamed: threads == 1 };
+    let is_streamed = threads == 1;
+    let source = Source { disk, name: &name, contents: &contents, is_streamed, on_chunk };
     let Outline { head, locations, last } = source.outline(cluster)?;
     if head.end.index != info.index {
         let (found, expected) = (head.end.index, info.index);
@@ -71,6 +88,7 @@ struct Source<'a> {
     contents: &'a Contents,
     /// Whether a single thread reads the file in one pass, so that pages can be released after use.
     is_streamed: bool,
+    on_chunk: &'a (dyn Fn() + Sync),
 }
 
 /// The chunk at which a thread failed, and the error.
@@ -129,6 +147,7 @@ impl<'a> Source<'a> {
     }
 
     fn read_ahead(&self, start: usize, bytes: usize) -> Result<(), SnapshotError> {
+        (self.on_chunk)();
         if self.is_streamed {
             self.contents.release();
         }

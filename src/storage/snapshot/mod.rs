@@ -39,7 +39,7 @@ pub use error::SnapshotError;
 pub use export::{Export, Line};
 pub use incoming::Incoming;
 pub use layout::{Fault, snapshot_name};
-pub use load::load;
+pub use load::{load, load_observed};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
 pub use receiver::SnapshotReceiver;

@@ -16,6 +16,7 @@ use crate::core::state::snapshot::SnapshotHead;
 use crate::core::state::store::HashSecret;
 use crate::core::{Recovery, ReplayError, SessionBounds};
 use crate::disk::Disk;
+use crate::server::service_manager::ServiceManager;
 use crate::server::startup::error::ServeError;
 use crate::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::storage::hash_secret;
@@ -45,15 +46,16 @@ pub fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
     cluster: Option<ClusterId>,
+    manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
-    let error = match read(config, disk, cluster) {
+    let error = match read(config, disk, cluster, manager) {
         Err(error) if config.repair_from_peers && is_damage(&error) => error,
         other => return other,
     };
     log::error!("{error}");
     let repaired = repair(disk, &config.data, config.members.as_ref())?.ok_or(error)?;
     log::warn!("{repaired}");
-    read(config, disk, cluster)
+    read(config, disk, cluster, manager)
 }
 
 /// Describes the directory's location and contents, so that a start in the wrong working directory
@@ -83,10 +85,11 @@ fn read(
     config: &Config,
     disk: &Arc<dyn Disk>,
     cluster: Option<ClusterId>,
+    manager: &ServiceManager,
 ) -> Result<Data, ServeError> {
     snapshot::remove_temporary_files(&**disk).map_err(ServeError::Snapshot)?;
     let secret = hash_secret::read(&**disk).unwrap_or_else(|| HashSecret(rand::random()));
-    let Loaded { snapshots, newest, mut damaged } = load_newest(disk, secret)?;
+    let Loaded { snapshots, newest, mut damaged } = load_newest(disk, secret, manager)?;
     let snapshot_index = snapshots.first().map_or(LogIndex(0), |newest| newest.index);
     let wal_config = WalConfig {
         batch_bytes_max: BATCH_BYTES_SOFT + config.limits.request_bytes_max(),
@@ -99,7 +102,8 @@ fn read(
     };
     let reserved = recovery.reserve_script_memory().map_err(Into::into);
     reserved.map_err(ServeError::system("map the memory for scripts (raise ulimit -v)"))?;
-    let mut replay = Replay::new(recovery.of(config.id), snapshot_index);
+    manager.status("replaying the log");
+    let mut replay = Replay::new(recovery.of(config.id), snapshot_index, manager.clone());
     let opened = wal::open(Arc::clone(disk), wal_config, &mut replay);
     let (writer, recovered) = match (opened, &mut damaged) {
         (Ok(opened), _) => opened,
@@ -142,7 +146,11 @@ struct Loaded {
 
 /// Loads the newest valid snapshot. Skips damaged ones, since the log may reach back to an older
 /// snapshot or to its start.
-fn load_newest(disk: &Arc<dyn Disk>, secret: HashSecret) -> Result<Loaded, ServeError> {
+fn load_newest(
+    disk: &Arc<dyn Disk>,
+    secret: HashSecret,
+    manager: &ServiceManager,
+) -> Result<Loaded, ServeError> {
     let disk = &**disk;
     let mut snapshots = snapshot::list(disk).map_err(ServeError::Snapshot)?;
     let identity = wal::read_identity(disk).map_err(ServeError::Log)?;
@@ -154,7 +162,9 @@ fn load_newest(disk: &Arc<dyn Disk>, secret: HashSecret) -> Result<Loaded, Serve
     let mut damaged = None;
     while let Some(newest) = snapshots.first() {
         let start = Instant::now();
-        match snapshot::load(disk, newest, cluster, threads, secret, SessionBounds::default()) {
+        manager.status(&format!("loading the snapshot at index {}", newest.index));
+        let (bounds, on_chunk) = (SessionBounds::default(), || manager.progress());
+        match snapshot::load_observed(disk, newest, cluster, threads, secret, bounds, &on_chunk) {
             Ok(loaded) => {
                 let (keys, index, took) = (loaded.0.keys, newest.index, start.elapsed());
                 if took >= PROGRESS_INTERVAL {
@@ -181,13 +191,22 @@ struct Replay {
     start: Instant,
     logged_at: Instant,
     has_logged: bool,
+    manager: ServiceManager,
 }
 
 impl Replay {
-    fn new(recovery: Recovery, snapshot_index: LogIndex) -> Replay {
+    fn new(recovery: Recovery, snapshot_index: LogIndex, manager: ServiceManager) -> Replay {
         let now = Instant::now();
         let (log_bytes, has_logged) = (0, false);
-        Replay { recovery, snapshot_index, log_bytes, start: now, logged_at: now, has_logged }
+        Replay {
+            recovery,
+            snapshot_index,
+            log_bytes,
+            start: now,
+            logged_at: now,
+            has_logged,
+            manager,
+        }
     }
 
     fn finish(&self) {
@@ -218,6 +237,7 @@ impl RecoverySink for Replay {
         {
             self.log_bytes += bytes.len() as u64;
         }
+        self.manager.progress();
         self.recovery.record(lsn, commit, record)
     }
 
@@ -226,11 +246,9 @@ impl RecoverySink for Replay {
             return;
         }
         (self.logged_at, self.has_logged) = (Instant::now(), true);
-        log::info!(
-            "replaying the log: {} of {} MiB, {} keys",
-            done_bytes >> 20,
-            total_bytes >> 20,
-            self.recovery.keys()
-        );
+        let (done, total, keys) = (done_bytes >> 20, total_bytes >> 20, self.recovery.keys());
+        let status = format!("replaying the log: {done} of {total} MiB, {keys} keys");
+        log::info!("{status}");
+        self.manager.status(&status);
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, MembersLine, NodeId};
 
 use crate::disk::Disk;
+use crate::server::service_manager::ServiceManager;
 
 /// The file that records the servers to join, in case the process is killed before it has a log and
 /// restarts without the flag.
@@ -33,7 +34,12 @@ pub struct Invitation {
 }
 
 /// Polls the cluster until its member list includes node `id`.
-pub fn wait_for_invitation(id: NodeId, servers: &[String], ask: AskMembers<'_>) -> Invitation {
+pub fn wait_for_invitation(
+    id: NodeId,
+    servers: &[String],
+    ask: AskMembers<'_>,
+    manager: &ServiceManager,
+) -> Invitation {
     let mut last_logged: Option<(String, Instant)> = None;
     loop {
         let line = match ask(servers).map(|line| check_membership(id, line)) {
@@ -45,8 +51,11 @@ pub fn wait_for_invitation(id: NodeId, servers: &[String], ask: AskMembers<'_>) 
             |(before, at): &(String, Instant)| *before != line || at.elapsed() >= REMINDER;
         if last_logged.as_ref().is_none_or(should_log) {
             log::warn!("{line}; retrying");
+            // The operator adds the node after `systemctl start` has returned.
+            manager.ready(&line);
             last_logged = Some((line, Instant::now()));
         }
+        manager.progress();
         thread::sleep(PAUSE);
     }
 }

@@ -18,6 +18,7 @@ use kvorum_protocol::MemberList;
 use super::error::ServeError;
 use crate::config::Config;
 use crate::disk::{Disk, FileDisk};
+use crate::server::service_manager::ServiceManager;
 use crate::wal;
 use directory::Data;
 use first_members::Start;
@@ -40,7 +41,11 @@ pub struct Opened {
 ///
 /// # Errors
 /// The directory is unusable, belongs to another node, or is marked as diverged.
-pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> {
+pub fn open(
+    config: &Config,
+    ask: AskMembers<'_>,
+    manager: &ServiceManager,
+) -> Result<Opened, ServeError> {
     let disk = open_disk(config)?;
     let servers = servers_to_join(config, &*disk)?;
     let mut invitation = None;
@@ -48,7 +53,7 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
         // The directory records its cluster id on first use.
         if wal::read_identity(&*disk).map_err(ServeError::Log)?.is_none() {
             join::note(&*disk, servers).map_err(|source| ServeError::note(&*disk, source))?;
-            invitation = Some(join::wait_for_invitation(config.id, servers, ask));
+            invitation = Some(join::wait_for_invitation(config.id, servers, ask, manager));
         }
     }
     // Nodes that boot with the same list share a cluster id; a single node gets its own.
@@ -56,7 +61,7 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
     let configured = config.members.as_ref().filter(|members| members.members().len() > 1);
     let invited = invitation.as_ref().map(|invitation: &Invitation| invitation.cluster);
     let cluster = invited.or(configured.map(MemberList::cluster_id));
-    let data = directory::open(config, &disk, cluster)?;
+    let data = directory::open(config, &disk, cluster, manager)?;
     let recovery = &data.recovery;
     if let Some(former) = recovery.former_end() {
         log::warn!(
@@ -71,7 +76,7 @@ pub fn open(config: &Config, ask: AskMembers<'_>) -> Result<Opened, ServeError> 
     if let (Some(servers), None, true) =
         (&servers, &invitation, first_members::may_be_joining(config.id, recovery))
     {
-        invitation = Some(join::wait_for_invitation(config.id, servers, ask));
+        invitation = Some(join::wait_for_invitation(config.id, servers, ask, manager));
     }
     let cluster = data.writer.identity().cluster;
     let start = first_members::at_start(config, recovery, cluster, invitation)?;
