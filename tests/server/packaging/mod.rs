@@ -1,1 +1,5 @@
-//! The service manager protocol, and the container files.
+//! Tests of the files in `docs/packaging`, and of the server's part in them.
+
+mod containers;
+mod engine;
+mod notify;

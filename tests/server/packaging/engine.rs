@@ -1,0 +1,198 @@
+//! A minimal container engine. Each container has its own network, host name, read-only root and
+//! unprivileged user, and all are connected to one bridge. Everything is inside a user namespace,
+//! so no mount is visible to the test itself.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::child::{Ends as _, end_of};
+use crate::support::server::kvorum;
+
+/// The shell code that builds a root in `$root`, which has the programs of this machine.
+const ROOT: &str = r#"
+set -e
+bind() {
+    if [ -d "$1" ]; then mkdir -p "$root$2"; else mkdir -p "$root${2%/*}"; : >"$root$2"; fi
+    mount --rbind "$1" "$root$2"
+    [ "$3" = rw ] || mount -o remount,bind,ro "$root$2"
+}
+mount -t tmpfs root "$root"
+for directory in /usr /dev /proc; do bind $directory $directory rw; done
+for directory in bin lib lib64; do ln -s usr/$directory "$root/$directory"; done
+mount -t tmpfs local "$root/usr/local"
+"#;
+
+/// The settings of a container, from its image and its Compose service or pod.
+#[derive(Clone, Default)]
+pub struct Container {
+    /// The DNS names, of which the first is the host name.
+    pub names: Vec<String>,
+    /// The path of the binary under test.
+    pub binary: String,
+    pub uid: u32,
+    pub env: BTreeMap<String, String>,
+    pub command: Vec<String>,
+    pub mounts: Vec<Mount>,
+}
+
+#[derive(Clone)]
+pub struct Mount {
+    pub source: PathBuf,
+    pub target: String,
+    pub is_writable: bool,
+}
+
+/// A child process that is killed when it is dropped.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Process {
+    /// Runs a shell script in the namespaces that `command` creates, and keeps them open.
+    fn hold(mut command: Command, script: &str) -> Result<Process, String> {
+        command.args(["sh", "-c", &format!("PATH=$PATH:/usr/sbin; {script} && echo && exec cat")]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut holder = Process(command.spawn().map_err(|error| error.to_string())?);
+        if holder.0.stdout.as_mut().unwrap().read_exact(&mut [0]).is_ok() {
+            return Ok(holder);
+        }
+        let mut error = String::new();
+        holder.0.stderr.as_mut().unwrap().read_to_string(&mut error).unwrap();
+        Err(error)
+    }
+
+    /// Returns a command line that continues in the namespaces of this process.
+    fn enter(&self) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--preserve-credentials", "--user", "--net", "--uts", "--target"]);
+        command.arg(self.0.id().to_string()).stdin(Stdio::null());
+        command
+    }
+}
+
+struct Host {
+    container: Container,
+    namespaces: Process,
+    process: Option<Process>,
+}
+
+pub struct Engine {
+    hosts: Vec<Host>,
+    bridge: Process,
+    directory: tempfile::TempDir,
+}
+
+impl Engine {
+    /// Creates the network, unless this machine does not allow it.
+    pub fn new() -> Result<Engine, String> {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--map-root-user", "--net", "--uts"]);
+        let script = "ip link add name hub up type bridge && ip address add 10.0.0.254/24 dev hub";
+        let bridge = Process::hold(unshare, script)?;
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("root")).unwrap();
+        Ok(Engine { hosts: Vec::new(), bridge, directory })
+    }
+
+    /// Returns a directory for volumes and secrets.
+    pub fn directory(&self, name: &str) -> PathBuf {
+        let path = self.directory.path().join(name);
+        fs::create_dir_all(&path).unwrap();
+        path
+    }
+
+    pub fn address(at: usize) -> String {
+        format!("10.0.0.{}", at + 1)
+    }
+
+    /// Connects a container to the network, and publishes its names.
+    pub fn create(&mut self, container: Container) {
+        let (at, mut unshare) = (self.hosts.len(), self.bridge.enter());
+        unshare.args(["unshare", "--net", "--uts"]);
+        let (name, address, bridge) =
+            (&container.names[0], Engine::address(at), self.bridge.0.id());
+        let script = format!(
+            "hostname {name} && ip link set lo up && \
+             ip link add eth0 up type veth peer name port{at} netns {bridge} && \
+             nsenter --net --target {bridge} ip link set port{at} master hub up && \
+             ip address add {address}/24 dev eth0"
+        );
+        let namespaces = Process::hold(unshare, &script).unwrap();
+        self.hosts.push(Host { container, namespaces, process: None });
+        let line = |(at, host): (usize, &Host)| {
+            format!("{} {}\n", Engine::address(at), host.container.names.join(" "))
+        };
+        let hosts: String = self.hosts.iter().enumerate().map(line).collect();
+        fs::write(self.directory.path().join("hosts"), hosts).unwrap();
+    }
+
+    pub fn start(&mut self, at: usize) {
+        let log = File::options().create(true).append(true).open(self.log_path(at)).unwrap();
+        let mut command = self.inside(at, &self.hosts[at].container.command);
+        command.stdout(log.try_clone().unwrap()).stderr(log);
+        self.hosts[at].process = Some(Process(command.spawn().unwrap()));
+    }
+
+    /// Sends a signal to a container's process. Returns whether that then exits with code 0.
+    pub fn stop(&mut self, at: usize, signal: Signal) -> bool {
+        let mut process = self.hosts[at].process.take().expect("the container runs");
+        kill_process(Pid::from_child(&process.0), signal).unwrap();
+        end_of(&mut process.0).success()
+    }
+
+    /// Runs a command in a container, like `docker exec`.
+    pub fn exec(&self, at: usize, words: &[impl AsRef<str>]) -> Output {
+        self.inside(at, words).output_in_time().unwrap()
+    }
+
+    /// Requests a path from outside the container, like the kubelet. Returns whether it succeeds.
+    pub fn probe(&self, at: usize, port: u64, path: &str) -> bool {
+        let mut curl = self.bridge.enter();
+        curl.args(["curl", "--fail", "--noproxy", "*"]);
+        curl.arg(format!("http://{}:{port}{path}", Engine::address(at)));
+        curl.output_in_time().unwrap().status.success()
+    }
+
+    fn log_path(&self, at: usize) -> PathBuf {
+        self.directory.path().join(format!("{at}.log"))
+    }
+
+    fn inside(&self, at: usize, words: &[impl AsRef<str>]) -> Command {
+        let Host { container, namespaces, .. } = &self.hosts[at];
+        let bind = |source: &Path, target: &str, mode: &str| {
+            format!("bind '{}' '{target}' {mode}\n", source.display())
+        };
+        let mut script = format!("root='{}'{ROOT}", self.directory("root").display());
+        script += &bind(kvorum().get_program().as_ref(), &container.binary, "ro");
+        script += &bind(&self.directory.path().join("hosts"), "/etc/hosts", "ro");
+        for Mount { source, target, is_writable } in &container.mounts {
+            script += &bind(source, target, if *is_writable { "rw" } else { "ro" });
+        }
+        script += "mount -o remount,bind,ro \"$root\"\n";
+        script += &format!("exec unshare --map-user={} --root=\"$root\" \"$@\"", container.uid);
+        let mut command = namespaces.enter();
+        command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").envs(&container.env);
+        command.args(["unshare", "--mount", "sh", "-c", &script, "sh"]);
+        command.args(words.iter().map(AsRef::as_ref));
+        command
+    }
+}
+
+/// Shows the logs of the containers when a test fails.
+impl Drop for Engine {
+    fn drop(&mut self) {
+        for at in (0..self.hosts.len()).filter(|_| std::thread::panicking()) {
+            eprintln!("== {at}\n{}", fs::read_to_string(self.log_path(at)).unwrap_or_default());
+        }
+    }
+}
