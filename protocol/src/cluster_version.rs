@@ -4,6 +4,8 @@
 //! therefore takes effect only from a given *cluster version* on. A log entry raises the version
 //! once all members run a release that supports it.
 
+use crate::command::{Transaction, TransactionBuilder};
+
 /// The version of releases that do not report one: values, sessions and membership.
 pub const OLDEST: u16 = 1;
 
@@ -32,3 +34,24 @@ pub const ETCD: u16 = 7;
 
 /// The highest version that this release supports.
 pub const NEWEST: u16 = ETCD;
+
+/// The name of the call in an [`announcement`]. No command has it.
+const ANNOUNCEMENT: &[u8] = b"CLUSTER-VERSION";
+
+/// Encodes the read with which a client announces [`NEWEST`] before it requests a snapshot. The
+/// version is in the branch of a transaction that never runs, so any server accepts it.
+pub fn announcement(out: &mut Vec<u8>) -> Transaction<'_> {
+    let (mut builder, version) = (TransactionBuilder::default(), NEWEST.to_string());
+    builder.otherwise(0, [ANNOUNCEMENT, version.as_bytes()].into_iter());
+    out.clear();
+    builder.encode(out);
+    Transaction::decode(out).expect("it was just encoded")
+}
+
+/// Returns the version in an [`announcement`].
+#[must_use]
+pub fn announced(transaction: Transaction<'_>) -> Option<u16> {
+    let mut words = transaction.calls(false).next()?.iter();
+    let version = words.next().filter(|name| *name == ANNOUNCEMENT).and(words.next())?;
+    str::from_utf8(version).ok()?.parse().ok().filter(|version| *version >= ETCD)
+}

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::command::{Transaction, TransactionBuilder};
+use kvorum_protocol::cluster_version::announcement;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
@@ -180,13 +180,12 @@ pub(super) fn first_of_servers<T>(
 
 fn connect_caught_up(server: &str, flags: &ClientFlags) -> Result<Connection, String> {
     let mut connection = flags.open(server)?;
-    // An empty transaction is a linearizable read that needs no permission. It also moves the log
-    // time past every key that has expired.
-    let mut empty = Vec::new();
-    TransactionBuilder::default().encode(&mut empty);
-    let read = Read::Transaction(Transaction::decode(&empty).expect("it was just encoded"));
-    // The server recognizes older releases by a `min_version` of 0 or 1, so the read is repeated
-    // with the index of the first reply. In a cluster of version 6, that index is at least 2.
+    // The announcement is a linearizable read that needs no permission. It also moves the log time
+    // past every key that has expired.
+    let mut scratch = Vec::new();
+    let read = Read::Transaction(announcement(&mut scratch));
+    // A server of version 6 ignores the announced version, and takes a `min_version` of 0 or 1 for
+    // an older release. So the read is repeated with the index of the first reply, at least 2.
     let mut head = RequestHead { level: Some(Quorum::Majority), ..RequestHead::default() };
     head.min_version = LogIndex(1);
     for _ in 0..2 {

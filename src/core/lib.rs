@@ -52,6 +52,7 @@ mod time;
 mod values;
 pub mod zero_copy;
 
+pub use kvorum_etcd as etcd;
 pub use node::{
     MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, TransferError,
     Violation, WriteOutcome, Writers,

@@ -24,10 +24,9 @@ pub struct SalvagedState {
 }
 
 impl SalvagedState {
-    /// Moves the revision of the etcd keyspace above all that clients can have seen by the
-    /// wall-clock time `now_ms`, and compacts its history there.
-    pub fn advance_etcd_revision(&mut self, now_ms: u64) {
-        self.state.advance_etcd_revision(now_ms);
+    /// Advances the revision of the etcd keyspace by `margin`, and compacts its history there.
+    pub fn advance_etcd_revision(&mut self, margin: u64) {
+        self.state.advance_etcd_revision(margin);
         self.head.state_hash = self.state.hash();
     }
 }

@@ -1,5 +1,7 @@
 //! Black-box tests of online backup, restore, export and import, including their errors.
 
+mod etcd;
+
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -46,11 +46,11 @@ impl State {
         keyspace.map(|keyspace| self.store.etcd = keyspace).is_some()
     }
 
-    /// Advances the etcd revision for a restore at the wall-clock time `now_ms`.
-    pub(crate) fn advance_etcd_revision(&mut self, now_ms: u64) {
+    /// Advances the etcd revision by `margin`, for a restore.
+    pub(crate) fn advance_etcd_revision(&mut self, margin: u64) {
         let mut restore = Restore::default();
         self.store.each(ETCD, |item| restore.read(item.key(), item.value()));
-        if let Some(head) = restore.head(now_ms.saturating_sub(self.store.time().0)) {
+        if let Some(head) = restore.head(margin) {
             self.store.put(self.store.applied(), ETCD, Restore::HEAD, None, &head);
             assert!(self.index_etcd(), "only the head has changed");
         }

@@ -1,18 +1,11 @@
 //! Advances the revision of a restored keyspace.
 //!
-//! Clients may have seen revisions that the backup lacks. A restore therefore jumps over all that
-//! the old cluster can have reached, and compacts the history there, so that watchers list their
-//! keys again. The jump grows with the age of the backup, so restoring one backup twice repeats no
-//! revision either.
+//! Clients may have seen revisions that the backup lacks. A restore therefore jumps over them, and
+//! compacts the history there, so that watchers list their keys again. Each member is restored on
+//! its own, so the result depends on nothing but the backup and the margin.
 
 use super::records::{ChangeId, HEAD, Head};
 use crate::limits::REVISION_MAX;
-
-/// The shortest jump, which etcd's manual recommends. It also covers a wrong clock.
-const JUMP_MIN: i64 = 1_000_000_000;
-
-/// No cluster sustains this many revisions per millisecond.
-const REVISIONS_PER_MS: i64 = 1000;
 
 /// Finds the revision in the records of a snapshot, and derives the head that replaces theirs.
 #[derive(Debug, Default)]
@@ -33,13 +26,12 @@ impl Restore {
         }
     }
 
-    /// Returns the new head for a snapshot of this age, or `None` if the keyspace is unused.
+    /// Returns a head whose revision is higher by `margin`, or `None` if the keyspace is unused.
     #[must_use]
-    pub fn head(&self, age_ms: u64) -> Option<Vec<u8>> {
+    pub fn head(&self, margin: u64) -> Option<Vec<u8>> {
         let head = self.head?;
-        let jump = i64::try_from(age_ms).unwrap_or(i64::MAX).saturating_mul(REVISIONS_PER_MS);
-        let revision = head.revision.max(self.newest_change) + JUMP_MIN;
-        let revision = revision.saturating_add(jump).min(REVISION_MAX);
+        let revision = head.revision.max(self.newest_change).saturating_add_unsigned(margin);
+        let revision = revision.min(REVISION_MAX);
         Some(Head { revision, compacted: revision, ..head }.encode())
     }
 }

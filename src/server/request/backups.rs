@@ -1,7 +1,7 @@
 //! Passes requests for snapshots and exports on to the reactor, which replies later.
 
 use kvorum_commands::ExportCommand;
-use kvorum_protocol::cluster_version::{COLLECTIONS, COUNTED_LOOPS, HARDENED, STREAMS};
+use kvorum_protocol::cluster_version::{COLLECTIONS, COUNTED_LOOPS, HARDENED, STREAMS, announced};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
@@ -12,17 +12,18 @@ use crate::server::stats::latencies::Group;
 use crate::server::workers::snapshots::{Format, SnapshotRequest};
 
 /// Returns the cluster version of the command line that sends this read to a majority.
-/// No release sends its version, but each begins a backup or export with a read of its own.
+/// Before version 7 it does not announce it, but begins a backup or export with a read of its own.
 #[inline]
 pub(super) fn version_of_old_client(read: &Read<'_>, min_version: LogIndex) -> Option<u16> {
     match read {
         Read::Length(b"kvorum") => Some(COUNTED_LOOPS),
         Read::Transaction(transaction) => {
             let is_empty = transaction.checks().count() + transaction.calls(true).len() == 0;
-            is_empty.then_some(match min_version.0 {
-                0 => HARDENED,
-                1 => COLLECTIONS,
-                _ => STREAMS,
+            is_empty.then(|| match (announced(*transaction), min_version.0) {
+                (Some(version), _) => version,
+                (None, 0) => HARDENED,
+                (None, 1) => COLLECTIONS,
+                (None, _) => STREAMS,
             })
         }
         _ => None,

@@ -1,13 +1,14 @@
-//! Converts a snapshot to cluster version 3, 4 or 5, for the command line of a release that
-//! supports no later version. Its `export` and `backup` parse the snapshot that they download.
+//! Converts a snapshot to an older cluster version, for the command line of a release that
+//! supports no later one. Its `export` and `backup` parse the snapshot that they download.
 //!
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
-//! as if they had expired. A snapshot with a type that the version lacks cannot be converted.
+//! as if they had expired. A snapshot cannot be converted if it has a type that the version lacks,
+//! or if the etcd keyspace has been used.
 
 use kvorum_core::state::digest::{self, Sum};
-use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED};
-use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LIBRARY, USERS};
+use kvorum_core::state::store::EncodedItem;
+use kvorum_protocol::cluster_version::{self, COLLECTIONS, HARDENED, STREAMS};
+use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LIBRARY, USERS};
 
 use super::export::items;
 use super::layout::{HeadBody, Kind, Totals};
@@ -29,7 +30,7 @@ pub struct Downgrade<'a> {
 
 impl<'a> Downgrade<'a> {
     /// Opens a snapshot and reads it once, because the first chunk holds the hash of the others.
-    /// Returns `None` if the snapshot holds a type that `version` lacks.
+    /// Returns `None` if the snapshot holds an item that `version` lacks.
     ///
     /// # Errors
     /// The file cannot be read or is damaged.
@@ -47,7 +48,7 @@ impl<'a> Downgrade<'a> {
             totals.bytes += padded_bytes(body_bytes) as u64;
         };
         while let Some(chunk) = first_pass.next_chunk()? {
-            if items(&chunk).any(|item| !has_type(version, item.fields.form)) {
+            if items(&chunk).any(|item| !can_store(version, &item)) {
                 return Ok(None);
             }
             kept_items(&chunk, version).for_each(|item| sum.add(item.term()));
@@ -94,10 +95,13 @@ impl<'a> Downgrade<'a> {
     }
 }
 
-/// Whether a cluster version can store an item of this form.
-fn has_type(version: u16, form: Form) -> bool {
-    form.kind()
-        .is_none_or(|kind| version >= COLLECTIONS && kind != kvorum_collections::Kind::Stream)
+/// Whether a cluster version can store an item.
+fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
+    match item.fields.form.kind() {
+        Some(kvorum_collections::Kind::Stream) => version >= STREAMS,
+        Some(_) => version >= COLLECTIONS,
+        None => version >= cluster_version::ETCD || item.fields.database != ETCD,
+    }
 }
 
 fn kept_items<'a>(

@@ -120,6 +120,16 @@ impl<'a> Reader<'a> {
         self.cluster
     }
 
+    /// Opens the same file again.
+    pub(super) fn reopen(&self) -> Result<Reader<'a>, SnapshotError> {
+        Reader::open(self.disk, self.name, Some(self.cluster))
+    }
+
+    /// Returns the state hash sums of the items and the sessions read so far.
+    pub(super) fn sums(&self) -> (Sum, Sum) {
+        self.sums
+    }
+
     /// How many bytes were read.
     #[must_use]
     pub fn offset(&self) -> u64 {
