@@ -13,14 +13,14 @@ use kvorum_protocol::{Command, LogIndex, Lsn, Op};
 use super::model::start;
 
 /// A lone node with a disk that keeps everything.
-struct World {
-    node: Node,
+pub struct World {
+    pub node: Node,
     now: Now,
     records: Vec<(Lsn, Record)>,
 }
 
 impl World {
-    fn new() -> World {
+    pub fn new() -> World {
         let now = Now { wall_ms: 1_700_000_000_000, ..Now::default() };
         let mut world = World { node: start(&[]), now, records: Vec::new() };
         world.settle();
@@ -29,12 +29,12 @@ impl World {
     }
 
     /// Lets the node do all that it can do now; answers what was written to be read.
-    fn settle(&mut self) -> Vec<String> {
+    pub fn settle(&mut self) -> Vec<Vec<u8>> {
         let (mut out, mut said) = (Output::default(), Vec::new());
         self.node.tick(&self.now);
         loop {
             while self.node.poll(&mut out) {}
-            said.extend(out.replies.iter().map(|_| out.values.bytes.escape_ascii().to_string()));
+            said.extend(out.replies.iter().map(|_| out.values.bytes.clone()));
             self.node.seal(&self.now, &mut out);
             let Some((last, _)) = out.records.last() else { return said };
             self.node.durable(*last);
@@ -44,13 +44,13 @@ impl World {
     }
 
     /// Time passes without the node.
-    fn skip(&mut self, ms: u64) {
+    pub fn skip(&mut self, ms: u64) {
         self.now.monotonic = self.now.monotonic.after(Duration::from_millis(ms));
         self.now.wall_ms += ms;
     }
 
     /// Time passes, and the node does its work whenever it has asked for that.
-    fn run(&mut self, ms: u64) {
+    pub fn run(&mut self, ms: u64) {
         let end = self.now.monotonic.after(Duration::from_millis(ms));
         while self.now.monotonic < end {
             let next = self.node.deadline().min(end);
@@ -60,13 +60,17 @@ impl World {
         }
     }
 
-    fn restart(&mut self) {
+    pub fn restart(&mut self) {
         self.node = start(&self.records);
         self.settle();
         assert!(self.node.is_ready());
     }
 
     fn write(&mut self, op: Op<'_>) -> String {
+        self.reply(op).escape_ascii().to_string()
+    }
+
+    pub fn reply(&mut self, op: Op<'_>) -> Vec<u8> {
         let to = ReplyTo::new(0, 0);
         let outcome = self.node.write(&self.now, to, &Command::new(op), &Options::default());
         assert!(matches!(outcome, WriteOutcome::Waiting(_)), "{outcome:?}");

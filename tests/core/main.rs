@@ -2,6 +2,7 @@
 //! Also the linearizability tests.
 
 mod collections;
+mod etcd;
 mod features;
 mod golden;
 mod leases;

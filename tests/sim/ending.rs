@@ -160,6 +160,7 @@ impl World {
         self.judge_clients()?;
         self.judge_forwarding()?;
         self.watchers_hear_all()?;
+        self.judge_etcd()?;
         self.tally.elections = self.checks.elections() as u64;
         self.tally.time = self.now;
         Ok(self.tally)

@@ -85,6 +85,7 @@ impl World {
             promotion_lag_max: PROMOTION_LAG_MAX,
             checkpoint_entries: CHECKPOINT_ENTRIES,
             history_bytes: self.watchers.history_bytes,
+            etcd_retention: self.etcd.retention,
             // One entry, a few, or all that there ever are.
             slice_steps: self.chance.one_of(&[1, 100, 250_000]),
             seed: self.chance.seed(),

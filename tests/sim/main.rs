@@ -10,7 +10,8 @@
 //!   membership changes.
 //! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal.
 //! - Workloads: [`clients`]: reads and writes; [`commands`]: expiry, counters and transactions;
-//!   [`locks`]: leases and locks; [`sessions`]: retries; [`watchers`]: watches.
+//!   [`locks`]: leases and locks; [`sessions`]: retries; [`watchers`]: watches; [`etcd`]: the
+//!   etcd keyspace.
 //!
 //! # Running it
 //! `cargo test --test sim` runs a short version. Environment variables:
@@ -28,6 +29,7 @@ mod clients;
 mod clock;
 mod commands;
 mod ending;
+mod etcd;
 mod forwarding;
 mod image;
 mod invariants;
@@ -59,6 +61,9 @@ use kvorum::core::injected_bugs::Bug;
 
 /// The short form.
 const SEEDS: Range<u64> = 0..500;
+
+/// The seeds of the short form that also have etcd clients.
+const SEEDS_WITH_ETCD: Range<u64> = etcd::ETCD_SEEDS..etcd::ETCD_SEEDS + 60;
 
 /// How many events a failure shows.
 const LINES: usize = 60;
@@ -115,6 +120,11 @@ fn whole_clusters_keep_every_promise() {
             println!("{total}");
         }
     });
+}
+
+#[test]
+fn etcd_clients_see_every_revision_once() {
+    run(SEEDS_WITH_ETCD, |_| {});
 }
 
 /// Nothing but the seed decides what happens.

@@ -58,6 +58,8 @@ pub struct Process {
     /// What came since the last turn.
     pub inbox: Vec<Input>,
     pub requests: VecDeque<OpNumber>,
+    /// The number of etcd requests that have arrived.
+    pub etcd_requests: usize,
     /// Requests that the core could not take, with the time when the node gives them up.
     pub backlog: VecDeque<(OpNumber, Time)>,
     /// Requests whose answer is due, and the latest time for it.
@@ -132,6 +134,7 @@ impl Process {
             told: None,
             inbox: Vec::new(),
             requests: VecDeque::new(),
+            etcd_requests: 0,
             backlog: VecDeque::new(),
             waiting: BTreeMap::new(),
             last_writes: BTreeMap::new(),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use kvorum::core::injected_bugs::Bug;
 
+use crate::etcd::ETCD_SEEDS;
 use crate::{number, runner, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -28,7 +29,9 @@ struct Found {
 
 fn search(bug: Bug) -> Found {
     let mut found = Found { seeds: Vec::new(), rules: BTreeMap::new() };
-    for start in (0..searches()).map(|search| search * STRIDE) {
+    let needs_etcd = matches!(bug, Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal);
+    let first = if needs_etcd { ETCD_SEEDS } else { 0 };
+    for start in (0..searches()).map(|search| first + search * STRIDE) {
         match runner::run(start..start + SEEDS_MAX, Some(bug), |_| {}) {
             Err(failed) => {
                 found.seeds.push(Some(failed.seed - start + 1));

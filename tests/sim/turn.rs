@@ -12,6 +12,7 @@ use kvorum_protocol::{
 };
 
 use crate::clients::{Op as Asked, OpNumber, Wish, key_bytes};
+use crate::etcd;
 use crate::invariants::{Checked, ensure};
 use crate::members::OPERATOR;
 use crate::network::Place;
@@ -104,6 +105,7 @@ impl World {
         let mut said = Said::default();
         self.speak(process, &mut said);
         self.serve_requests(place, process, &now, &mut said);
+        self.serve_etcd(process, &now, &mut said.etcd);
         if !process.core.is_alone() {
             self.speak(process, &mut said);
         }
@@ -226,6 +228,9 @@ impl World {
                 format!("n{} answers request {number} unasked: {told:?}", place + 1)
             })?;
             self.answer(place, &process.core, number, told)?;
+        }
+        for (tag, reply) in said.etcd {
+            self.check_etcd_reply(&process.core, tag, reply)?;
         }
         let mut at_once = said.answers.into_iter();
         at_once.try_for_each(|(number, told)| self.answer(place, &process.core, number, told))
@@ -477,6 +482,7 @@ struct Said {
     late_answers: Vec<(OpNumber, Told)>,
     /// To requests of this turn.
     answers: Vec<(OpNumber, Told)>,
+    etcd: Vec<(u32, etcd::Reply)>,
 }
 
 impl Said {
@@ -487,6 +493,17 @@ impl Said {
         self.fetches.append(&mut out.fetches);
         self.snapshot_fetches.append(&mut out.snapshot_fetches);
         self.snapshot_parts.append(&mut out.snapshot_parts);
+        for reply in out.replies.extract_if(.., |it| etcd::CONNECTIONS.contains(&it.to.connection))
+        {
+            let contents = match reply.answer {
+                Answer::Refused(_) => None,
+                Answer::Reply { version, start, end } => {
+                    Some((version, out.values.bytes[start..end].to_vec()))
+                }
+                _ => Some(Default::default()),
+            };
+            self.etcd.push((reply.to.tag, contents));
+        }
         let of_clients = out.replies.iter().filter(|reply| reply.to.connection != OPERATOR);
         let answers = of_clients.map(|reply| {
             let told = match &reply.answer {

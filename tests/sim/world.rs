@@ -16,6 +16,7 @@ use crate::clients::{Clients, OpNumber};
 use crate::clock::Clock;
 use crate::commands::LeaderTimes;
 use crate::ending::Ending;
+use crate::etcd::Etcd;
 use crate::forwarding::Forwarding;
 use crate::invariants::{Checked, Invariants, ensure};
 use crate::nemesis::{Fault, wrong_clock_ms};
@@ -97,6 +98,8 @@ pub enum Event {
     GiveUp(OpNumber),
     /// Somebody who watches keys looks what he was told.
     Watch(usize),
+    /// The etcd clients act.
+    Etcd,
     /// A client sends a write of its session again.
     Resend(CourseNumber),
     /// The network has kept a copy of a sending until now.
@@ -121,6 +124,7 @@ pub struct World {
     pub clients: Clients,
     pub forwarding: Forwarding,
     pub watchers: Watchers,
+    pub etcd: Etcd,
     pub checks: Invariants,
     pub leader_times: LeaderTimes,
     pub trace: Trace,
@@ -178,6 +182,7 @@ impl World {
             clients: Clients::new(&options, &mut chance),
             forwarding: Forwarding::new(seed),
             watchers: Watchers::new(seed),
+            etcd: Etcd::new(seed),
             checks: Invariants::new(nodes, &options),
             leader_times: LeaderTimes::default(),
             trace,
@@ -199,6 +204,7 @@ impl World {
         }
         self.begin_asking();
         self.begin_watching();
+        self.use_etcd()?;
         self.begin_trouble();
         self.queue.schedule(LOOK_INTERVAL, Event::LookForOverdue);
         self.queue.schedule(self.options.trouble, Event::Heal);
@@ -252,6 +258,7 @@ impl World {
             Event::Broken(op) => self.broken(op),
             Event::GiveUp(op) => self.give_up(op),
             Event::Watch(watcher) => self.watch(watcher)?,
+            Event::Etcd => self.use_etcd()?,
             Event::Resend(course) => self.send_course(course),
             Event::Twin(course) => self.twin_comes(course),
             Event::LookForOverdue => {

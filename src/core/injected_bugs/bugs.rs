@@ -154,11 +154,15 @@ pub enum Bug {
     ReadMissesForwardedWrite,
     /// A read is executed after a later write of its connection.
     ReadSeesLaterWrite,
+    /// The indexes of the etcd keyspace are not rebuilt from an installed snapshot.
+    EtcdIndexLostAtInstall,
+    /// A linearizable read of the etcd keyspace is served from the local state.
+    EtcdReadIsLocal,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 73] = [
+    pub const ALL: [Bug; 75] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -232,6 +236,8 @@ impl Bug {
         Bug::ForwardsInReverse,
         Bug::ReadMissesForwardedWrite,
         Bug::ReadSeesLaterWrite,
+        Bug::EtcdIndexLostAtInstall,
+        Bug::EtcdReadIsLocal,
     ];
 
     /// Whether the bug affects only [`ODD_NODE`].

@@ -5,6 +5,7 @@ use kvorum_protocol::{LogIndex, Response};
 
 use super::{Node, Options, ReadContext, ReadOutcome};
 use crate::forwarding::empty_read;
+use crate::injected_bugs::inject_bug;
 use crate::output::{Refusal, ReplyTo};
 use crate::time::Now;
 
@@ -40,7 +41,9 @@ impl Node {
         now: &Now,
         to: ReplyTo,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        let options = Options { quorum: Some(self.barrier_quorum()), timeout: None };
+        let quorum = self.barrier_quorum();
+        inject_bug!(self, EtcdReadIsLocal, quorum = kvorum_protocol::Quorum::Count(1));
+        let options = Options { quorum: Some(quorum), timeout: None };
         let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
         let deferred = self.defer(now, &asker, &empty_read());
         deferred.unwrap_or(Ok(ReadOutcome::Ready(Response::Ok, None)))

@@ -271,6 +271,7 @@ impl Node {
         // All nodes must order their keys identically, so that a SCAN can resume on any of them.
         state.store.rekey(self.state.store.secret());
         self.state = state;
+        inject_bug!(self, EtcdIndexLostAtInstall, self.state.store.etcd = Default::default());
         self.set_notices(self.notices());
         inject_bug!(self.seed_state());
     }

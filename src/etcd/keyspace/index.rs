@@ -289,3 +289,6 @@ fn rebalance(subtrees: &mut Vec<(Key, Index)>, mut at: usize) {
         subtrees.insert(at + 1, upper);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -21,8 +21,6 @@ mod index;
 mod records;
 mod restore;
 mod scan;
-#[cfg(test)]
-mod tests;
 mod txn;
 mod view;
 mod writer;

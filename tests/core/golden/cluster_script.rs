@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use kvorum::core::Options;
 use kvorum::core::injected_bugs::Bug;
+use kvorum_etcd::Write;
+use kvorum_etcd::messages::PutRequest;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{
     Change, Command, KeyList, Limits, LogIndex, Lsn, NodeId, Op, Quorum, Read, Role,
@@ -14,7 +16,7 @@ use super::cluster::Cluster;
 use super::machine::{Setup, member};
 use super::network::Link;
 use super::script::{Client, Next, bounds, command, options};
-use super::words::{Name, Text};
+use super::words::{self, Name, Text};
 
 #[derive(goldenscript::Command)]
 pub enum Step {
@@ -100,6 +102,18 @@ pub enum Step {
         #[arg(key)]
         timeout: Option<u64>,
     },
+    /// Writes a key of the etcd keyspace.
+    EtcdPut {
+        client: Client,
+        key: Text,
+        value: Text,
+    },
+    /// Starts a linearizable read of the etcd keyspace.
+    EtcdBarrier {
+        client: Client,
+    },
+    /// Prints the changes of the etcd keyspace from this revision on.
+    EtcdWatch(i64),
     /// Until so many others hold the client's last write.
     Wait {
         client: Client,
@@ -389,6 +403,7 @@ fn run_on(cluster: &mut Cluster, id: NodeId, step: &Step) -> Result<String, Box<
             return Ok(String::new());
         }
         Step::Watch(from) => return Ok(cluster.machine(id).watch(LogIndex(*from))),
+        Step::EtcdWatch(from) => return Ok(words::changes(cluster.machine(id).node(), *from)),
         Step::Runs(version) => {
             let others = cluster.ids().into_iter().filter(|other| *other != id);
             others.for_each(|other| cluster.machine(other).hear_of(id, *version));
@@ -491,6 +506,12 @@ fn ask(cluster: &mut Cluster, id: NodeId, request: &Step) -> Result<String, Box<
             machine.change(client.0, &Change::Promote(NodeId(*id)), None)
         }
         Step::Demote { client, id } => machine.change(client.0, &Change::Demote(NodeId(*id)), None),
+        Step::EtcdPut { client, key, value } => {
+            let (key, value) = (key.0.clone().into(), value.0.clone().into());
+            let put = Write::Put(PutRequest { key, value, ..PutRequest::default() });
+            machine.write(client.0, &put.command(scratch), &Options::default())
+        }
+        Step::EtcdBarrier { client } => machine.etcd_barrier(client.0),
         Step::Wait { client, others, timeout } => machine.wait(client.0, *others, *timeout),
         _ => return Err("this is for all, without a node in front".into()),
     })

@@ -201,6 +201,18 @@ impl Machine {
         format!("c{client}#{} {request}: {said}\n", to.tag)
     }
 
+    pub fn etcd_barrier(&mut self, client: u64) -> String {
+        let (to, request) = (self.next_request(client), "BARRIER");
+        let said = match self.node.etcd_barrier(&self.now, to) {
+            Ok(ReadOutcome::Waiting { .. }) => {
+                self.waiting.insert((client, to.tag), request.to_owned());
+                "waits for its quorum".to_owned()
+            }
+            outcome => format!("{outcome:?}"),
+        };
+        format!("c{client}#{} {request}: {said}\n", to.tag)
+    }
+
     /// Who holds the last write of the client durably.
     pub fn wait(&mut self, client: u64, others: usize, timeout_ms: Option<u64>) -> String {
         let to = self.next_request(client);

@@ -82,6 +82,7 @@ impl Snapshot {
         state.store.take_in(loaded);
         assert_eq!(state.store.len() as u64, self.head.keys, "no key is missing");
         assert_eq!(state.hash(), self.head.state_hash, "it is the state at the cut");
+        assert!(state.index_etcd(), "the etcd keyspace is consistent");
         state
     }
 

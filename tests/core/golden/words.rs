@@ -153,6 +153,17 @@ pub fn event(event: &Event<'_>) -> String {
     }
 }
 
+/// The changes of a node's etcd keyspace from a revision on.
+pub fn changes(node: &Node, from: i64) -> String {
+    let view = node.etcd().expect("the state is loaded");
+    let lines = (from..=view.revision()).flat_map(|revision| {
+        let changes = view.changes(revision, 0).expect("no script compacts");
+        changes
+            .map(move |it| format!("revision={revision} {} {}\n", Shown(it.key), Shown(it.value)))
+    });
+    lines.collect()
+}
+
 fn found(found: Option<(LogIndex, &[u8])>) -> String {
     match found {
         Some((version, value)) => format!("VALUE {} version={version}", Shown(value)),

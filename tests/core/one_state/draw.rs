@@ -322,6 +322,11 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
         for _ in 0..draw.rng.random_range(1..6) {
             push(&mut draw, &mut builder, &state, time, number > raised_at);
         }
+        for _ in 0..draw.rng.random_range(0..3) {
+            let (rng, revision) = (&mut draw.rng, state.etcd().revision());
+            let write = crate::etcd::draw::Draw { rng, revision }.write();
+            builder.push(&write.command(&mut Vec::new()));
+        }
         let crc = log.last().map_or(0, |batch| batch.header().crc);
         let batch = builder.seal(Term(1), time, crc).expect("it has entries");
         execute(&mut state, &batch, |entry, reply| seen.push((entry, reply.to_vec())));

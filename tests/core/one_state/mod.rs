@@ -17,7 +17,7 @@ use kvorum::core::{LogEnd, SessionBounds};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::{FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
+use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::{
     Batch, BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, MemberList, NodeId, Op, Term,
 };
@@ -50,11 +50,13 @@ struct Seen {
     hash: u64,
     data_bytes: u64,
     keys: Vec<Key>,
+    /// The results of the indexes that a snapshot does not hold.
+    etcd: (i64, kvorum_etcd::Stats),
 }
 
 fn keys_of(state: &State) -> Vec<Key> {
     let mut keys = Vec::new();
-    for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
+    for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD]) {
         state.store.each(place, |item| {
             let (key, value) = (item.key().to_vec(), contents(item));
             keys.push((place, key, item.version(), item.fields(), value));
@@ -90,7 +92,8 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
             let data_bytes = state.store.data_bytes();
-            each(Seen { index, outcome, hash, data_bytes, keys }, &state.reply);
+            let etcd = (state.etcd().revision(), state.etcd().stats());
+            each(Seen { index, outcome, hash, data_bytes, keys, etcd }, &state.reply);
             ControlFlow::Continue(())
         },
     );

@@ -11,7 +11,7 @@ use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed, Transaction, TransactionBuilder};
-use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
+use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
 use kvorum_protocol::{BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term};
 
@@ -121,6 +121,15 @@ impl Cluster {
         self.apply(Op::Transaction(Transaction::decode(&bytes).expect("it was just encoded")));
     }
 
+    /// Applies an entry of the etcd keyspace. The second replica then rebuilds its indexes.
+    pub fn etcd(&mut self, name: &[u8], message: &[u8]) {
+        show(&vec![name.to_vec(), message.escape_ascii().collect()]);
+        self.apply(Op::Call(Call::encode_etcd(name, message, &mut Vec::new())));
+        assert!(self.replicas[1].index_etcd(), "a snapshot of this state can be loaded");
+        let [one, other] = self.replicas.each_ref().map(State::etcd);
+        assert_eq!((one.revision(), one.stats()), (other.revision(), other.stats()));
+    }
+
     /// Removes expired leases and keys, as a leader does.
     pub fn expire(&mut self) {
         let (store, mut bytes) = (&self.replicas[0].store, Vec::new());
@@ -165,7 +174,7 @@ impl Cluster {
             (outcome, state.script_steps() - steps, state.hash())
         });
         let replies = self.replicas.each_ref().map(|state| &state.reply);
-        if !replies[0].is_empty() {
+        if !replies[0].is_empty() && !matches!(op, Op::Call(call) if call.is_etcd()) {
             check_reply(replies[0]);
         }
         assert!(replies[0] == replies[1], "the other reply: {}", replies[1].escape_ascii());
@@ -178,7 +187,7 @@ impl Cluster {
         let [one, other] = self.replicas.each_ref().map(|state| {
             assert_eq!(state.hash(), state.hash_from_scratch());
             let mut keys = Vec::new();
-            for place in (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS]) {
+            for place in (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD]) {
                 state.store.each(place, |item| {
                     let mut value = Vec::new();
                     match item.large() {

@@ -11,6 +11,7 @@ use kvorum::core::state::store::Store;
 use kvorum_protocol::command::{Call, Expected};
 use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, cluster_version};
 
+use super::etcd::EtcdModel;
 use super::keys::Keys;
 use super::locks::Locks;
 use super::{Checked, ensure};
@@ -38,6 +39,7 @@ pub struct Effects {
     answers: BTreeMap<LogIndex, Told>,
     keys: Keys,
     locks: Locks,
+    etcd: EtcdModel,
 }
 
 impl Effects {
@@ -50,6 +52,7 @@ impl Effects {
             answers: BTreeMap::new(),
             keys: Keys::default(),
             locks: Locks::default(),
+            etcd: EtcdModel::default(),
         }
     }
 
@@ -115,6 +118,10 @@ impl Effects {
                 Told::Written(index)
             }
             Op::Delete { key } => Told::Deleted(index, self.keys.delete(index, text(key))),
+            Op::Call(call) if call.is_etcd() => {
+                self.etcd.apply(index, call, &mut self.locks);
+                return None;
+            }
             Op::Call(call) => Told::Reply(index, self.run(index, call)),
             Op::Transaction(transaction) => {
                 let holds = transaction.checks().all(|check| match check.expected {
@@ -135,7 +142,7 @@ impl Effects {
                 Told::Reply(index, reply)
             }
             Op::Remove(removal) => {
-                self.locks.end_due(removal);
+                self.locks.end_due(removal).into_iter().for_each(|id| self.etcd.end_lease(id));
                 return None;
             }
             Op::Noop => {
@@ -188,6 +195,10 @@ impl Effects {
     /// Whether the entry changed a key.
     pub fn took_effect(&self, index: LogIndex) -> bool {
         !self.void.contains(&index)
+    }
+
+    pub fn etcd(&self) -> &EtcdModel {
+        &self.etcd
     }
 
     /// All keys, at every index.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum::core::state::store::Store;
+use kvorum::core::state::store::leases::etcd_id_of;
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::Removal;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
@@ -10,6 +11,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::locks::{DATABASE, GUARDED, LOCK};
 
+#[derive(Clone, Copy)]
 struct Lease {
     ttl_ms: u64,
     deadline: LogTimeMs,
@@ -21,12 +23,21 @@ struct Lease {
     token: LogIndex,
 }
 
+impl Lease {
+    fn started(time: LogTimeMs, ttl_ms: u64, token: LogIndex) -> Lease {
+        let deadline = LogTimeMs(time.0 + ttl_ms);
+        Lease { ttl_ms, deadline, paused_ms: 0, grace_ms: LEASE_GRACE_MS, token }
+    }
+}
+
 /// The lock, and all leases that want it or have it.
 #[derive(Default)]
 pub struct Locks {
     /// The entry that is executed, and its log time.
     now: (LogIndex, LogTimeMs),
     leases: BTreeMap<u64, Lease>,
+    /// The leases of the etcd keyspace, which expire by the same rules.
+    etcd: BTreeMap<i64, Lease>,
     /// The log time of the entry before it.
     previous: LogTimeMs,
     cluster_version: u16,
@@ -68,7 +79,10 @@ impl Locks {
     }
 
     fn outage(&mut self, since: LogTimeMs) {
-        if self.leases.is_empty() && self.restarted.or(self.resumed).is_none() {
+        if self.leases.is_empty()
+            && self.etcd.is_empty()
+            && self.restarted.or(self.resumed).is_none()
+        {
             return;
         }
         let time = self.now.1;
@@ -77,28 +91,51 @@ impl Locks {
             return;
         }
         let since = since.max(self.resumed.replace(time).unwrap_or_default());
-        self.leases
-            .values_mut()
+        (self.leases.values_mut().chain(self.etcd.values_mut()))
             .for_each(|lease| lease.paused_ms += time.0.saturating_sub(since.0));
     }
 
-    /// The leader has recorded a pause, or named leases whose deadline has passed.
-    pub fn end_due(&mut self, removal: Removal<'_>) {
+    /// Applies a pause, or ends the named leases whose deadline has passed. Returns those of the
+    /// etcd keyspace that have ended.
+    pub fn end_due(&mut self, removal: Removal<'_>) -> Vec<i64> {
+        let mut ended = Vec::new();
         for removed in removal.iter().filter(|removed| removed.database == LEASES) {
             if let Some(since) = removed.paused_since() {
                 self.outage(since);
-                continue;
-            }
-            let id = u64::from_be_bytes(removed.key.try_into().expect("an id"));
-            let Some(lease) = self.leases.get(&id) else { continue };
-            let (base, end) = self.ends(lease);
-            if end <= self.now.1 {
-                self.leases.remove(&id);
-            } else if let Some(lease) = self.leases.get_mut(&id).filter(|it| it.deadline < end) {
-                let grace_ms = if end > base { 0 } else { lease.grace_ms };
-                *lease = Lease { deadline: end, paused_ms: 0, grace_ms, ..*lease };
+            } else if let Some(id) = etcd_id_of(removed.key) {
+                let Some(lease) = self.etcd.remove(&id) else { continue };
+                match self.extended(lease) {
+                    Some(lease) => _ = self.etcd.insert(id, lease),
+                    None => ended.push(id),
+                }
+            } else {
+                let id = u64::from_be_bytes(removed.key.try_into().expect("an id"));
+                let lease = self.leases.remove(&id).and_then(|lease| self.extended(lease));
+                self.leases.extend(lease.map(|lease| (id, lease)));
             }
         }
+        ended
+    }
+
+    /// Returns a lease with the deadline that outages have given it, unless that has passed.
+    fn extended(&self, lease: Lease) -> Option<Lease> {
+        let (base, end) = self.ends(&lease);
+        let grace_ms = if end > base { 0 } else { lease.grace_ms };
+        let extended = Lease { deadline: end, paused_ms: 0, grace_ms, ..lease };
+        (end > self.now.1).then_some(if lease.deadline < end { extended } else { lease })
+    }
+
+    pub fn has_etcd(&self, id: i64) -> bool {
+        self.etcd.contains_key(&id)
+    }
+
+    /// Grants or renews a lease of two seconds.
+    pub fn start_etcd(&mut self, id: i64) {
+        self.etcd.insert(id, Lease::started(self.now.1, 2000, LogIndex(0)));
+    }
+
+    pub fn remove_etcd(&mut self, id: i64) -> bool {
+        self.etcd.remove(&id).is_some()
     }
 
     /// Behind each entry: if nobody holds the lock, whoever has waited longest gets it.
@@ -114,10 +151,7 @@ impl Locks {
     pub fn run(&mut self, words: &[&str]) -> String {
         let (index, time) = self.now;
         let number = |word: &str| word.parse::<u64>().expect("a number");
-        let started = |ttl_ms: u64, token| {
-            let deadline = LogTimeMs(time.0 + ttl_ms);
-            Lease { ttl_ms, deadline, paused_ms: 0, grace_ms: LEASE_GRACE_MS, token }
-        };
+        let started = |ttl_ms, token| Lease::started(time, ttl_ms, token);
         match *words {
             ["LOCK", LOCK, ttl_ms, _] => {
                 let (ttl_ms, is_free) = (number(ttl_ms), self.holder().is_none());

@@ -7,6 +7,7 @@ mod commits;
 mod counting;
 mod effects;
 mod elections;
+mod etcd;
 mod hashes;
 mod keys;
 mod locks;
@@ -30,6 +31,7 @@ use crate::node::{id_of, place_of};
 use crate::options::Options;
 
 pub use commits::Ledger;
+pub use etcd::EtcdModel;
 pub use promises::{Promises, Write};
 pub use watches::{Change, Copy};
 
@@ -213,6 +215,7 @@ impl Invariants {
         ensure(differs.is_none(), "a snapshot holds the state at its index", || {
             format!("n{}: index {index}: {differs:?}", place + 1)
         })?;
+        effects.etcd().is_equal_to(state.etcd())?;
         ensure(effects.are_sessions(&state.sessions), "a snapshot holds the sessions", || {
             format!("n{}: index {index}: {:?}", place + 1, state.sessions.in_order())
         })

@@ -1,4 +1,5 @@
-//! Everything that is applied: logs of drawn scripts and commands, under each cluster version.
+//! Everything that is applied: logs of drawn scripts, commands and etcd requests, under each
+//! cluster version.
 //!
 //! Two replicas apply each log. They differ in their hash secret, in the size of their slices, in
 //! the scripts that they have cached and in the garbage in their interpreter's memory. Neither may
@@ -8,6 +9,7 @@
 
 mod choices;
 mod commands;
+mod etcd;
 mod scripts;
 mod templates;
 
@@ -76,6 +78,7 @@ fuzz_target!(|input: &[u8]| bounded(MEMORY_BYTES_MAX, || {
                 cluster.transact(database, &calls);
             }
             16..20 if version >= STREAMS => restore(&mut cluster, choices),
+            20..23 => etcd::apply_some(&mut cluster, choices),
             _ => cluster.call(database, &draw(choices, version)),
         }
     }

@@ -1,0 +1,123 @@
+//! The leader's part: lease expiry, automatic compaction and the memory limit.
+
+use kvorum::core::{Node, NodeConfig, Recovery};
+use kvorum_etcd::View;
+
+use super::*;
+use crate::leases::World;
+
+const MINUTE_MS: u64 = 60_000;
+
+impl Etcd for World {
+    fn send(&mut self, write: &Write) -> Vec<u8> {
+        self.reply(write.command(&mut Vec::new()).op)
+    }
+}
+
+fn view(world: &World) -> View<'_> {
+    world.node.etcd().unwrap()
+}
+
+fn without_retention() -> World {
+    let mut world = World::new();
+    let config = NodeConfig { etcd_retention: None, ..world.node.config().clone() };
+    world.node = Node::new(config, Recovery::new(7), 1 << 40);
+    world.settle();
+    world
+}
+
+fn time_to_live(world: &World, id: i64) -> i64 {
+    view(world).time_to_live(&LeaseTimeToLiveRequest { id, keys: false }).ttl
+}
+
+fn attach(world: &mut World, key: &str, lease: i64) -> i64 {
+    world.revision_after(&Write::Put(PutRequest { lease, ..put(key, "v") })).unwrap()
+}
+
+#[test]
+fn a_lease_expires_with_its_keys_in_one_revision_unless_it_is_renewed() {
+    let mut world = World::new();
+    let LeaseGrantResponse { id, ttl, .. } = world.grant_lease(0, -5).unwrap();
+    assert!(id > 0 && ttl == 2 && world.grant_lease(0, 2).unwrap().id != id);
+    assert_eq!(world.grant_lease(1, i64::MAX), Err(Error::LeaseTtlTooLarge));
+    assert_eq!(["b", "a"].map(|key| attach(&mut world, key, id)), [2, 3]);
+    world.run(1500);
+    world.send(&Write::Renew(RenewRequest { leases: vec![LeaseKeepAliveRequest { id }] }));
+    world.run(900);
+    assert_eq!((time_to_live(&world, id), view(&world).revision()), (1, 3));
+    assert_eq!(view(&world).stats().leases, 1, "a lease without keys takes no revision");
+    world.run(1300);
+    assert_eq!((time_to_live(&world, id), view(&world).revision()), (-1, 4));
+    let changes = view(&world).changes(4, 0).unwrap().map(|it| (it.key, it.is_deletion()));
+    assert_eq!(changes.collect::<Vec<_>>(), [(&b"a"[..], true), (b"b", true)]);
+}
+
+#[test]
+fn time_without_a_leader_does_not_count_against_a_lease() {
+    let mut world = World::new();
+    world.grant_lease(1, 10).unwrap();
+    attach(&mut world, "k", 1);
+    world.run(6000);
+    world.skip(60 * MINUTE_MS);
+    world.restart();
+    world.run(3000);
+    assert_eq!(view(&world).stats().keys, 1);
+    world.run(5000);
+    assert_eq!(view(&world).stats().keys, 0);
+}
+
+#[test]
+fn history_older_than_the_retention_is_compacted_and_purged_unless_that_is_off() {
+    for (mut world, compacts) in [(World::new(), true), (without_retention(), false)] {
+        let old = (0..2500).map(|_| world.put("k", "old").unwrap()).last().unwrap();
+        world.run(30 * MINUTE_MS);
+        let new = world.put("k", "new").unwrap();
+        world.run(29 * MINUTE_MS);
+        assert_eq!(view(&world).compacted(), 0);
+        if compacts {
+            world.restart();
+        }
+        world.run(8 * MINUTE_MS);
+        // The value before the boundary stays, for `prev_kv`.
+        let expected = if compacts { (old, 3) } else { (0, 2501) };
+        assert_eq!((view(&world).compacted(), view(&world).stats().changes), expected);
+        world.run(30 * MINUTE_MS);
+        assert_eq!(view(&world).compacted(), if compacts { new } else { 0 });
+    }
+}
+
+#[test]
+fn memory_pressure_compacts_the_history_before_writes_fail() {
+    let (mut world, value) = (World::new(), "v".repeat(20_000));
+    world.node.set_memory_max(Some(4 << 20));
+    for _ in 0..500 {
+        world.put("k", &value).unwrap();
+    }
+    assert!((2..view(&world).revision() - 20).contains(&view(&world).compacted()));
+}
+
+#[test]
+fn a_full_keyspace_refuses_to_grow_and_recovers_by_deletion_and_compaction() {
+    for (mut world, compacts) in [(World::new(), true), (without_retention(), false)] {
+        world.node.set_memory_max(Some(1 << 20));
+        let value = "v".repeat(20_000);
+        world.grant_lease(1, 60).unwrap();
+        world.grant_lease(2, 60).unwrap();
+        let refused = (0..100).find_map(|number| world.put(&number.to_string(), &value).err());
+        assert_eq!(refused, Some(Error::NoSpace));
+        assert!(world.node.is_out_of_memory());
+        assert_eq!(world.grant_lease(3, 60), Err(Error::NoSpace));
+        world.revision_after(&Write::Revoke(LeaseRevokeRequest { id: 2 })).unwrap();
+        let request = Some(Operation::DeleteRange(delete("\0", "\0")));
+        let txn = TxnRequest { success: vec![RequestOp { request }], ..TxnRequest::default() };
+        let revision = world.revision_after(&Write::Txn(txn)).unwrap();
+        if !compacts {
+            world.run(1000);
+            assert_eq!(world.put("k", "v"), Err(Error::NoSpace));
+            world.compact(revision).unwrap();
+        }
+        world.run(1000);
+        assert_eq!(view(&world).stats().changes, 0);
+        assert_eq!(world.put("k", &value), Ok(revision + 2));
+    }
+}
