@@ -21,7 +21,7 @@ use crate::world::{Event, World};
 pub const ETCD_SEEDS: u64 = 1 << 32;
 
 /// The connections of all writes and of all reads.
-pub const CONNECTIONS: [u64; 2] = [1 << 40, (1 << 40) + 1];
+pub const CONNECTIONS: [u64; 2] = [1 << 62, (1 << 62) + 1];
 
 /// A reply: the index and the bytes, which mean nothing for a read. `None` is a refusal.
 pub type Reply = Option<(LogIndex, Vec<u8>)>;
@@ -52,7 +52,7 @@ pub struct Etcd {
 impl Etcd {
     pub fn new(seed: u64) -> Etcd {
         let mut chance = Chance::new(seed.rotate_left(7));
-        let pace = (seed & ETCD_SEEDS != 0).then(|| chance.magnitude(10, 100) * MILLISECOND);
+        let pace = (seed & ETCD_SEEDS != 0).then(|| chance.magnitude(40, 200) * MILLISECOND);
         let retention = chance.one_of(&[None, Some(1), Some(10)]).map(Duration::from_secs);
         let watchers = [(); 3].map(|()| Watcher { place: 0, next: 2 });
         Etcd { chance, pace, retention, requests: BTreeMap::new(), last_tag: 0, watchers }
@@ -125,7 +125,9 @@ impl World {
         if chance.happens(0.1) {
             watcher.place = other;
         }
-        let process = self.machines[watcher.place].process.as_ref();
+        // A node that has just recovered may know of a commit that the model has yet to see.
+        let is_known = |process: &&Process| process.core.applied() <= self.checks.ledger().end();
+        let process = self.machines[watcher.place].process.as_deref().filter(is_known);
         if let Some(view) = process.and_then(|process| process.core.etcd()) {
             watcher.read(view, self.checks.ledger().effects().etcd(), count)?;
         }

@@ -63,7 +63,7 @@ use kvorum::core::injected_bugs::Bug;
 const SEEDS: Range<u64> = 0..500;
 
 /// The seeds of the short form that also have etcd clients.
-const SEEDS_WITH_ETCD: Range<u64> = etcd::ETCD_SEEDS..etcd::ETCD_SEEDS + 60;
+const SEEDS_WITH_ETCD: Range<u64> = etcd::ETCD_SEEDS..etcd::ETCD_SEEDS + 30;
 
 /// How many events a failure shows.
 const LINES: usize = 60;

@@ -500,7 +500,8 @@ impl Said {
                 Answer::Reply { version, start, end } => {
                     Some((version, out.values.bytes[start..end].to_vec()))
                 }
-                _ => Some(Default::default()),
+                Answer::Number(0) => Some(Default::default()),
+                other => unreachable!("no etcd request gets {other:?}"),
             };
             self.etcd.push((reply.to.tag, contents));
         }
