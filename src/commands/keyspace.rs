@@ -15,6 +15,8 @@ use kvorum_protocol::types::{LogIndex, LogTimeMs};
 use crate::acl::User;
 use crate::command_error::CommandError;
 
+pub use crate::data::leases::directory::LeaseDirectory;
+
 /// A script invocation.
 #[derive(Clone, Copy, Debug)]
 pub struct Script<'a> {
@@ -286,6 +288,11 @@ pub trait Keyspace {
     fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
         let _ = id;
         Vec::new()
+    }
+
+    /// Returns this node's indexes of leases and locks, or `None` in a log entry.
+    fn lease_directory(&self) -> Option<Box<dyn LeaseDirectory + '_>> {
+        None
     }
 
     /// Identifies the set of keys that the selected database has. `SWAPDB` exchanges two of them.

@@ -199,6 +199,12 @@ impl Selector {
         })
     }
 
+    /// Returns the patterns of the keys that may be read.
+    pub(super) fn read_patterns(&self) -> impl Iterator<Item = &[u8]> {
+        let patterns = self.keys.iter().filter(|known| known.reads).map(|known| &*known.pattern);
+        patterns.chain(self.all_keys.then_some(&b"*"[..]))
+    }
+
     /// Returns whether all keys with this prefix are readable. Only a literal pattern with a
     /// trailing `*` can grant that.
     fn permits_prefix(&self, prefix: &[u8]) -> bool {

@@ -235,6 +235,17 @@ impl User {
         resolve(args).map_or(Ok(()), |row| self.permits_row(row, args, NEWEST))
     }
 
+    /// Returns the patterns of the keys that the user may read, in all its selectors.
+    pub fn read_patterns(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(&self.root).chain(&self.others).flat_map(Selector::read_patterns)
+    }
+
+    /// Returns whether a key matches one of the user's [read patterns](User::read_patterns).
+    #[must_use]
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.read_patterns().any(|pattern| crate::glob::matches(pattern, key))
+    }
+
     /// Returns whether the user may subscribe to a channel or pattern.
     #[must_use]
     pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {

@@ -9,7 +9,7 @@ use super::unsupported::MALLOC_STATS;
 use crate::command_error::CommandError;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Found, Keyspace};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
@@ -210,9 +210,14 @@ fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
         reply.null();
         return Ok(());
     };
-    let deadline = if found.deadline.is_some() { DEADLINE_BYTES } else { 0 };
-    reply.unsigned((key.len() + found.value.size() + KEY_OVERHEAD_BYTES + deadline) as u64);
+    reply.unsigned(memory_usage(key, &found));
     Ok(())
+}
+
+/// Returns the approximate memory use of a key, in bytes.
+pub(crate) fn memory_usage(key: &[u8], found: &Found<'_>) -> u64 {
+    let deadline = if found.deadline.is_some() { DEADLINE_BYTES } else { 0 };
+    (key.len() + found.value.size() + KEY_OVERHEAD_BYTES + deadline) as u64
 }
 
 /// Reports the subset of Redis's fields that applies to kvorum.

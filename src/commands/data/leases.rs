@@ -1,5 +1,6 @@
 //! Leases and fair locks, which Redis does not have.
 
+pub(crate) mod directory;
 pub(crate) mod owners;
 
 use kvorum_protocol::limits::{
@@ -125,6 +126,8 @@ const LEASE: &[CommandSpec] = &[
         summary: "Returns the state of a lease, or null if it has expired.",
         about: About { role: Role::UsesLeases(1), arguments: &[ID], ..FAMILY },
     },
+    directory::LIST,
+    directory::OF,
     CommandSpec {
         name: "lease|help",
         arity: 2,

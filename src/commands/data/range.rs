@@ -2,12 +2,13 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_protocol::cluster_version::{COMMANDS, STREAMS};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
 use super::databases::READ_SLOW;
+use crate::admin::diagnosis::memory_usage;
 use crate::command_error::CommandError;
 use crate::keyspace::Keyspace;
 use crate::table::flag::Flag;
@@ -29,9 +30,15 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
             optional(token("AFTER", "key", Kind::String)),
             optional(token("WITHVALUES", "withvalues", Kind::PureToken)),
             optional(token("WITHTYPES", "withtypes", Kind::PureToken)),
+            optional(token("WITHSIZES", "withsizes", Kind::PureToken)),
         ],
         options_version: Some(|args| {
-            if args.from(2).any(|word| is(word, "WITHTYPES")) { STREAMS } else { COMMANDS }
+            let has = |option| args.from(2).any(|word| is(word, option));
+            match () {
+                () if has("WITHSIZES") => ETCD,
+                () if has("WITHTYPES") => STREAMS,
+                () => COMMANDS,
+            }
         }),
         ..READ_SLOW
     },
@@ -44,10 +51,10 @@ pub fn lists_keys(call: Call<'_>) -> bool {
 }
 
 /// Replies with whether more keys follow, the version that was read, and the keys. `WITHVALUES`
-/// adds each key's version and value, and `WITHTYPES` its type.
+/// adds each key's version and value, `WITHTYPES` its type, and `WITHSIZES` its memory usage.
 fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
-    let (mut words, mut has_types) = (args.from(2), false);
+    let (mut words, mut has_types, mut has_sizes) = (args.from(2), false, false);
     while let Some(option) = words.next() {
         if is(option, "WITHVALUES") {
             has_values = true;
@@ -55,6 +62,10 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
         }
         if is(option, "WITHTYPES") && reply.cluster_version >= STREAMS {
             has_types = true;
+            continue;
+        }
+        if is(option, "WITHSIZES") && reply.cluster_version >= ETCD {
+            has_sizes = true;
             continue;
         }
         let value = words.next().ok_or(CommandError::Syntax)?;
@@ -91,13 +102,17 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
         if has_types {
             page.bulk(found.value.type_name().as_bytes());
         }
+        if has_sizes {
+            page.unsigned(memory_usage(key, found));
+        }
         ControlFlow::Continue(())
     });
     let mut head = Vec::new();
     let mut print = Reply::new(&mut head, Version::Resp3);
     print.unsigned(u64::from(has_more));
     print.unsigned(keys.version().0);
-    let words_per_key = 1 + 2 * usize::from(has_values) + usize::from(has_types);
+    let words_per_key =
+        1 + 2 * usize::from(has_values) + usize::from(has_types) + usize::from(has_sizes);
     reply.printed_array(2 + count * words_per_key, &[&head, &page]);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Key specifications and summaries as they were under earlier cluster versions.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
-use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED, STREAMS};
+use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD, HARDENED, STREAMS};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -30,7 +30,8 @@ impl CommandSpec {
     /// Returns the arguments that `COMMAND DOCS` reports under a cluster version.
     pub(crate) fn reported_arguments(&self, cluster_version: u16) -> &'static [Argument] {
         match (self.name, self.about.arguments) {
-            ("list", [earlier @ .., _with_types]) if cluster_version < STREAMS => earlier,
+            ("list", [earlier @ .., _types, _sizes]) if cluster_version < STREAMS => earlier,
+            ("list", [earlier @ .., _sizes]) if cluster_version < ETCD => earlier,
             (_, arguments) => arguments,
         }
     }

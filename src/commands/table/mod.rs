@@ -41,6 +41,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::functions::ROWS,
     acl::commands::ROWS,
     data::leases::ROWS,
+    data::leases::directory::ROWS,
     admin::client::ROWS,
     admin::publish::ROWS,
     admin::replication::ROWS,

@@ -33,6 +33,8 @@ pub enum Role {
     GrantsLease,
     /// Uses the leases that its arguments name, at most this many. They must be the user's own.
     UsesLeases(usize),
+    /// Lists the leases of the calling user.
+    ListsLeases,
 }
 
 /// The work that a script is charged for a command, beyond its arguments and its reply. Step counts

@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::HELD_HASH_SUFFIX;
 use kvorum_commands::keyspace::{
-    Found, KeyCount, KeyUsage, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script,
-    Value,
+    Found, KeyCount, KeyUsage, Keyspace, KeyspaceMut, Lease, LeaseDirectory, LeaseOwner, Leases,
+    Library, Script, Value,
 };
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::hash::mix;
@@ -19,6 +19,7 @@ use kvorum_scripting::Scripts;
 
 use crate::state::history::History;
 use crate::state::metadata::StateMetadata;
+use crate::state::store::leases::Directory;
 use crate::state::store::{Item, KeyHash, Store};
 use crate::state::{leases, settings};
 
@@ -133,6 +134,13 @@ impl Keyspace for KeyspaceReader<'_> {
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
         leases::look(self.store, id, self.time)
+    }
+
+    fn lease_directory(&self) -> Option<Box<dyn LeaseDirectory + '_>> {
+        // The views of a log entry have no random number generator.
+        self.random?;
+        let KeyspaceReader { store, metadata, .. } = *self;
+        Some(Box::new(Directory { store, metadata, db_index: self.db_index() }))
     }
 
     fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {

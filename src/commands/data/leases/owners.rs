@@ -10,7 +10,7 @@ use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments, Reply};
 use kvorum_protocol::types::LogIndex;
 
-use super::{id, leases};
+use super::{directory, id, leases};
 use crate::acl::User;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut, LeaseOwner};
@@ -41,9 +41,9 @@ pub fn uses_leases(request: &Request<'_>) -> bool {
     }
 }
 
-/// Whether a command grants a lease or uses one.
+/// Whether a command grants, uses or lists leases.
 pub(crate) fn needs_owner(row: &CommandSpec) -> bool {
-    matches!(row.about.role, Role::GrantsLease | Role::UsesLeases(_))
+    matches!(row.about.role, Role::GrantsLease | Role::UsesLeases(_) | Role::ListsLeases)
 }
 
 /// A lease command with the user that sent it.
@@ -85,6 +85,9 @@ impl<'a> Owned<'a> {
         keys: &dyn Keyspace,
         reply: &mut Reply<'_>,
     ) -> Answered<'a> {
+        if self.row.about.role == Role::ListsLeases {
+            return directory::list(Some((self.name, user)), self.args, keys, reply);
+        }
         let Handler::Read(run) = self.row.run else {
             return Err(CommandError::NotHere(self.args.get(0)));
         };

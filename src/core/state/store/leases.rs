@@ -1,6 +1,7 @@
 //! Indexes derived from the items of leases (`records`): when each lease expires, which keys
 //! belong to it, and which leases hold or wait for a lock.
 
+mod directory;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +13,12 @@ use super::deadlines::Deadlines;
 use super::hasher::KeyHash;
 use super::{Fields, Item, Store, shard_of};
 
+pub use directory::Directory;
 pub(super) use records::are_sound;
 pub use records::{Lock, OUTAGES, Outages, Terms, etcd_id_of, etcd_key, id_of};
+
+/// The approximate size of a lease id in the index.
+const ID_BYTES: usize = 16;
 
 /// The approximate size of a leased key in the index.
 const KEY_BYTES: usize = 24;
@@ -41,6 +46,8 @@ fn first(leases: &ByLock, db_index: u8, key: &[u8]) -> Option<LogIndex> {
 /// The indexes. Keys are named by their hash, as in [`Deadlines`].
 #[derive(Debug, Default)]
 pub(super) struct Leases {
+    /// All leases.
+    ids: BTreeSet<LogIndex>,
     /// The deadline of each lease.
     ends: Deadlines,
     /// The keys of each lease, including flushed keys that are not swept yet.
@@ -63,6 +70,7 @@ impl Leases {
         if item.database() != LEASES {
             return;
         }
+        self.ids.extend(id_of(item.key()));
         if let Some(deadline) = item.deadline() {
             self.ends.insert(deadline, hash);
         }
@@ -82,6 +90,9 @@ impl Leases {
         if item.database() != LEASES {
             return;
         }
+        if let Some(id) = id_of(item.key()) {
+            self.ids.remove(&id);
+        }
         if let Some(deadline) = item.deadline() {
             self.ends.remove(deadline, hash);
         }
@@ -93,6 +104,7 @@ impl Leases {
 
     /// Merges the indexes of other items into these.
     pub(super) fn take_in(&mut self, others: Leases) {
+        self.ids.extend(others.ids);
         self.ends.take_in(others.ends);
         merge(&mut self.keys, others.keys);
         merge(&mut self.holders, others.holders);
@@ -136,7 +148,7 @@ impl Leases {
 
     /// Returns the approximate memory use.
     pub(super) fn bytes(&self) -> usize {
-        self.ends.bytes() + self.bytes
+        self.ids.len() * ID_BYTES + self.ends.bytes() + self.bytes
     }
 }
 
