@@ -12,6 +12,7 @@
 //! - `discovery`: the leader and the members, for Sentinel clients and cluster clients;
 //! - `peer`: connections to the other cluster members;
 //! - `admin`: metrics, health checks and a status page, on their own thread and port;
+//! - `console`: the data browser, whose sessions are clients of this node;
 //! - `workers`: the threads that write and read the log and the snapshots, and the watchdog;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
 //! - `logging`: the server log and the audit log;
@@ -27,6 +28,7 @@ mod auth;
 mod busy_poll;
 mod clock;
 mod connection;
+mod console;
 mod discovery;
 mod frontends;
 mod listener;

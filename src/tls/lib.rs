@@ -29,6 +29,7 @@ mod failure;
 mod files;
 mod handshakes;
 mod members;
+mod names;
 mod session;
 mod stream;
 #[cfg(test)]

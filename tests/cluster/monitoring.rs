@@ -79,8 +79,9 @@ fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
     for (seconds, title) in [(5, "Last minute"), (200, "Last 4 minutes"), (3600, "Last 60 minutes")]
     {
         let script = format!(
-            "rows = [0, {seconds}].map(at => columns.map(() => at)); PLOTS.forEach(show); \
-             document.getElementById('h-history').textContent"
+            "import('/plots.js').then(({{ showHistory }}) => {{ \
+             showHistory({{ step: 5, columns: ['at'], rows: [[0], [{seconds}]] }}); \
+             return document.getElementById('h-history').textContent; }})"
         );
         assert_eq!(browser.value(&script), title);
     }

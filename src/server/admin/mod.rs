@@ -1,4 +1,4 @@
-//! The monitoring endpoint (`--http-receive`): Prometheus metrics, health checks and a status page.
+//! The monitoring endpoint (`--http-listen`): Prometheus metrics, health checks and a status page.
 //!
 //! A thread with its own poll serves it ([`server`]), so HTTP never blocks the reactor, and
 //! responds even if the reactor is stuck. It queries the reactor at most ten times a second
@@ -6,11 +6,15 @@
 //! [`metrics`], [`health`], or the page with its [`status`] and [`warnings`].
 //!
 //! The port has no authentication, so it never exposes keys, values or client addresses.
+//!
+//! The [console](super::console) shares the [`http`] server and the page's [`files`].
 
 mod connection;
 mod disk_monitor;
+pub mod files;
 mod health;
 mod history;
+mod http;
 mod metrics;
 mod pages;
 mod query;
@@ -20,5 +24,8 @@ mod server;
 mod status;
 mod warnings;
 
+pub use http::{CONNECTIONS_MAX, Exchange, HttpServer, Policy};
 pub use query::{READ_MAX, StatusResponder};
-pub use server::{CONNECTIONS_MAX, open};
+pub use request::{Refused, Request};
+pub use response::Response;
+pub use server::{MonitorHandle, open};

@@ -2,18 +2,12 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-
 use super::history::{History, Reading};
 use super::query::{ReactorStatus, Topic};
 use super::request::Request;
 use super::response::Response;
-use super::{health, metrics, status};
+use super::{files, health, metrics, status};
 use crate::core::Refusal;
-
-/// The status page, with a placeholder for the CSP nonce of its script and style.
-const PAGE: &str = include_str!("page.html");
-const NONCE: &str = "{nonce}";
 
 /// The node's current state, as the HTTP thread sees it.
 pub struct View {
@@ -60,9 +54,9 @@ pub fn topics(path: &str) -> &'static [Topic] {
 pub fn answer(request: &Request, view: &View, history: &History) -> Response {
     let is_verbose = request.query.split('&').any(|word| word.split('=').next() == Some("verbose"));
     match request.path.as_str() {
-        "/" => page(),
-        "/status.json" => json_response(&status::status(view, history)),
-        "/history.json" => json_response(&history.json()),
+        "/" => files::page(include_str!("page/index.html")),
+        "/status.json" => Response::json("200 OK", &status::status(view, history)),
+        "/history.json" => Response::json("200 OK", &history.json()),
         "/metrics" => {
             let mut response = Response::text("200 OK", metrics::print(view, history));
             response.content_type = "text/plain; version=0.0.4; charset=utf-8";
@@ -70,29 +64,9 @@ pub fn answer(request: &Request, view: &View, history: &History) -> Response {
         }
         "/livez" => health::answer("livez", &health::live(view), is_verbose),
         "/readyz" => health::answer("readyz", &health::ready(view), is_verbose),
-        _ => Response::text(
-            "404 Not Found",
-            "not found; the paths are /, /metrics, /livez and /readyz\n",
-        ),
+        path => files::find(&[], path).unwrap_or_else(|| {
+            let body = "not found; the paths are /, /metrics, /livez and /readyz\n";
+            Response::text("404 Not Found", body)
+        }),
     }
-}
-
-fn json_response(value: &serde_json::Value) -> Response {
-    let mut response = Response::text("200 OK", json!(value).to_string());
-    response.content_type = "application/json";
-    response
-}
-
-/// Returns the status page. Its CSP allows only its own script and requests to this port, and
-/// forbids framing.
-fn page() -> Response {
-    let nonce = format!("{:032x}", rand::random::<u128>());
-    let mut response = Response::text("200 OK", PAGE.replace(NONCE, &nonce));
-    response.content_type = "text/html; charset=utf-8";
-    response.extra_headers = format!(
-        "Content-Security-Policy: default-src 'none'; script-src 'nonce-{nonce}'; \
-         style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; base-uri 'none'; \
-         form-action 'none'; frame-ancestors 'none'\r\n"
-    );
-    response
 }

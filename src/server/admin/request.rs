@@ -1,4 +1,4 @@
-//! Parses HTTP request heads. Only GET and HEAD without a body are accepted.
+//! Parses HTTP request heads.
 
 use httparse::{EMPTY_HEADER, Status};
 
@@ -8,16 +8,40 @@ pub const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 100;
 
 /// A parsed request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
+    /// The method, such as `GET`.
+    pub method: String,
     /// The target before the `?`.
     pub path: String,
     /// The target after the `?`.
     pub query: String,
-    /// Whether the method is HEAD.
-    pub is_head: bool,
+    /// The headers, with lowercase names.
+    headers: Vec<(String, String)>,
     /// Another request may follow on the same connection.
     pub keeps_alive: bool,
+    /// The `Content-Length`.
+    pub body_bytes: usize,
+    /// The body, once it has arrived.
+    pub body: Vec<u8>,
+    /// Whether the connection uses TLS.
+    pub is_secure: bool,
+}
+
+impl Request {
+    /// Returns the first header with this lowercase name.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.all(name).next()
+    }
+
+    fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.headers.iter().filter(move |(own, _)| own == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether the method is GET or HEAD.
+    pub fn is_read(&self) -> bool {
+        matches!(self.method.as_str(), "GET" | "HEAD")
+    }
 }
 
 /// Why a request is refused. The connection closes after the response.
@@ -37,7 +61,7 @@ pub enum Refused {
 /// incomplete.
 ///
 /// # Errors
-/// The request is malformed or unsupported.
+/// The request is malformed, or its body has no `Content-Length`.
 pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);
@@ -47,34 +71,43 @@ pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
         Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Refused::TooLarge),
         Err(_) => return Err(Refused::BadRequest("malformed HTTP request")),
     };
-    let is_head = match head.method {
-        Some("GET") => false,
-        Some("HEAD") => true,
-        _ => return Err(Refused::Method),
+    let target = path_of(head.path.unwrap_or_default());
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let headers = head.headers.iter().map(|header| {
+        (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into_owned())
+    });
+    let mut request = Request {
+        method: head.method.unwrap_or_default().to_owned(),
+        path: path.to_owned(),
+        query: query.to_owned(),
+        headers: headers.collect(),
+        ..Request::default()
     };
-    let is_http_1_1 = head.version == Some(1);
-    let (mut keeps_alive, mut hosts) = (is_http_1_1, 0);
-    for header in head.headers.iter() {
-        let is = |name: &str| header.name.eq_ignore_ascii_case(name);
-        if is("host") {
-            hosts += 1;
-        } else if is("transfer-encoding") || is("content-length") && header.value != b"0" {
-            return Err(Refused::Body);
-        } else if is("connection") {
-            let words = header.value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
-            for word in words {
-                keeps_alive &= !word.eq_ignore_ascii_case(b"close");
-                keeps_alive |= !is_http_1_1 && word.eq_ignore_ascii_case(b"keep-alive");
-            }
-        }
-    }
+    let (is_http_1_1, hosts) = (head.version == Some(1), request.all("host").count());
     if hosts > 1 || is_http_1_1 && hosts == 0 {
         return Err(Refused::BadRequest("HTTP/1.1 requires exactly one Host header"));
     }
-    let target = path_of(head.path.unwrap_or_default());
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let (path, query) = (path.to_owned(), query.to_owned());
-    Ok(Some((Request { path, query, is_head, keeps_alive }, length)))
+    let asks_for = |option: &str| {
+        let mut options = request.all("connection").flat_map(|value| value.split(','));
+        options.any(|word| word.trim().eq_ignore_ascii_case(option))
+    };
+    request.keeps_alive = !asks_for("close") && (is_http_1_1 || asks_for("keep-alive"));
+    request.body_bytes = body_bytes(&request)?;
+    Ok(Some((request, length)))
+}
+
+/// Returns the length of the body. An ambiguous length would allow request smuggling.
+fn body_bytes(request: &Request) -> Result<usize, Refused> {
+    if request.header("transfer-encoding").is_some() {
+        return Err(Refused::Body);
+    }
+    match request.all("content-length").collect::<Vec<_>>()[..] {
+        [] => Ok(0),
+        [digits] if digits.bytes().all(|digit| digit.is_ascii_digit()) => {
+            digits.parse().map_err(|_| Refused::Body)
+        }
+        _ => Err(Refused::BadRequest("invalid Content-Length")),
+    }
 }
 
 /// Strips the scheme and host, which proxies may include.
@@ -101,7 +134,10 @@ mod tests {
         }
         let (request, length) = parsed(&format!("{text}GET /")).unwrap().unwrap();
         assert_eq!((request.path.as_str(), request.query.as_str()), ("/readyz", "verbose"));
-        assert_eq!((request.keeps_alive, request.is_head, length), (true, false, text.len()));
+        assert_eq!(
+            (request.keeps_alive, request.header("host"), length),
+            (true, Some("a:1"), text.len())
+        );
     }
 
     #[test]
@@ -115,9 +151,12 @@ mod tests {
     #[test]
     fn unsupported_requests_are_refused() {
         let refused = |text: &str| parsed(text).unwrap_err();
-        assert_eq!(refused("POST / HTTP/1.1\r\nHost: a\r\n\r\n"), Refused::Method);
-        let body = "GET / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n";
-        assert_eq!(refused(body), Refused::Body);
+        let post = |headers: &str| refused(&format!("POST / HTTP/1.0\r\n{headers}\r\n\r\n"));
+        assert_eq!(post("Transfer-Encoding: chunked"), Refused::Body);
+        assert_eq!(post("Content-Length: 99999999999999999999"), Refused::Body);
+        for ambiguous in ["Content-Length: +5", "Content-Length: 5\r\nContent-Length: 6"] {
+            assert!(matches!(post(ambiguous), Refused::BadRequest(_)));
+        }
         assert!(matches!(refused("GET / HTTP/1.1\r\n\r\n"), Refused::BadRequest(_)));
         assert!(matches!(refused("\x16\x03\x01\x02"), Refused::BadRequest(_)));
         let long = format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {}", "a".repeat(HEAD_BYTES_MAX));

@@ -6,6 +6,11 @@ use jiff::Timestamp;
 
 use super::request::{Refused, Request};
 
+/// Allows only a page's own files, forbids framing, and disables the DOM functions that parse HTML.
+const PAGE_HEADERS: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; \
+    style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'\r\nX-Frame-Options: DENY\r\n";
+
 /// A response that is not yet encoded.
 #[derive(Debug)]
 pub struct Response {
@@ -26,6 +31,23 @@ impl Response {
         Response { status, content_type, extra_headers: String::new(), body: body.into() }
     }
 
+    /// Creates a JSON response.
+    pub fn json(status: &'static str, value: &serde_json::Value) -> Response {
+        Response { content_type: "application/json", ..Response::text(status, value.to_string()) }
+    }
+
+    /// Creates the response with a file of a web page. The name's extension determines the type.
+    pub fn file(name: &str, text: impl Into<String>) -> Response {
+        let content_type = match name.rsplit('.').next() {
+            Some("css") => "text/css; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/html; charset=utf-8",
+        };
+        let extra_headers = PAGE_HEADERS.to_owned();
+        Response { status: "200 OK", content_type, extra_headers, body: text.into() }
+    }
+
     /// Creates the response to a refused request.
     pub fn refusal(refused: Refused) -> Response {
         match refused {
@@ -36,9 +58,10 @@ impl Response {
                 response.extra_headers.push_str("Allow: GET, HEAD\r\n");
                 response
             }
-            Refused::Body => {
-                Response::text("413 Content Too Large", "a request must not have a body\n")
-            }
+            Refused::Body => Response::text(
+                "413 Content Too Large",
+                "the request body is too long for this path, or has no Content-Length\n",
+            ),
             Refused::TooLarge => Response::text(
                 "431 Request Header Fields Too Large",
                 "the request headers exceed 16 KiB or 100 lines\n",
@@ -65,7 +88,7 @@ impl Response {
         let connection = if keeps_alive { "keep-alive" } else { "close" };
         write!(head, "Connection: {connection}\r\n\r\n").expect("writing to a String cannot fail");
         out.extend_from_slice(head.as_bytes());
-        if !request.is_some_and(|request| request.is_head) {
+        if request.is_none_or(|request| request.method != "HEAD") {
             out.extend_from_slice(self.body.as_bytes());
         }
     }
@@ -77,6 +100,7 @@ fn date(at: Timestamp) -> impl fmt::Display {
 
 #[cfg(test)]
 mod tests {
+    use super::super::request::parse;
     use super::*;
 
     #[test]
@@ -91,8 +115,7 @@ mod tests {
 
     #[test]
     fn a_head_response_has_the_length_of_the_body() {
-        let request =
-            Request { path: "/".into(), query: String::new(), is_head: true, keeps_alive: true };
+        let (request, _) = parse(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap().unwrap();
         let mut out = Vec::new();
         Response::text("200 OK", "ok\n").print(Some(&request), &mut out);
         let text = String::from_utf8(out).unwrap();

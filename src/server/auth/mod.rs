@@ -5,6 +5,7 @@
 mod hashes;
 mod logins;
 mod permissions;
+mod published;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,6 +24,7 @@ pub use hashes::{HashThread, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
 pub use permissions::{Login, PasswordCheck, Unhashed, refusal_response};
+pub use published::{Profile, PublishedUsers};
 
 /// A user and its name.
 #[derive(Debug, PartialEq, Eq)]
@@ -80,6 +82,8 @@ pub struct Users {
     password: Option<Box<str>>,
     /// Recent denials, for `ACL LOG`.
     pub denials: Denials,
+    /// The copy for the console, if it is enabled.
+    pub published: Option<PublishedUsers>,
     /// Password checks and their throttling.
     pub logins: Logins,
     /// The HMAC key for cached password digests. Random per process, and never exposed.
@@ -105,6 +109,7 @@ impl Users {
             requires_login,
             password: password.map(String::into),
             denials: Denials::default(),
+            published: None,
             logins: Logins::default(),
             secret: rand::random(),
         }
@@ -142,6 +147,7 @@ impl Users {
         });
         self.accounts = accounts;
         self.logins.note_changed_users();
+        self.publish();
     }
 
     /// Replaces this node's password for `default`.

@@ -88,6 +88,7 @@ impl Prepared {
         let users = Users::new(config.require_login, credentials.password, awaited);
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
+        server.users.published = ports.http.as_ref().and_then(|http| http.users.clone());
         server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crate::config::{Config, TlsMode};
+use crate::server::console::ConsoleTls;
 use crate::server::peer;
 use crate::server::service_manager::Reload;
 use crate::server::startup::signals::{Control, ControlSender};
@@ -36,6 +37,8 @@ pub struct Certificates {
     validity: Option<Validity>,
     /// When the loaded certificate expires, in seconds since 1970, for the monitoring endpoint.
     pub expiry_s: Arc<AtomicU64>,
+    /// The console's copy of the client configuration, if both are enabled.
+    pub console: Option<ConsoleTls>,
     /// The last logged warning about the validity period.
     warned: Option<Concern>,
 }
@@ -52,6 +55,7 @@ impl Certificates {
         };
         let Config { client_tls, peer_tls, .. } = *config;
         let (seen, expiry_s) = Default::default();
+        let has_console = config.console_listen.is_some() && client_tls != TlsMode::Off;
         Some(Certificates {
             files,
             client_tls,
@@ -59,6 +63,7 @@ impl Certificates {
             seen,
             validity: None,
             expiry_s,
+            console: has_console.then(ConsoleTls::default),
             warned: None,
         })
     }
@@ -72,6 +77,9 @@ impl Certificates {
         self.seen = stamps(self.files.paths());
         let (clients, validity) = self.files.load()?;
         let peers = peer::Security::load(&self.files, self.peer_tls)?;
+        if let Some(console) = &self.console {
+            console.replace(&clients, self.files.identity.host_names()?);
+        }
         self.validity = Some(validity);
         self.expiry_s.store(validity.ends_s(), Relaxed);
         let clients = (self.client_tls != TlsMode::Off).then_some(clients);

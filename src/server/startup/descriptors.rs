@@ -3,9 +3,8 @@
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::config::Config;
-use crate::server::admin;
-use crate::server::peer;
 use crate::server::reactor::SURPLUS_MAX;
+use crate::server::{admin, console, peer};
 
 /// Descriptors for everything but connections: log, listeners, poll and spares.
 const RESERVED: u64 = 64;
@@ -18,7 +17,8 @@ const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED);
 pub fn raise_limit(config: &Config, others: usize) -> usize {
     let connections_max = config.connections_max;
     let http = config.http_listen.as_ref().map_or(0, |_| admin::CONNECTIONS_MAX as u64);
-    let reserved = RESERVED + peer::descriptors(others) + http;
+    let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
+    let reserved = RESERVED + peer::descriptors(others) + http + console;
     let wanted = connections_max as u64 + reserved;
     let mut limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

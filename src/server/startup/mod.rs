@@ -12,6 +12,7 @@ mod credentials;
 mod data;
 mod descriptors;
 mod error;
+mod http;
 mod ports;
 mod serve;
 pub mod signals;

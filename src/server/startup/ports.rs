@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
+use super::http::HttpPorts;
 use crate::config::{Config, PortAddresses, is_wildcard};
-use crate::server::admin::{self, StatusResponder};
 use crate::server::discovery;
 use crate::server::listener::Listener;
 
@@ -27,7 +27,7 @@ pub struct EarlyPorts {
     resp: Option<Listener>,
     sentinel: Option<Listener>,
     etcd: Option<Listener>,
-    http: Option<HttpPort>,
+    http: Option<HttpPorts>,
 }
 
 /// All bound ports.
@@ -44,17 +44,10 @@ pub struct Ports {
     pub etcd: Option<Listener>,
     /// The listeners whose connections do not cross a network.
     pub local: Vec<Listener>,
-    /// The monitoring endpoint.
-    pub http: Option<HttpPort>,
+    /// The monitoring endpoint and the console.
+    pub http: Option<HttpPorts>,
     /// The peer port, if this node has a peer address.
     pub peers: Option<Listener>,
-}
-
-/// The monitoring endpoint, which runs on its own thread.
-pub struct HttpPort {
-    /// The reactor's channel to the HTTP thread.
-    pub responder: StatusResponder,
-    local: SocketAddr,
 }
 
 impl EarlyPorts {
@@ -73,11 +66,7 @@ impl EarlyPorts {
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
-            http: config
-                .http_listen
-                .as_deref()
-                .map(|address| HttpPort::open(address, config, certificates))
-                .transpose()?,
+            http: HttpPorts::open(config, certificates)?,
         })
     }
 
@@ -86,7 +75,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, etcd, http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, mut http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -109,7 +98,8 @@ impl EarlyPorts {
                 ServeError::Listen { flag: "--unix-socket", address, source }
             })
         });
-        let local = Vec::from_iter(unix.transpose()?);
+        let console = http.as_mut().and_then(|http| http.console_clients.take());
+        let local = unix.transpose()?.into_iter().chain(console).collect();
         Ok(Ports { clients, resp, cluster, sentinel, etcd, local, http, peers })
     }
 }
@@ -158,36 +148,8 @@ impl Ports {
     }
 }
 
-impl HttpPort {
-    fn open(
-        address: &str,
-        config: &Config,
-        certificates: Option<&Certificates>,
-    ) -> Result<HttpPort, ServeError> {
-        let listener = Listener::bind(address).map_err(|source| ServeError::Listen {
-            flag: "--http-listen",
-            address: address.to_owned(),
-            source,
-        })?;
-        let local = listener.local_addr();
-        let opened = local.and_then(|local| {
-            log::info!("metrics, health checks and web page at http://{local}/");
-            let expiry_s = certificates.map(|it| it.expiry_s.clone());
-            Ok(HttpPort { responder: admin::open(listener, config, expiry_s)?, local })
-        });
-        opened.map_err(ServeError::system("serve HTTP"))
-    }
-
-    /// Returns the HTTP port to advertise, or 0 if it is not reachable on the host of `client`.
-    pub fn advertised(&self, client: &str) -> u16 {
-        let is_loopback = |address: SocketAddr| address.ip().is_loopback();
-        let is_found = !is_loopback(self.local) || client.parse().is_ok_and(is_loopback);
-        if is_found { self.local.port() } else { 0 }
-    }
-}
-
 /// Binds `address`, which `flag` sets. Retries while its host name does not resolve.
-fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
+pub fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
     let start = Instant::now();
     let mut has_warned = false;
     loop {

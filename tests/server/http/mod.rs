@@ -82,11 +82,10 @@ fn the_page_loads_no_external_resources() {
     let policy = page.head.lines().find(|line| line.starts_with("Content-Security-Policy: "));
     let policy = policy.expect("it has one");
     assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
-    let nonce = policy.split("'nonce-").nth(1).and_then(|rest| rest.split('\'').next()).unwrap();
-    assert_eq!(page.body.matches(&format!("nonce=\"{nonce}\"")).count(), 2, "style and script");
-    // XML namespace names are URLs that are never fetched.
-    let addresses = page.body.matches("http://").count() + page.body.matches("https://").count();
-    assert_eq!(addresses, page.body.matches("http://www.w3.org/2000/svg").count());
+    assert!(policy.contains("script-src 'self';"), "{policy}");
+    assert!(!page.body.contains("://"), "{}", page.body);
+    assert_eq!(get(&http, "/status.js").status, 200);
+    assert_eq!([get(&http, "/main.js").status, get(&http, "/api/session").status], [404, 404]);
 }
 
 /// An orchestrator probes before the event loop runs, and must not restart the node then.

@@ -1,0 +1,62 @@
+//! The failures of an API request, and their HTTP responses.
+
+use std::io;
+
+use serde_json::json;
+
+use crate::server::admin::Response;
+
+/// Why a request has failed.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Error {
+    /// The request is malformed.
+    Invalid(String),
+    /// The credentials are wrong, or the session has ended.
+    Unauthenticated(&'static str),
+    /// The console refuses the request.
+    Forbidden(String),
+    /// The key no longer has the version that the page has shown.
+    Conflict,
+    /// The request was not executed, and may succeed later.
+    Unavailable(&'static str),
+    /// The node has replied with this error.
+    Reply(String),
+    /// A connection to the node is unusable, which ends the session.
+    Disconnected,
+}
+
+/// The error for a request without a live session.
+pub const SESSION_ENDED: Error = Error::Unauthenticated("the session has ended; log in again");
+
+impl From<io::Error> for Error {
+    fn from(_: io::Error) -> Error {
+        Error::Disconnected
+    }
+}
+
+impl From<Error> for Response {
+    fn from(error: Error) -> Response {
+        let (status, message) = match &error {
+            Error::Invalid(message) => ("400 Bad Request", message.as_str()),
+            Error::Unauthenticated(message) => ("401 Unauthorized", *message),
+            Error::Forbidden(message) => ("403 Forbidden", message.as_str()),
+            Error::Conflict => ("409 Conflict", "the key has changed; nothing was saved"),
+            Error::Unavailable(message) => ("503 Service Unavailable", *message),
+            Error::Reply(message) => (status_of_reply(message), message.as_str()),
+            Error::Disconnected => (
+                "502 Bad Gateway",
+                "the connection to the node was closed; a change may or may not have been applied",
+            ),
+        };
+        Response::json(status, &json!({ "error": message }))
+    }
+}
+
+fn status_of_reply(message: &str) -> &'static str {
+    match message.split(' ').next() {
+        Some("NOPERM") => "403 Forbidden",
+        Some("TRYAGAIN") => "503 Service Unavailable",
+        Some("INDOUBT") => "504 Gateway Timeout",
+        _ => "422 Unprocessable Content",
+    }
+}

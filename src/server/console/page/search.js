@@ -1,0 +1,82 @@
+// A search for keys. The server scans one slice per request, so a search can stop at any time.
+
+import { call } from "./api.js";
+import { literalPattern, unescape } from "./bytes.js";
+import { plural, sentence } from "./widgets.js";
+
+// A search pauses when it has found this many more keys.
+const STEP = 200;
+
+export class Search {
+  #found = [];
+  #scanned = 0;
+  #after = null;
+  #isDone = false;
+  #isWaiting = false;
+  #error = null;
+  isRunning = false;
+
+  // `text` is a glob pattern, or else a text that the keys must contain.
+  constructor(database, text, onchange) {
+    Object.assign(this, { database, onchange });
+    const pattern = unescape(text, { isPattern: true });
+    // The key whose name is `text`.
+    this.exact = pattern.replace(/\\([^])/g, "$1");
+    this.isPattern = /[*?[]/.test(pattern.replace(/\\[^]/g, ""));
+    this.pattern = this.isPattern ? pattern : `*${literalPattern(this.exact)}*`;
+  }
+
+  async run() {
+    const wanted = this.#found.length + STEP;
+    [this.isRunning, this.#error] = [true, null];
+    if (this.#isWaiting) return;
+    this.#isWaiting = true;
+    try {
+      while (this.isRunning && !this.#isDone && this.#found.length < wanted) {
+        this.onchange();
+        const request = {
+          database: this.database,
+          pattern: btoa(this.pattern),
+          after: this.#after,
+        };
+        const { keys, scanned, after } = await call("search", request);
+        this.#found.push(...keys.map(({ name, type }) => ({ name: atob(name), type })));
+        this.#scanned += scanned;
+        [this.#after, this.#isDone] = [after, after === null];
+      }
+    } catch (error) {
+      this.#error = error;
+    }
+    this.isRunning = this.#isWaiting = false;
+    this.onchange();
+  }
+
+  stop() {
+    this.isRunning = false;
+  }
+
+  // Drops the keys that were removed.
+  update(changes) {
+    const removed = new Set(changes?.filter(({ type }) => !type).map(({ key }) => key));
+    this.#found = this.#found.filter(({ name }) => !removed.has(name));
+    this.onchange();
+  }
+
+  // Returns the rows of the tree. The first one opens a key by name, which needs no scan.
+  rows(keyRow) {
+    const rows = this.#found.map(entry => keyRow(entry, 0, 0));
+    if (!this.isPattern && !this.#found.some(({ name }) => name === this.exact)) {
+      rows.unshift({ ...keyRow({ name: this.exact }, 0, 0), text: "Open" });
+    }
+    if (!this.isRunning && !this.#isDone) {
+      rows.push({ id: "more", depth: 0, text: "Continue the search…", activate: () => this.run() });
+    }
+    return rows;
+  }
+
+  status() {
+    if (this.#error) return sentence(this.#error);
+    const found = plural(this.#found.length, "match", "matches");
+    return `${found} in ${plural(this.#scanned, "key")}${this.#isDone ? "" : " so far"}`;
+  }
+}

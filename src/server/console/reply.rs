@@ -1,0 +1,142 @@
+//! Reads RESP2 replies in bounded memory. An element of a collection can have 16 MiB, so the reader
+//! keeps only the start of a long string, and discards the rest as it arrives.
+
+use std::io::{self, BufRead, ErrorKind, Read as _};
+
+use super::error::Error;
+
+/// The most bytes kept of one string.
+pub const STRING_BYTES_MAX: usize = 256 << 10;
+
+/// Once a reply has used this much, each further string keeps only [`PREVIEW_BYTES`]. Every page of
+/// key names is smaller, so no name is cut.
+const REPLY_BYTES_SOFT: usize = 2 << 20;
+const PREVIEW_BYTES: usize = 128;
+
+/// The most elements kept of one array.
+const ELEMENTS_MAX: usize = 4096;
+
+const LINE_BYTES_MAX: u64 = 1 << 20;
+const DEPTH_MAX: usize = 8;
+
+/// A reply. Accessors return an empty value for a reply of another type.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub enum Reply {
+    /// A null string or array.
+    #[default]
+    Null,
+    /// An integer.
+    Integer(i64),
+    /// The start of a string, and its whole length.
+    String(Vec<u8>, usize),
+    /// An error.
+    Error(String),
+    /// An array, or the names and values of a map in turn.
+    Array(Vec<Reply>),
+}
+
+impl Reply {
+    /// Reads one reply.
+    pub fn read(input: &mut impl BufRead) -> io::Result<Reply> {
+        read_nested(input, &mut 0, DEPTH_MAX)
+    }
+
+    /// Converts an error reply to an `Err`.
+    pub fn ok(self) -> Result<Reply, Error> {
+        match self {
+            Reply::Error(message) => Err(Error::Reply(message)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Returns an integer that is not negative.
+    pub fn number(&self) -> Option<u64> {
+        if let Reply::Integer(number) = self { u64::try_from(*number).ok() } else { None }
+    }
+
+    /// Returns the bytes kept of a string.
+    pub fn bytes(&self) -> &[u8] {
+        if let Reply::String(bytes, _) = self { bytes } else { &[] }
+    }
+
+    /// Returns a string that is known to be text.
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(self.bytes()).into_owned()
+    }
+
+    /// Returns the elements of an array.
+    pub fn elements(&self) -> &[Reply] {
+        if let Reply::Array(elements) = self { elements } else { &[] }
+    }
+
+    /// Returns an element of an array.
+    pub fn at(&self, index: usize) -> &Reply {
+        self.elements().get(index).unwrap_or(&Reply::Null)
+    }
+
+    /// Returns a field of a map.
+    pub fn field(&self, name: &str) -> &Reply {
+        let mut pairs = self.elements().chunks_exact(2);
+        pairs.find(|pair| pair[0].bytes() == name.as_bytes()).map_or(&Reply::Null, |pair| &pair[1])
+    }
+}
+
+/// Reads a reply, and adds the size of its strings to `used`.
+fn read_nested(input: &mut impl BufRead, used: &mut usize, depth: usize) -> io::Result<Reply> {
+    let mut line = Vec::new();
+    input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+    let line = line.strip_suffix(b"\r\n").filter(|_| depth > 0);
+    let (kind, rest) = line.and_then(<[u8]>::split_first).ok_or(ErrorKind::InvalidData)?;
+    let text = String::from_utf8_lossy(rest);
+    let length = || text.parse::<usize>().map_err(|_| ErrorKind::InvalidData);
+    Ok(match kind {
+        b'+' => Reply::String(rest.to_vec(), rest.len()),
+        b'-' => Reply::Error(text.into_owned()),
+        b':' => Reply::Integer(text.parse().map_err(|_| ErrorKind::InvalidData)?),
+        b'$' | b'*' if rest == b"-1" => Reply::Null,
+        b'$' => {
+            let limit = if *used < REPLY_BYTES_SOFT { STRING_BYTES_MAX } else { PREVIEW_BYTES };
+            let length = length()?;
+            let mut bytes = vec![0; length.min(limit)];
+            input.read_exact(&mut bytes)?;
+            let rest = (length - bytes.len()) as u64;
+            io::copy(&mut input.by_ref().take(rest), &mut io::sink())?;
+            input.read_exact(&mut [0; 2])?;
+            *used += bytes.len();
+            Reply::String(bytes, length)
+        }
+        b'*' => {
+            let mut elements = Vec::new();
+            for index in 0..length()? {
+                let element = read_nested(input, used, depth - 1)?;
+                elements.extend((index < ELEMENTS_MAX).then_some(element));
+            }
+            Reply::Array(elements)
+        }
+        _ => return Err(ErrorKind::InvalidData.into()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_strings_are_cut_and_the_next_reply_is_intact() {
+        let length = STRING_BYTES_MAX + 1;
+        let string = format!("${length}\r\n{}\r\n", "x".repeat(length));
+        let input = format!("*9\r\n{}:7\r\n", string.repeat(9));
+        let mut input = input.as_bytes();
+        let reply = Reply::read(&mut input).unwrap();
+        assert_eq!(*reply.at(0), Reply::String(vec![b'x'; STRING_BYTES_MAX], length));
+        assert_eq!(*reply.at(8), Reply::String(vec![b'x'; PREVIEW_BYTES], length));
+        assert_eq!(Reply::read(&mut input).unwrap().number(), Some(7));
+    }
+
+    #[test]
+    fn a_truncated_reply_is_an_error() {
+        let reply = b"*2\r\n$1\r\na\r\n-ERR b\r\n";
+        assert!((0..reply.len()).all(|end| Reply::read(&mut &reply[..end]).is_err()));
+        assert!(Reply::read(&mut "*1\r\n".repeat(100).as_bytes()).is_err());
+    }
+}

@@ -1,0 +1,188 @@
+//! A session's watches, on a connection in the binary protocol.
+//!
+//! The page polls, and only a poll reads the connection. Meanwhile the node buffers a bounded
+//! number of events. If a poll finds too many, it starts new watches and reports a *reset*, after
+//! which the page reloads what it shows. A busy prefix therefore costs a fixed amount per poll.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::os::unix::net::UnixStream;
+
+use kvorum_protocol::binary::{
+    CONNECTION_ID, PREFACE, RequestHead, ResponseFrame, decode_response, encode_request,
+};
+use kvorum_protocol::{ChangeKind, Password, Quorum, Request, Response, Watch};
+
+use super::error::Error;
+use super::node::open_socket;
+use crate::server::listener::LocalConnector;
+
+/// The most keys, and bytes of events, that one poll reports or reads without a reset.
+const KEYS_MAX: usize = 128;
+const BYTES_MAX: usize = 128 << 10;
+
+/// The size of one read, and of the buffer between polls.
+const READ_BYTES: usize = 32 << 10;
+
+/// The keys to watch.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Subscription {
+    /// The database.
+    pub database: u8,
+    /// The watched prefixes.
+    pub prefixes: Vec<Vec<u8>>,
+    /// A watched key.
+    pub key: Option<Vec<u8>>,
+}
+
+/// The changed keys, each with its type, or `None` if it was removed.
+pub type Changes = BTreeMap<Vec<u8>, Option<String>>;
+
+/// The connection.
+pub struct Watches {
+    socket: UnixStream,
+    inbox: Vec<u8>,
+    next_id: u32,
+    subscription: Subscription,
+    /// The request ids of the subscription's watches.
+    ids: Range<u32>,
+    /// Whether the node has accepted all of them.
+    pub is_live: bool,
+    /// The number of polls. The page returns it, which reveals a lost response.
+    pub cursor: u64,
+}
+
+impl Watches {
+    /// Opens the connection, and authenticates it if there is a user with a password.
+    pub fn connect(
+        connector: &LocalConnector,
+        peer: SocketAddr,
+        credentials: Option<(&[u8], &[u8])>,
+    ) -> Result<Watches, Error> {
+        let mut socket = open_socket(connector, peer)?;
+        let mut preface = PREFACE;
+        socket.write_all(&preface)?;
+        socket.read_exact(&mut preface)?;
+        if preface != PREFACE {
+            return Err(Error::Unavailable("the node has reached a connection limit"));
+        }
+        let mut watches = Watches {
+            socket,
+            inbox: Vec::new(),
+            next_id: 0,
+            subscription: Subscription::default(),
+            ids: 0..0,
+            is_live: true,
+            cursor: 0,
+        };
+        let login = credentials.map(|(user, it)| Request::Auth { user, password: Password(it) });
+        // With R = 1, the node keeps the connection open while it has no leader.
+        let local = Request::Quorum { write: None, read: Some(Quorum::Count(1)) };
+        match watches.execute(login.into_iter().chain([local]))? {
+            None => Ok(watches),
+            Some(message) => Err(Error::Reply(message)),
+        }
+    }
+
+    /// Returns the changes since the poll that has set `cursor`, or `None` for a reset.
+    pub fn poll(&mut self, wanted: Subscription, cursor: u64) -> Result<Option<Changes>, Error> {
+        let is_continued = cursor == self.cursor && wanted == self.subscription;
+        self.cursor += 1;
+        let changes = if is_continued { self.drain()? } else { None };
+        if changes.is_none() {
+            self.subscribe(wanted)?;
+        }
+        self.inbox.shrink_to(READ_BYTES);
+        Ok(changes)
+    }
+
+    /// Reads the events that have arrived. Returns `None` if there are too many, or some are lost.
+    fn drain(&mut self) -> Result<Option<Changes>, Error> {
+        self.socket.set_nonblocking(true)?;
+        while self.inbox.len() <= BYTES_MAX && self.fill()? {}
+        self.socket.set_nonblocking(false)?;
+        let (mut changes, mut is_complete) = (Changes::new(), self.inbox.len() <= BYTES_MAX);
+        self.each_frame(|frame| match frame.response {
+            Response::Changed(change) => {
+                let kind = if frame.is_collection { change.value } else { b"string" };
+                let kind = (change.kind == ChangeKind::Set).then(|| String::from_utf8_lossy(kind));
+                changes.insert(change.key.to_vec(), kind.map(Into::into));
+            }
+            Response::Behind { .. } => is_complete = false,
+            _ => {}
+        })?;
+        Ok((is_complete && changes.len() <= KEYS_MAX).then_some(changes))
+    }
+
+    /// Replaces the watches. The reset covers the events that arrive meanwhile.
+    fn subscribe(&mut self, wanted: Subscription) -> Result<(), Error> {
+        self.execute(self.ids.clone().map(Request::Unwatch))?;
+        let prefixes = wanted.prefixes.iter().map(|prefix| (prefix, false));
+        let targets = prefixes.chain(wanted.key.iter().map(|key| (key, true)));
+        let watches = targets.map(|(prefix, is_whole_key)| {
+            Request::Watch(Watch { database: wanted.database, prefix, is_whole_key, from: None })
+        });
+        let first = self.next_id;
+        self.is_live = self.execute(watches)?.is_none();
+        (self.ids, self.subscription) = (first..self.next_id, wanted);
+        Ok(())
+    }
+
+    /// Sends requests, and waits for the first response to each. Returns an error's message.
+    fn execute<'a>(
+        &mut self,
+        requests: impl Iterator<Item = Request<'a>>,
+    ) -> Result<Option<String>, Error> {
+        let (mut out, mut pending, mut failure) = (Vec::new(), Vec::new(), None);
+        for request in requests {
+            let (id, with_collections) = (self.next_id, matches!(request, Request::Watch(_)));
+            if id == CONNECTION_ID {
+                return Err(Error::Disconnected);
+            }
+            let head = RequestHead { id, with_collections, ..RequestHead::default() };
+            encode_request(&mut out, &head, &request);
+            pending.push(id);
+            self.next_id += 1;
+        }
+        self.socket.write_all(&out)?;
+        while !pending.is_empty() {
+            if !self.fill()? {
+                return Err(Error::Disconnected);
+            }
+            self.each_frame(|frame| {
+                pending.retain(|id| *id != frame.id);
+                if let Response::Error { message, .. } = frame.response {
+                    failure = Some(message.to_owned());
+                }
+            })?;
+        }
+        Ok(failure)
+    }
+
+    /// Reads once. Returns false if that would block or has timed out.
+    fn fill(&mut self) -> Result<bool, Error> {
+        let mut buffer = [0; READ_BYTES];
+        match self.socket.read(&mut buffer) {
+            Ok(count @ 1..) => self.inbox.extend_from_slice(&buffer[..count]),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Ok(0) | Err(_) => return Err(Error::Disconnected),
+        }
+        Ok(true)
+    }
+
+    /// Removes the complete frames from the inbox.
+    fn each_frame(&mut self, mut each: impl FnMut(&ResponseFrame<'_>)) -> Result<(), Error> {
+        let mut start = 0;
+        while let Some((frame, length)) =
+            decode_response(&self.inbox[start..]).map_err(|_| Error::Disconnected)?
+        {
+            each(&frame);
+            start += length;
+        }
+        self.inbox.drain(..start);
+        Ok(())
+    }
+}
