@@ -62,6 +62,13 @@ impl Browser {
 
     /// Has the browser do something, and waits until it has.
     pub fn call(&mut self, method: &str, parameters: Value) -> Value {
+        let mut answer = self.exchange(method, parameters);
+        assert!(answer["error"].is_null(), "{method}: {answer}");
+        answer["result"].take()
+    }
+
+    /// Sends a message, and returns its result or its error.
+    fn exchange(&mut self, method: &str, parameters: Value) -> Value {
         self.asked += 1;
         let mut message = json!({ "id": self.asked, "method": method, "params": parameters });
         if !self.session.is_null() {
@@ -72,20 +79,55 @@ impl Browser {
             let mut answer = Vec::new();
             self.from.read_until(0, &mut answer).expect("chromium answers");
             answer.pop().expect("chromium runs; `tests/run` installs it");
-            let mut answer: Value = serde_json::from_slice(&answer).expect("it is JSON");
+            let answer: Value = serde_json::from_slice(&answer).expect("it is JSON");
             if answer["id"] == self.asked {
-                assert!(answer["error"].is_null(), "{method}: {answer}");
-                return answer["result"].take();
+                return answer;
             }
         }
     }
 
-    /// What an expression is, in the page.
+    /// Evaluates an expression in the page, and awaits it if it is a promise.
     pub fn value(&mut self, expression: &str) -> Value {
-        let parameters = json!({ "expression": expression, "returnByValue": true });
+        let parameters =
+            json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
         let answer = self.call("Runtime.evaluate", parameters);
         assert!(answer["exceptionDetails"].is_null(), "{expression}: {answer}");
         answer["result"]["value"].clone()
+    }
+
+    /// Waits until an expression is true. The page may be replaced meanwhile.
+    pub fn wait_for(&mut self, condition: &str) {
+        let parameters = json!({ "expression": format!("!!({condition})") });
+        until(condition, || {
+            let answer = self.exchange("Runtime.evaluate", parameters.clone());
+            (answer["result"]["result"]["value"] == true).then_some(())
+        });
+    }
+
+    /// Presses a key, such as `Enter`, `ArrowDown` or `/`.
+    pub fn press(&mut self, key: &str) {
+        let text = match key {
+            "Enter" => "\r",
+            _ if key.len() == 1 => key,
+            _ => "",
+        };
+        self.call("Input.dispatchKeyEvent", json!({ "type": "keyDown", "key": key, "text": text }));
+        self.call("Input.dispatchKeyEvent", json!({ "type": "keyUp", "key": key }));
+    }
+
+    /// Replaces the text of the field that has the focus.
+    pub fn fill(&mut self, text: &str) {
+        self.value("document.activeElement.select()");
+        self.call("Input.insertText", json!({ "text": text }));
+    }
+
+    /// Waits for a visible button with this label, and activates it with the keyboard.
+    pub fn activate(&mut self, label: &str) {
+        self.wait_for(&format!(
+            "[...(document.querySelector('dialog[open]') ?? document).querySelectorAll('button')]\
+             .some(it => it.textContent == {label:?} && (it.focus(), it == document.activeElement))"
+        ));
+        self.press("Enter");
     }
 
     /// The text of an element.

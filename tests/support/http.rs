@@ -1,4 +1,4 @@
-//! An HTTP client for the monitoring endpoints.
+//! An HTTP client for the monitoring endpoints and the console.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,9 +15,16 @@ pub struct Answer {
 
 /// Asks for a path, on a connection of its own; `None` when nobody is there.
 pub fn try_get(address: &str, path: &str) -> Option<Answer> {
+    try_send(address, &format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n"), "")
+}
+
+/// Sends a request on a connection of its own. Each line of `head` ends in CRLF.
+pub fn try_send(address: &str, head: &str, body: &str) -> Option<Answer> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
+    let length = body.len();
+    let request = format!("{head}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
