@@ -12,7 +12,7 @@ use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, command_of};
 use kvorum_crash as crash;
 use kvorum_crash::Suspect;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::{Batch, LogIndex, Request};
+use kvorum_protocol::{Batch, LogIndex, Op, Request};
 
 use super::Node;
 use crate::forwarding::Match;
@@ -145,6 +145,8 @@ impl Node {
         let request = Request::Write(entry.command);
         let connection = self.sender_of(entry.index, role);
         let is_slow = self.applying.slow_from.is_some_and(|threshold| took >= threshold);
+        // SLOWLOG needs no permission for the etcd keyspace, so it must not show its keys or values.
+        let is_slow = is_slow && !matches!(entry.command.op, Op::Call(call) if call.is_etcd());
         let slow = connection.filter(|_| is_slow).and_then(|_| SlowCommand::of_request(&request));
         TimedWrite { command: command_of(&request), took, connection, slow }
     }

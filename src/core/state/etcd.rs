@@ -41,7 +41,10 @@ impl State {
     pub fn index_etcd(&mut self) -> bool {
         let (mut names, mut leases) = (Vec::new(), Vec::new());
         self.store.each(ETCD, |item| names.push(item.key()));
-        self.store.each(LEASES, |item| leases.extend(etcd_id_of(item.key())));
+        // Each search passes over all items, which a cluster without etcd clients is spared.
+        if !names.is_empty() {
+            self.store.each(LEASES, |item| leases.extend(etcd_id_of(item.key())));
+        }
         let keyspace = Keyspace::load(self, names, leases);
         keyspace.map(|keyspace| self.store.etcd = keyspace).is_some()
     }

@@ -91,7 +91,7 @@ impl Keyspace {
         ids.sort_unstable();
         let leases: BTreeMap<_, _> = leases.into_iter().map(|id| (id, BTreeSet::new())).collect();
         let Some(head) = storage.record(HEAD) else {
-            return (ids.is_empty() && leases.is_empty()).then(Keyspace::default);
+            return ids.is_empty().then(Keyspace::default);
         };
         let head = Head::decode(head).filter(|_| !leases.contains_key(&0))?;
         let mut keyspace = Keyspace { head, is_used: true, leases, ..Keyspace::default() };

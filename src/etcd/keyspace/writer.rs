@@ -73,7 +73,10 @@ impl<'a> Writer<'a> {
 
     /// Ends a lease whose TTL has passed, like a revocation.
     pub fn expire(mut self, id: i64) {
-        _ = self.revoke(id);
+        // A forged snapshot can hold a lease that no index has. The leader would name it forever.
+        if self.revoke(id).is_err() {
+            self.storage.remove_lease(id);
+        }
     }
 
     pub(super) fn store_head(&mut self) {

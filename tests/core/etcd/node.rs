@@ -1,7 +1,12 @@
 //! The leader's part: lease expiry, automatic compaction and the memory limit.
 
-use kvorum::core::{Node, NodeConfig, Recovery};
+use std::time::Duration;
+
+use kvorum::core::{
+    Instant, Node, NodeConfig, Now, Options, Output, Recovery, ReplyTo, WriteOutcome,
+};
 use kvorum_etcd::View;
+use kvorum_protocol::{Command, Op};
 
 use super::*;
 use crate::leases::World;
@@ -64,6 +69,24 @@ fn time_without_a_leader_does_not_count_against_a_lease() {
     assert_eq!(view(&world).stats().keys, 1);
     world.run(5000);
     assert_eq!(view(&world).stats().keys, 0);
+}
+
+#[test]
+fn the_slow_log_gets_no_keys_or_values() {
+    let mut world = World::new();
+    world.node.time_writes(Instant::default);
+    world.node.set_slow_threshold(Some(Duration::ZERO));
+    let (mut scratch, mut out, now) = (Vec::new(), Output::default(), Now::default());
+    let secret = Write::Put(put("k", "secret")).command(&mut scratch);
+    for command in [secret, Command::new(Op::Set { key: b"k", value: b"v" })] {
+        let outcome = world.node.write(&now, ReplyTo::new(1, 1), &command, &Options::default());
+        let WriteOutcome::Waiting(index) = outcome else { panic!("{outcome:?}") };
+        world.node.time_entry(index);
+        world.node.seal(&now, &mut out);
+        world.node.durable(out.records.last().unwrap().0);
+        while world.node.poll(&mut out) {}
+    }
+    assert_eq!(out.timed.iter().map(|it| it.slow.is_some()).collect::<Vec<_>>(), [false, true]);
 }
 
 #[test]
