@@ -1,16 +1,23 @@
-//! A minimal client for two calls of etcd's KV service: HTTP/2, the five-byte gRPC prefix and the
-//! required protobuf fields.
+//! A minimal gRPC client for etcd's Put, Range and Watch.
 //!
-//! gRPC over HTTP/2: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>. The messages
-//! are PutRequest (1 key, 2 value) and RangeRequest (1 key) in etcd's `rpc.proto`.
+//! gRPC over HTTP/2: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 
 use std::fmt;
 use std::net::SocketAddr;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use h2::RecvStream;
 use h2::client::SendRequest;
 use http::{HeaderMap, Request, StatusCode};
+use prost::Message;
 use tokio::net::TcpStream;
+
+use crate::messages::{PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest};
+
+/// The flow control window of a stream and of a connection. The Go client grows its own to this.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+const PREFIX_BYTES: usize = 5;
 
 /// Why a call has no answer.
 #[derive(Debug)]
@@ -53,7 +60,11 @@ impl Connection {
     pub async fn open(endpoint: SocketAddr) -> Result<Connection, Box<dyn std::error::Error>> {
         let stream = TcpStream::connect(endpoint).await?;
         stream.set_nodelay(true)?;
-        let (sender, connection) = h2::client::handshake(stream).await?;
+        let (sender, connection) = h2::client::Builder::new()
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .handshake(stream)
+            .await?;
         // An error shows in every call too.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Connection { sender, authority: endpoint.to_string() })
@@ -61,16 +72,29 @@ impl Connection {
 
     /// Stores a value.
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), CallError> {
-        self.call("/etcdserverpb.KV/Put", &[key, value]).await
+        let request = PutRequest { key: key.to_vec(), value: value.to_vec() };
+        self.start("/etcdserverpb.KV/Put", &request).await?.only().await.map(drop)
     }
 
     /// Reads a value, linearizably.
     pub async fn get(&self, key: &[u8]) -> Result<(), CallError> {
-        self.call("/etcdserverpb.KV/Range", &[key]).await
+        self.range(&RangeRequest { key: key.to_vec(), ..RangeRequest::default() }).await.map(drop)
     }
 
-    /// A call whose message has bytes in the fields 1, 2, ...
-    async fn call(&self, path: &str, fields: &[&[u8]]) -> Result<(), CallError> {
+    /// Reads a range of keys.
+    pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, CallError> {
+        let response = self.start("/etcdserverpb.KV/Range", request).await?.only().await?;
+        RangeResponse::decode(response).map_err(|error| CallError::Refused(error.to_string()))
+    }
+
+    /// Watches a key on a stream of its own. The first response confirms the watch.
+    pub async fn watch(&self, key: &[u8]) -> Result<Responses, CallError> {
+        let request = WatchRequest { create: Some(WatchCreateRequest { key: key.to_vec() }) };
+        self.start("/etcdserverpb.Watch/Watch", &request).await
+    }
+
+    /// Starts a call with one request.
+    async fn start(&self, path: &str, message: &impl Message) -> Result<Responses, CallError> {
         let request = Request::post(format!("http://{}{path}", self.authority))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
@@ -78,17 +102,48 @@ impl Connection {
             .expect("the parts are constants and an address");
         let mut sender = self.sender.clone().ready().await?;
         let (response, mut body) = sender.send_request(request, false)?;
-        body.send_data(message(fields), true)?;
-        let (head, mut answer) = response.await?.into_parts();
+        body.send_data(frame(message), true)?;
+        let (head, body) = response.await?.into_parts();
         if head.status != StatusCode::OK {
             return Err(CallError::Status(head.status));
         }
-        while let Some(data) = answer.data().await {
-            answer.flow_control().release_capacity(data?.len())?;
+        Ok(Responses { headers: head.headers, body, received: BytesMut::new() })
+    }
+}
+
+/// The messages that a call receives.
+pub struct Responses {
+    headers: HeaderMap,
+    body: RecvStream,
+    received: BytesMut,
+}
+
+impl Responses {
+    /// Returns the next message, or `None` if the call has succeeded.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+        loop {
+            if let Some(&[_, a, b, c, d]) = self.received.first_chunk() {
+                let end = PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
+                if self.received.len() >= end {
+                    return Ok(Some(self.received.split_to(end).freeze().slice(PREFIX_BYTES..)));
+                }
+                self.received.reserve(end - self.received.len());
+            }
+            let Some(data) = self.body.data().await.transpose()? else {
+                // A call without a message has its status in the headers.
+                let trailers = self.body.trailers().await?;
+                return status(trailers.as_ref().unwrap_or(&self.headers)).map(|()| None);
+            };
+            self.body.flow_control().release_capacity(data.len())?;
+            self.received.extend_from_slice(&data);
         }
-        // A refusal without an answer has its status in the head.
-        let trailers = answer.trailers().await?;
-        status(trailers.as_ref().unwrap_or(&head.headers))
+    }
+
+    /// Returns the message of a unary call, once the call has succeeded.
+    async fn only(mut self) -> Result<Bytes, CallError> {
+        let message = self.next().await?;
+        self.next().await?;
+        Ok(message.unwrap_or_default())
     }
 }
 
@@ -100,30 +155,14 @@ fn status(headers: &HeaderMap) -> Result<(), CallError> {
     }
 }
 
-/// Not compressed (a zero byte), the length, and the fields, each with wire type 2.
-fn message(fields: &[&[u8]]) -> Bytes {
-    let length: usize =
-        fields.iter().map(|field| 1 + varint(field.len()).count() + field.len()).sum();
-    let mut bytes = BytesMut::with_capacity(5 + length);
+/// Encodes a message after its prefix: a zero byte for "not compressed", and the length.
+fn frame(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(length).expect("keys and values are short"));
-    for (number, field) in (1u8..).zip(fields) {
-        bytes.put_u8(number << 3 | 2);
-        varint(field.len()).for_each(|byte| bytes.put_u8(byte));
-        bytes.put_slice(field);
-    }
+    message.encode(&mut bytes).expect("the buffer grows");
     bytes.freeze()
-}
-
-/// Seven bits a byte, the low ones first; all but the last have the top bit.
-fn varint(number: usize) -> impl Iterator<Item = u8> {
-    let mut rest = Some(number);
-    std::iter::from_fn(move || {
-        let number = rest?;
-        let low = (number & 0x7f) as u8;
-        rest = (number > 0x7f).then_some(number >> 7);
-        Some(if rest.is_some() { low | 0x80 } else { low })
-    })
 }
 
 #[cfg(test)]
@@ -132,13 +171,7 @@ mod tests {
 
     #[test]
     fn a_message_is_framed_and_its_fields_are_numbered() {
-        assert_eq!(message(&[b"k", b"vw"])[..], *b"\x00\x00\x00\x00\x07\x0a\x01k\x12\x02vw");
-    }
-
-    #[test]
-    fn lengths_beyond_a_byte_are_varints() {
-        assert_eq!(varint(0).collect::<Vec<_>>(), [0]);
-        assert_eq!(varint(127).collect::<Vec<_>>(), [0x7f]);
-        assert_eq!(varint(300).collect::<Vec<_>>(), [0xac, 0x02]);
+        let request = PutRequest { key: b"k".to_vec(), value: b"vw".to_vec() };
+        assert_eq!(frame(&request)[..], *b"\x00\x00\x00\x00\x07\x0a\x01k\x12\x02vw");
     }
 }

@@ -25,9 +25,17 @@ pub struct Results {
 
 /// When the measurement begins and ends.
 #[derive(Clone, Copy)]
-struct Span {
+pub struct Span {
     from: Instant,
-    until: Instant,
+    pub until: Instant,
+}
+
+impl Span {
+    /// The measurement that follows a warm-up which begins now.
+    pub fn after(warmup: Duration, measured: Duration) -> Span {
+        let from = Instant::now() + warmup;
+        Span { from, until: from + measured }
+    }
 }
 
 /// Which keys a task asks for.
@@ -58,8 +66,7 @@ pub async fn preload(connections: &[Connection], options: &Options) -> Result<()
         key_space,
         count: (key_space + tasks - 1 - task) / tasks,
     };
-    let start = Instant::now();
-    let span = Span { from: start, until: start + Duration::from_secs(3600) };
+    let span = Span::after(Duration::ZERO, Duration::from_secs(3600));
     let results =
         drive(connections, Kind::Put, PRELOAD_IN_FLIGHT, options.value_bytes, keys, span).await;
     results.first_error.map_or(Ok(()), Err)
@@ -80,8 +87,7 @@ pub async fn run(
         key_space,
         count: u64::MAX,
     };
-    let from = Instant::now() + warmup;
-    let span = Span { from, until: from + measured };
+    let span = Span::after(warmup, measured);
     drive(connections, options.kind, options.in_flight, options.value_bytes, keys, span).await
 }
 
@@ -122,7 +128,8 @@ async fn drive(
 }
 
 impl Results {
-    fn take(&mut self, answer: Result<(), CallError>, sent: Instant, span: Span) {
+    /// Records the outcome of a request that has just ended.
+    pub fn take(&mut self, answer: Result<(), CallError>, sent: Instant, span: Span) {
         let now = Instant::now();
         self.answered += 1;
         match answer {

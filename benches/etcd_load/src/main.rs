@@ -6,8 +6,11 @@
 //! one succeeds, prints `acknowledged` and exits.
 
 mod kv;
+mod list;
 mod load;
+mod messages;
 mod probe;
+mod watch;
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -55,6 +58,14 @@ struct Options {
     #[arg(long, default_value_t = 1.0)]
     warmup_seconds: f64,
 
+    /// Instead, measure how long a put takes to reach this many watchers
+    #[arg(long, value_name = "COUNT")]
+    watchers: Option<u32>,
+
+    /// Instead, list all keys once, in pages of this many keys
+    #[arg(long, value_name = "KEYS")]
+    list: Option<u32>,
+
     /// Tell when the first put is acknowledged, instead
     #[arg(long)]
     first_ack: bool,
@@ -93,9 +104,16 @@ async fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     if options.preload {
         load::preload(&connections, options).await?;
     }
+    if let Some(page_keys) = options.list {
+        println!("{}", list::run(&connections[0], page_keys).await?);
+        return Ok(());
+    }
     let warmup = Duration::from_secs_f64(options.warmup_seconds);
     let measured = Duration::from_secs_f64(options.seconds);
-    let results = load::run(&connections, options, warmup, measured).await;
+    let results = match options.watchers {
+        Some(watchers) => watch::run(&connections, watchers, options, warmup, measured).await?,
+        None => load::run(&connections, options, warmup, measured).await,
+    };
     println!("{}", results.into_json(measured));
     Ok(())
 }
