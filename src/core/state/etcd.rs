@@ -96,8 +96,9 @@ impl StorageMut for KeyspaceWriter<'_> {
         self.store.remove(ETCD, name);
     }
 
-    fn start_lease(&mut self, id: i64, ttl_ms: u64) {
-        let (deadline, value) = self.started(Terms { ttl_ms, ..Terms::default() });
+    fn start_lease(&mut self, id: i64, LeaseTime { ttl_ms, left_ms }: LeaseTime) {
+        let (_, value) = self.started(Terms { ttl_ms, ..Terms::default() });
+        let deadline = LogTimeMs(self.time_ms().saturating_add(left_ms));
         self.store.put(self.version, LEASES, &etcd_key(id), Some(deadline), &value);
     }
 

@@ -4,7 +4,7 @@
 //! are then stored as changes before that boundary, which no watcher can read. Until the last batch
 //! the keyspace refuses reads and writes, so that no client takes a part for the whole.
 
-use super::records::{ChangeId, Head};
+use super::records::{ChangeId, Head, LeaseTime};
 use super::txn::Target as _;
 use super::view::signed;
 use super::{Change, Keyspace, Writer};
@@ -45,6 +45,12 @@ impl Writer<'_> {
         for lease in &request.leases {
             self.start_lease(lease.id, lease.ttl);
         }
+        for expiry in &request.expiries {
+            if let Some(LeaseTime { ttl_ms, .. }) = self.storage.lease(expiry.id) {
+                let left_ms = expiry.remaining_ttl.saturating_mul(1000).min(ttl_ms);
+                self.storage.start_lease(expiry.id, LeaseTime { ttl_ms, left_ms });
+            }
+        }
         request.kvs.iter().for_each(|kv| self.load(kv));
         if request.last {
             self.keyspace.head.importing = 0;
@@ -54,16 +60,16 @@ impl Writer<'_> {
         Ok(ImportResponse { header: self.view().header(), keys })
     }
 
-    /// Removes all changes, and continues above the source's revision.
+    /// Removes all changes and leases, and continues above the source's revision.
     fn begin_import(&mut self, source: i64) {
-        let Keyspace { head, index, mut leases, .. } = std::mem::take(self.keyspace);
+        let Keyspace { head, index, leases, .. } = std::mem::take(self.keyspace);
         index.for_each(&mut |history| {
             history.ids().for_each(|id| self.storage.remove_record(&id.name()));
         });
-        leases.values_mut().for_each(|keys| keys.clear());
+        leases.into_keys().for_each(|id| self.storage.remove_lease(id));
         let revision = head.revision.max(source) + 1;
         let head = Head { revision, compacted: revision, importing: source };
-        *self.keyspace = Keyspace { head, leases, ..Keyspace::default() };
+        *self.keyspace = Keyspace { head, ..Keyspace::default() };
     }
 
     /// Stores a key, unless an earlier batch has stored it, or its lease has expired.

@@ -30,7 +30,7 @@ pub trait StorageMut: Storage {
     fn remove_record(&mut self, name: &[u8]);
 
     /// Creates or renews a lease.
-    fn start_lease(&mut self, id: i64, ttl_ms: u64);
+    fn start_lease(&mut self, id: i64, time: LeaseTime);
 
     /// Removes a lease.
     fn remove_lease(&mut self, id: i64);

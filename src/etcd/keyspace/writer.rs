@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::index::Key;
-use super::records::{ChangeId, HEAD};
+use super::records::{ChangeId, HEAD, LeaseTime};
 use super::txn::{self, Budget, Target};
 use super::view::{seconds, signed};
 use super::{Change, Keyspace, StorageMut, View};
@@ -173,7 +173,8 @@ impl<'a> Writer<'a> {
     pub(super) fn start_lease(&mut self, id: i64, ttl: i64) -> i64 {
         let ttl = ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX);
         self.keyspace.leases.entry(id).or_default();
-        self.storage.start_lease(id, ttl.cast_unsigned() * 1000);
+        let ttl_ms = ttl.cast_unsigned() * 1000;
+        self.storage.start_lease(id, LeaseTime { ttl_ms, left_ms: ttl_ms });
         ttl
     }
 

@@ -19,6 +19,16 @@ messages! {
         4 last: bool,
         /// Whether this batch begins the import, and discards the keys of an unfinished one.
         5 first: bool,
+        /// Leases that expire before their whole TTL has passed. Applied after `leases`.
+        6 expiries: repeated LeaseExpiry,
+    }
+
+    /// The time that remains of a lease.
+    LeaseExpiry {
+        /// The lease. An unknown one is ignored.
+        1 id: int64,
+        /// The seconds until it expires, at most its TTL.
+        2 remaining_ttl: uint64,
     }
 
     /// The response to an [`ImportRequest`].
