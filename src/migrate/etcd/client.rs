@@ -70,6 +70,11 @@ impl Error {
         }
     }
 
+    /// Returns whether the server sent this error.
+    pub fn is(&self, error: kvorum_etcd::Error) -> bool {
+        self.status().is_some_and(|(_, message)| message == error.message())
+    }
+
     fn protocol(reason: impl fmt::Display) -> Error {
         Error::Transport(io::Error::new(io::ErrorKind::InvalidData, reason.to_string()))
     }

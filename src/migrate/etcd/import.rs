@@ -1,0 +1,262 @@
+//! Copies the keys and leases of a running etcd into kvorum's etcd keyspace.
+//!
+//! 1. The first batch marks the target as importing. From then on the target refuses its clients,
+//!    so an import that stops at any point leaves nothing that looks complete. The next import
+//!    discards the partial copy.
+//! 2. The leases are granted with a TTL that outlasts the copy.
+//! 3. The keys follow, all from one revision of the source.
+//! 4. The leases get the TTLs that remain in the source at that time.
+//! 5. The last batch opens the target to its clients.
+//!
+//! Memory holds one page of keys, and the ids of the leases.
+
+use std::{fmt, mem};
+
+use bytes::Bytes;
+use kvorum_etcd::Error as EtcdError;
+use kvorum_etcd::limits::IMPORT_BYTES_MAX;
+use kvorum_etcd::messages::{
+    ImportRequest, ImportResponse, KeyValue, LeaseExpiry, LeaseGrantRequest, RangeResponse,
+};
+use prost::Message as _;
+
+use super::source::{RANGE, Source, count_keys};
+use super::{Endpoints, Error};
+
+/// A batch is sent before it exceeds this size. A larger key has a batch of its own.
+const BATCH_BYTES: usize = 512 << 10;
+
+/// An upper bound for the encoded size of a grant or an expiry, and for the framing of a key in its batch.
+const OVERHEAD_BYTES: usize = 40;
+
+/// The TTL of every lease while the keys are copied: a year.
+const HELD_TTL: i64 = 365 * 86_400;
+
+/// The length of a key's beginning in an error.
+const KEY_BYTES_SHOWN: usize = 100;
+
+/// The outcome of an import.
+#[derive(Debug, Default)]
+pub struct Summary {
+    /// The revision at which the source was read.
+    pub revision: i64,
+    /// The source's revision at the end. Changes after `revision` were not copied.
+    pub final_revision: i64,
+    /// The number of keys copied.
+    pub keys: u64,
+    /// The total length of those keys and their values.
+    pub bytes: u64,
+    /// The number of leases copied.
+    pub leases: u64,
+}
+
+/// The reason that an import failed.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ImportError {
+    Source { address: String, error: Error },
+    Target { address: String, error: Error },
+    Compacted(i64),
+    OtherCluster(String),
+    SameCluster,
+    NotEmpty,
+    KeyTooLarge { key: Bytes, bytes: usize },
+    Incomplete { expected: u64, found: u64 },
+}
+
+impl fmt::Display for ImportError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ImportError::Source { address, error } => {
+                let remedy = match error {
+                    _ if is_denial(error) => "put a user who can read all keys in the URL",
+                    Error::Status { .. } | Error::TooLarge => "check the health of etcd",
+                    _ => "check the address, and use etcds:// if and only if etcd uses TLS",
+                };
+                write!(f, "cannot read etcd at {address}: {error}; {remedy}")
+            }
+            ImportError::Target { address, error } => {
+                write!(f, "cannot import through the etcd port {address}: {error}")?;
+                match error {
+                    _ if is_denial(error) => f.write_str("; use --user with the rule etcd~*"),
+                    _ if error.is(EtcdError::NoSpace) => f.write_str("; raise --memory-max"),
+                    Error::Status { .. } => Ok(()),
+                    _ => f.write_str("; check that port, or name it with --etcd-servers"),
+                }
+            }
+            ImportError::Compacted(revision) => write!(
+                f,
+                "etcd compacted revision {revision} during the copy; stop its clients and its \
+                 automatic compaction, then run the import again"
+            ),
+            ImportError::OtherCluster(address) => {
+                write!(f, "{address} belongs to another etcd cluster; remove it from --from")
+            }
+            ImportError::SameCluster => {
+                f.write_str("the source and the target are one cluster; check --from and --servers")
+            }
+            ImportError::NotEmpty => f.write_str(
+                "the target's etcd keyspace is not empty; delete its keys with `etcdctl del '' \
+                 --from-key`, or import into a new cluster",
+            ),
+            ImportError::KeyTooLarge { key, bytes } => write!(
+                f,
+                "the key {} has {bytes} bytes with its value, and the limit is {} MiB; shorten or \
+                 delete it",
+                key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii(),
+                IMPORT_BYTES_MAX >> 20
+            ),
+            ImportError::Incomplete { expected, found } => write!(
+                f,
+                "the copy has {found} keys instead of {expected}; check that no other import is \
+                 running, then run the import again"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for ImportError {}
+
+fn is_denial(error: &Error) -> bool {
+    let denials = [EtcdError::UserEmpty, EtcdError::AuthFailed, EtcdError::PermissionDenied];
+    denials.into_iter().any(|denial| error.is(denial))
+}
+
+/// Copies `source` to `target`. A dry run reads everything and checks the target, but does not
+/// write. `progress` receives the number of keys read so far, and their total.
+///
+/// # Errors
+/// The target is then unchanged, or refuses its clients until an import succeeds.
+pub fn import(
+    source: Endpoints,
+    target: Endpoints,
+    is_dry_run: bool,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<Summary, ImportError> {
+    let mut source = Source::open(source)?;
+    let mut summary = Summary { revision: source.revision, ..Summary::default() };
+    let mut target = Target::begin(target, &source, is_dry_run)?;
+
+    let leases = source.lease_ids()?;
+    for &id in &leases {
+        target.add_lease(id, HELD_TTL, HELD_TTL)?;
+    }
+
+    let mut keys_read = 0;
+    while let Some(page) = source.next_page()? {
+        keys_read += page.len() as u64;
+        // A lease that has ended since the revision has taken its keys with it.
+        for kv in page.into_iter().filter(|kv| kv.lease == 0 || leases.contains(&kv.lease)) {
+            summary.keys += 1;
+            summary.bytes += (kv.key.len() + kv.value.len()) as u64;
+            target.add_key(kv)?;
+        }
+        progress(keys_read, source.keys);
+    }
+    check_count(source.keys, keys_read)?;
+    if let Some(stored) = target.send()? {
+        check_count(summary.keys, stored)?;
+    }
+
+    summary.leases = leases.len() as u64;
+    for id in leases {
+        let (ttl, remaining_ttl) = source.ttls(id)?;
+        target.add_lease(id, ttl, remaining_ttl)?;
+    }
+    summary.final_revision = source.current_revision()?;
+    target.finish()?;
+    Ok(summary)
+}
+
+fn check_count(expected: u64, found: u64) -> Result<(), ImportError> {
+    if found == expected { Ok(()) } else { Err(ImportError::Incomplete { expected, found }) }
+}
+
+/// Collects leases and keys into batches, and sends them one at a time.
+struct Target {
+    endpoints: Endpoints,
+    is_dry_run: bool,
+    batch: ImportRequest,
+    batch_bytes: usize,
+}
+
+impl Target {
+    fn begin(endpoints: Endpoints, source: &Source, is_dry_run: bool) -> Result<Self, ImportError> {
+        let batch = ImportRequest { revision: source.revision, first: true, ..Default::default() };
+        let mut target = Target { endpoints, is_dry_run, batch, batch_bytes: 0 };
+        if let Some(RangeResponse { header, count, .. }) = target.count()? {
+            if header.is_some_and(|header| header.cluster_id == source.cluster_id) {
+                return Err(ImportError::SameCluster);
+            }
+            if count > 0 {
+                return Err(ImportError::NotEmpty);
+            }
+        }
+        target.send().map(|_| target)
+    }
+
+    /// Counts the keys. Returns `None` while an import is unfinished.
+    fn count(&mut self) -> Result<Option<RangeResponse>, ImportError> {
+        match self.endpoints.call(RANGE, &count_keys()) {
+            Err(error) if error.is(EtcdError::Importing) => Ok(None),
+            response => response.map(Some).map_err(|error| self.failure(error)),
+        }
+    }
+
+    fn add_lease(&mut self, id: i64, ttl: i64, remaining_ttl: i64) -> Result<(), ImportError> {
+        self.reserve(2 * OVERHEAD_BYTES)?;
+        self.batch.leases.push(LeaseGrantRequest { id, ttl });
+        self.batch.expiries.push(LeaseExpiry { id, remaining_ttl: remaining_ttl.unsigned_abs() });
+        Ok(())
+    }
+
+    fn add_key(&mut self, kv: KeyValue) -> Result<(), ImportError> {
+        let bytes = kv.encoded_len() + OVERHEAD_BYTES;
+        if bytes > IMPORT_BYTES_MAX {
+            return Err(ImportError::KeyTooLarge { key: kv.key, bytes });
+        }
+        self.reserve(bytes)?;
+        self.batch.kvs.push(kv);
+        Ok(())
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), ImportError> {
+        if self.batch_bytes + bytes > BATCH_BYTES {
+            self.send()?;
+        }
+        self.batch_bytes += bytes;
+        Ok(())
+    }
+
+    /// Sends the batch, and returns the number of keys in the target, except in a dry run.
+    fn send(&mut self) -> Result<Option<u64>, ImportError> {
+        let empty = ImportRequest { revision: self.batch.revision, ..ImportRequest::default() };
+        let batch = mem::replace(&mut self.batch, empty);
+        self.batch_bytes = 0;
+        if self.is_dry_run {
+            return Ok(None);
+        }
+        match self.endpoints.call("/kvorum.Migration/Import", &batch) {
+            Ok(ImportResponse { keys, .. }) => Ok(Some(keys.unsigned_abs())),
+            Err(error) => Err(self.failure(error)),
+        }
+    }
+
+    fn finish(mut self) -> Result<(), ImportError> {
+        self.send()?;
+        self.batch.last = true;
+        match self.send() {
+            // An earlier attempt has finished the import, and its response was lost.
+            Err(ImportError::Target { error, .. })
+                if error.is(EtcdError::InvalidImport) && self.count()?.is_some() =>
+            {
+                Ok(())
+            }
+            sent => sent.map(drop),
+        }
+    }
+
+    fn failure(&self, error: Error) -> ImportError {
+        ImportError::Target { address: self.endpoints.address().to_owned(), error }
+    }
+}
