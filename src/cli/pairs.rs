@@ -1,15 +1,26 @@
-//! `kvorum export` and `kvorum import`: all keys and values as JSON.
+//! `kvorum export` and `kvorum import`: all keys and values, as JSON or in Redis's formats.
 
 mod collections;
 mod documents;
 mod encoding;
 mod export;
+mod export_rdb;
 mod forms;
 mod import;
+mod import_redis;
+mod json;
 mod upload;
+pub(super) mod values;
 
 pub(super) use export::{ExportFlags, export};
-pub(super) use import::{ImportError, ImportFlags, import};
+pub(super) use import::{ImportFlags, import};
+pub(super) use json::ImportError;
 
 /// Stands for standard input or output.
 const STANDARD: &str = "-";
+
+/// Prints a warning, unless standard error is closed.
+fn warn(warning: impl std::fmt::Display) {
+    use std::io::Write as _;
+    let _ = writeln!(std::io::stderr(), "kvorum: {warning}");
+}

@@ -2,7 +2,7 @@
 
 use kvorum_collections::Kind;
 
-use super::import::{Import, ImportError};
+use super::json::{Import, ImportError};
 use super::upload::Upload;
 use crate::cli::pair::{Content, Expiry, Pair};
 use crate::cli::part::Part;
@@ -80,7 +80,9 @@ impl<'a> Import<'a> {
             // An earlier line may have the same key.
             None => self.flush().map(|()| Upload::new(self.client, database, key))?,
         };
-        upload.write(&part, is_last).map_err(|what| self.stop_at(line, what))?;
+        if !self.is_dry_run {
+            upload.write(&part, is_last).map_err(|what| self.stop_at(line, what))?;
+        }
         Ok(upload)
     }
 
@@ -101,7 +103,9 @@ impl<'a> Import<'a> {
             return self
                 .send(line, Pair { database, key, value: Content::Collection(part), expiry });
         }
-        self.upload(open, true)?.commit(expiry).map_err(|what| self.stop_at(line, what))?;
+        if !self.is_dry_run {
+            self.upload(open, true)?.commit(expiry).map_err(|what| self.stop_at(line, what))?;
+        }
         self.count(1);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `kvorum export`: a point-in-time copy of all keys as JSON lines.
+//! `kvorum export`: a point-in-time copy of all keys, by default as JSON lines.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{ErrorCode, LogTimeMs};
 
-use super::STANDARD;
+use super::export_rdb::{self, RedisVersion};
+use super::{STANDARD, warn};
 use crate::cli::Error;
 use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, refusal};
 use crate::cli::partial::{PartialFile, refuse_existing};
@@ -18,56 +19,77 @@ use crate::cli::snapshot::FileOfDisk;
 use crate::client::{Connection, Reply, RequestId, Value};
 use crate::snapshot::{Export, verify};
 
-/// Export all keys and values as JSON lines
+/// Export all keys and values as JSON lines, or as an RDB file for Redis
 ///
 /// Writes a point-in-time copy, one object per line: {"key":"k","value":"v"}. Bytes that are
 /// not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is in
 /// "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
 /// unless --include-leased is given.
+///
+/// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
+/// what that file cannot represent.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ExportFlags {
     #[command(flatten)]
-    client: ClientFlags,
+    pub(in crate::cli) client: ClientFlags,
+    /// The format of the file
+    #[arg(long, value_enum, default_value = "json")]
+    format: Format,
+    /// With --format rdb, the oldest Redis that must be able to load the file [default: 7.0]
+    #[arg(long, value_enum, value_name = "VERSION")]
+    pub(super) redis_version: Option<RedisVersion>,
     /// Read the keys from this backup or snapshot instead of a server
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
     /// Also export locks and other leased keys, with the expiry time of their lease
     #[arg(long)]
-    include_leased: bool,
+    pub(super) include_leased: bool,
     /// Omit expires_at_ms, for programs that reject this field
     #[arg(long)]
-    no_expiry: bool,
+    pub(super) no_expiry: bool,
     /// The file to write, which must not exist; - for standard output
-    file: PathBuf,
+    #[arg(required = true)]
+    file: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    Json,
+    Rdb,
 }
 
 pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
+    let path = flags.file.as_deref().expect("the argument is required");
+    if flags.format == Format::Json && flags.redis_version.is_some() {
+        let kind = clap::error::ErrorKind::ArgumentConflict;
+        return Err(Error::Usage(clap::Error::raw(kind, "--redis-version needs --format rdb")));
+    }
+    let mut output = Output::create(path)?;
+    match flags.format {
+        Format::Json if path.extension().is_some_and(|extension| extension == "rdb") => {
+            warn(format_args!("writing JSON to {}; see --format rdb", path.display()));
+            export_json(flags, &mut output)
+        }
+        Format::Json => export_json(flags, &mut output),
+        Format::Rdb => export_rdb::export(flags, &mut output),
+    }?;
+    output.finish()
+}
+
+fn export_json(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
     let options = ExportOptions {
         includes_leased: flags.include_leased,
         omits_expiry: flags.no_expiry,
         includes_totals: true,
     };
-    let mut output = Output::create(&flags.file)?;
-    if let Some(from) = &flags.from {
-        convert(from, None, options, &mut output)?;
-        return output.finish();
+    if flags.from.is_some() {
+        return convert(Snapshot::open(flags, None)?, options, output);
     }
     flags.client.check().map_err(BackupError::Clusters)?;
     match backup::first_of_servers(&flags.client, |connection| begin(connection, options))? {
-        Source::Server(connection) => download(connection, &flags.client, &mut output)?,
-        Source::Snapshot { refusal } => {
-            let temporary = match output.file {
-                Some(_) => flags.file.with_added_extension("snapshot"),
-                None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
-            };
-            let mut fetched = PartialFile::create(&temporary)?;
-            let result = backup::fetch(&flags.client, &mut fetched, "export: reading");
-            result.map_err(|error| refusal.map_or(error, BackupError::Denied))?;
-            let path = fetched.partial_path().to_owned();
-            convert(&path, Some(fetched), options, &mut output)?;
-        }
+        Source::Server(connection) => download(connection, &flags.client, output),
+        Source::Snapshot { refusal } => convert(Snapshot::open(flags, refusal)?, options, output),
     }
-    output.finish()
 }
 
 enum Source {
@@ -124,40 +146,61 @@ fn download(
             Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
         });
         let Value::Bytes(lines) = part.map_err(lost)? else { return Ok(()) };
-        output.write(&lines)?;
+        output.write_lines(&lines)?;
     }
 }
 
-/// Exports a snapshot file. `fetched` is that file if it is temporary.
-fn convert(
-    path: &Path,
-    fetched: Option<PartialFile>,
-    options: ExportOptions,
-    output: &mut Output,
-) -> Result<(), Error> {
-    let file = FileOfDisk::find(path)?;
-    // A damaged file produces no output.
-    verify(&file.disk, &file.name, None)?;
-    // Keys of an old backup may have expired since. A fresh snapshot has the cluster's own time.
-    let now = fetched.is_none().then(|| {
-        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
-    });
+/// A verified snapshot file.
+pub(super) struct Snapshot {
+    pub(super) file: FileOfDisk,
+    /// The time, for a backup: its keys may have expired since. A fresh snapshot has its own.
+    pub(super) now: Option<LogTimeMs>,
+    /// The file, if it is temporary.
+    pub(super) fetched: Option<PartialFile>,
+}
+
+impl Snapshot {
+    /// Opens the backup in `--from`, or else downloads a snapshot. `refusal` replaces the error of
+    /// a failed download.
+    pub(super) fn open(flags: &ExportFlags, refusal: Option<String>) -> Result<Snapshot, Error> {
+        let (file, now, fetched) = if let Some(from) = &flags.from {
+            let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let now = LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+            (FileOfDisk::find(from)?, Some(now), None)
+        } else {
+            let temporary = match flags.file.as_deref().filter(|it| *it != Path::new(STANDARD)) {
+                Some(path) => path.with_added_extension("snapshot"),
+                None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
+            };
+            let mut fetched = PartialFile::create(&temporary)?;
+            let result = backup::fetch(&flags.client, &mut fetched, "export: reading");
+            result.map_err(|error| refusal.map_or(error, BackupError::Denied))?;
+            (FileOfDisk::find(fetched.partial_path())?, None, Some(fetched))
+        };
+        // A damaged file produces no output.
+        verify(&file.disk, &file.name, None)?;
+        Ok(Snapshot { file, now, fetched })
+    }
+}
+
+/// Exports a snapshot file.
+fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> Result<(), Error> {
+    let Snapshot { file, now, fetched } = snapshot;
     let mut export = Export::open(&file.disk, &file.name, options, now)?;
     // The file is open, so it can be removed now and is not left behind if this process is killed.
     drop(fetched);
     let mut lines = Vec::new();
     while export.append_next(&mut lines)? {
-        output.write(&lines)?;
+        output.write_lines(&lines)?;
         lines.clear();
     }
     Ok(())
 }
 
 /// A file that gets its name when it is complete, or standard output.
-struct Output {
+pub(super) struct Output {
     file: Option<PartialFile>,
-    lines: u64,
+    pairs: u64,
     progress: Progress,
 }
 
@@ -165,16 +208,21 @@ impl Output {
     fn create(path: &Path) -> Result<Output, BackupError> {
         let create = || refuse_existing(path).and_then(|()| PartialFile::create(path));
         let file = (path != Path::new(STANDARD)).then(create).transpose()?;
-        Ok(Output { file, lines: 0, progress: Progress::new("export", "pairs") })
+        Ok(Output { file, pairs: 0, progress: Progress::new("export", "pairs") })
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    fn write_lines(&mut self, lines: &[u8]) -> Result<(), Error> {
+        self.write(lines, memchr::memchr_iter(b'\n', lines).count() as u64)
+    }
+
+    /// Writes the bytes of this many pairs.
+    pub(super) fn write(&mut self, bytes: &[u8], pairs: u64) -> Result<(), Error> {
         match &mut self.file {
             Some(file) => file.write(bytes)?,
             None => io::stdout().write_all(bytes)?,
         }
-        self.lines += memchr::memchr_iter(b'\n', bytes).count() as u64;
-        self.progress.at(self.lines, None);
+        self.pairs += pairs;
+        self.progress.at(self.pairs, None);
         Ok(())
     }
 

@@ -4,12 +4,16 @@ use crate::snapshot::MAGIC;
 
 const CONVERT: &str = r#"convert it to JSON lines such as {"key":"k","value":"v"}"#;
 
+const AS_BYTES: &str = "copy it byte for byte";
+
+const TAR_MAGIC_AT: usize = 257;
+
 /// Guesses a file's format from its first line, which is not a pair, and returns an error message.
 pub(super) fn name(line: &[u8]) -> Option<String> {
     let text = str::from_utf8(line).unwrap_or_default().trim_end();
     let has = |separator: char| text.contains(separator);
     let (form, remedy) = match line {
-        [0x1F, 0x8B, ..] => ("compressed with gzip", "decompress it with gunzip"),
+        [0x1F, 0x8B, ..] => ("compressed with gzip twice", "decompress it with gunzip"),
         [0x28, 0xB5, 0x2F, 0xFD, ..] => ("compressed with zstd", "decompress it with unzstd"),
         [0xFD, b'7', b'z', b'X', b'Z', ..] => ("compressed with xz", "decompress it with unxz"),
         [b'B', b'Z', b'h', b'1'..=b'9', ..] => {
@@ -19,8 +23,14 @@ pub(super) fn name(line: &[u8]) -> Option<String> {
         _ if line.starts_with(&MAGIC) => {
             ("a kvorum backup", "use kvorum restore, or convert it with kvorum export --from")
         }
-        _ if line.starts_with(b"REDIS") => ("a Redis RDB file", CONVERT),
-        [b'*', b'0'..=b'9', ..] => ("a file of Redis commands (AOF)", CONVERT),
+        _ if line.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) => {
+            ("a tar archive", "extract it")
+        }
+        // A byte-order mark or UTF-16 hides these from the caller.
+        _ if line.starts_with(b"REDIS") || line.starts_with(b"VALKEY") => {
+            ("an RDB file that was converted as text", AS_BYTES)
+        }
+        [b'*', b'0'..=b'9', ..] => ("an AOF that was converted as text", AS_BYTES),
         [b'{' | b'[' | b'"', ..] => return None,
         _ if text.starts_with("---") || text.contains(": ") || text.ends_with(':') => {
             ("YAML", CONVERT)

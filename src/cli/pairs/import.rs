@@ -1,349 +1,53 @@
-//! `kvorum import`: stores pairs from JSON lines or a JSON array, in UTF-8 or UTF-16.
+//! `kvorum import`: its flags, and the choice of a reader.
 
-use std::collections::HashMap;
-use std::fmt;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use kvorum_protocol::command::TransactionBuilder;
+use clap::error::ErrorKind;
+use kvorum_migrate::files::Opened;
 
-use super::collections::{Held, Open};
-use super::documents::{self, Stop};
-use super::encoding::utf8;
-use super::{STANDARD, forms};
+use super::import_redis::{self, Meter};
+use super::json;
 use crate::cli::Error;
-use crate::cli::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
-use crate::cli::part::DeferredMetadata;
-use crate::cli::progress::Progress;
-use crate::cli::servers::{ClientError, ClientFlags};
-use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
+use crate::cli::servers::ClientFlags;
 
-/// The maximum number of writes in flight.
-const WRITES_IN_FLIGHT: usize = 4096;
-
-/// Larger values are sent alone. A server closes the connection on an oversized request, which
-/// would leave the outcome of other requests on it unknown.
-const PIPELINED_BYTES_MAX: usize = 1 << 20;
-
-/// A batch is sent when its keys and values have this many bytes, or [`WRITES_IN_FLIGHT`] pairs.
-const BATCH_BYTES: usize = 256 << 10;
-
-/// Import keys and values from JSON lines or a JSON array
+/// Import keys from JSON, or from Redis's RDB and AOF files
 ///
-/// Reads the format of `kvorum export`, in UTF-8 or UTF-16. One of ttl, ttl_ms, expires_at and
-/// expires_at_ms sets the expiry. Existing keys are overwritten. An invalid line stops the
-/// import with exit code 1.
+/// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
+/// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
+/// the same names. An AOF needs an empty target. A failure stops the import with exit code 1.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
     #[command(flatten)]
-    client: ClientFlags,
-    /// A file with JSON lines or a JSON array; - for standard input
-    file: PathBuf,
-}
-
-/// The reason that an import stopped.
-#[derive(Debug)]
-pub(in crate::cli) enum ImportError {
-    /// The file cannot be read.
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The operating system error.
-        source: io::Error,
-    },
-    /// A line is not a valid pair, or the cluster rejected it.
-    Line {
-        /// The file.
-        path: PathBuf,
-        /// The line number, from 1; `None` if it is unknown.
-        line: Option<u64>,
-        /// The error message.
-        what: String,
-        /// How many pairs are stored.
-        stored: u64,
-    },
-}
-
-impl fmt::Display for ImportError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ImportError::File { path, source } => {
-                write!(f, "{}: {source}; check the path", path.display())
-            }
-            ImportError::Line { path, line, what, stored } => {
-                write!(f, "{}", path.display())?;
-                if let Some(line) = line {
-                    write!(f, ":{line}")?;
-                }
-                write!(f, ": {what}; {stored} pairs are stored; it is safe to import again")
-            }
-        }
-    }
+    pub(in crate::cli) client: ClientFlags,
+    /// Check the input and report what would be imported, without writing
+    #[arg(long)]
+    pub(in crate::cli) dry_run: bool,
+    /// Delete all keys of the target before importing an AOF
+    #[arg(long)]
+    pub(in crate::cli) replace: bool,
+    /// List and skip what kvorum cannot store, such as module types and databases above 15
+    #[arg(long)]
+    pub(in crate::cli) skip_unsupported: bool,
+    /// Drop an incomplete command or transaction at the end of an AOF, as Redis does
+    #[arg(long)]
+    pub(super) allow_truncated: bool,
+    /// Import even if the keys do not seem to fit in the server's --memory-max
+    #[arg(long)]
+    pub(in crate::cli) ignore_memory_max: bool,
+    /// An RDB file, an AOF, an appendonlydir or a JSON file; - for standard input
+    #[arg(required = true)]
+    file: Option<PathBuf>,
 }
 
 pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
-    let path = &flags.file;
-    let fail = |source| ImportError::File { path: path.clone(), source };
-    let input: Box<dyn BufRead> = if path == Path::new(STANDARD) {
-        Box::new(io::stdin().lock())
-    } else {
-        Box::new(BufReader::new(File::open(path).map_err(fail)?))
-    };
-    let client = flags.client.client()?;
-    let pipeline = client.pipeline(PipelineOptions::default()).map_err(ClientError::Call)?;
-    let progress = Progress::new("import", "pairs");
-    let mut import = Import {
-        path,
-        client: &client,
-        pipeline,
-        lines: HashMap::new(),
-        batch: Vec::new(),
-        batch_bytes: 0,
-        open: None,
-        stored: 0,
-        progress,
-    };
-    import.run(input)?;
-    import.progress.end();
-    writeln!(io::stdout(), "imported {} pairs", import.stored)?;
-    Ok(())
-}
-
-/// Skips leading whitespace. Returns the line number and value of the first other byte.
-fn skip_space(input: &mut impl BufRead) -> io::Result<(u64, Option<u8>)> {
-    let mut line = 1;
-    loop {
-        let buffered = input.fill_buf()?;
-        let space = buffered.len() - buffered.trim_ascii_start().len();
-        line += buffered[..space].iter().filter(|byte| **byte == b'\n').count() as u64;
-        let first = buffered.get(space).copied();
-        let is_end = buffered.is_empty();
-        input.consume(space);
-        if first.is_some() || is_end {
-            return Ok((line, first));
-        }
-    }
-}
-
-/// Returns the pair's value if the binary protocol's SET request can store it.
-fn plain_value(pair: &Pair) -> Option<&[u8]> {
-    match &pair.value {
-        Content::String(value) if pair.database == 0 && pair.expiry.is_none() => Some(value),
-        _ => None,
-    }
-}
-
-/// Adds the commands that store a pair. Repeating them changes nothing.
-fn add_commands(pair: &Pair, writes: &mut TransactionBuilder) {
-    let mut add = |words: &[&[u8]]| writes.call(pair.database, words.iter().copied());
-    match (&pair.value, pair.expiry) {
-        (Content::String(value), None) => add(&[b"SET", &pair.key, value]),
-        (Content::String(value), Some(Expiry::After(ms))) => {
-            add(&[b"SET", &pair.key, value, b"PX", ms.to_string().as_bytes()]);
-        }
-        (Content::String(value), Some(Expiry::At(ms))) => {
-            add(&[b"SET", &pair.key, value, b"PXAT", ms.to_string().as_bytes()]);
-        }
-        (Content::Collection(part), expiry) => {
-            add(&[b"DEL", &pair.key]);
-            part.create(&pair.key, &mut add);
-            part.commands(&pair.key, &mut DeferredMetadata::default(), &mut add);
-            if let Some(expiry) = expiry {
-                expiry.set(&pair.key, &mut add);
-            }
-        }
-    }
-}
-
-pub(super) struct Import<'a> {
-    path: &'a Path,
-    pub(super) client: &'a Client,
-    pipeline: Pipeline,
-    /// The line number of each pair in flight.
-    lines: HashMap<Ticket, u64>,
-    /// Pairs with their lines, to be stored in one transaction after those in the pipeline. The
-    /// pipeline supports only strings in database 0 without an expiry time.
-    batch: Vec<(u64, Pair)>,
-    batch_bytes: usize,
-    /// The collection of the last line with an offset, unless it is complete.
-    pub(super) open: Option<Open<'a>>,
-    stored: u64,
-    progress: Progress,
-}
-
-impl Import<'_> {
-    fn run(&mut self, input: impl BufRead) -> Result<(), ImportError> {
-        let mut input = utf8(input).map_err(|error| self.unreadable(None, error))?;
-        let (first_line, first) =
-            skip_space(&mut input).map_err(|error| self.unreadable(None, error))?;
-        if first == Some(b'[') {
-            // An array may be a single line of any length.
-            return self.run_documents(input, first_line);
-        }
-        let mut line = Vec::new();
-        for number in first_line.. {
-            let is_first = number == first_line;
-            line.clear();
-            let read = input.by_ref().take(PAIR_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line);
-            if read.map_err(|error| self.unreadable(Some(number), error))? == 0 {
-                break;
-            }
-            match line.trim_ascii() {
-                b"" => continue,
-                b"{" if is_first => return self.run_documents(line.chain(input), number),
-                _ => {}
-            }
-            let pair = match line.len() {
-                ..=PAIR_BYTES_MAX => parse_pair(&line),
-                _ => Err(format!("the line is longer than {PAIR_BYTES_MAX} bytes")),
-            };
-            let pair = pair.map_err(|what| match forms::name(&line) {
-                Some(form) if is_first => form,
-                _ => what,
-            });
-            match pair {
-                Ok(pair) => self.store(number, pair)?,
-                Err(what) => return Err(self.stop_at(number, what)),
-            }
-        }
-        self.finish()
-    }
-
-    /// Like `run`, for arrays and multi-line objects.
-    fn run_documents(&mut self, input: impl io::Read, line: u64) -> Result<(), ImportError> {
-        let read = documents::read(input, line, |line, pair| self.store(line, pair));
-        match read {
-            Ok(()) => self.finish(),
-            Err(Stop::Input(error)) => Err(self.unreadable(None, error)),
-            Err(Stop::NoPair { line, what }) => Err(self.stop_at(line, what)),
-            Err(Stop::Taker(error)) => Err(error),
-        }
-    }
-
-    fn store(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
-        let has_offset = matches!(&pair.value, Content::Collection(part) if part.offset.is_some());
-        let is_replaced = |open: &mut Open<'_>| !has_offset && open.is_at(pair.database, &pair.key);
-        if let Some(open) = self.open.take_if(is_replaced) {
-            self.close(open)?;
-        }
-        match pair {
-            Pair { database, key, value: Content::Collection(part), expiry } => {
-                self.store_elements(Held { line, database, key, part, expiry })
-            }
-            pair => self.send(line, pair),
-        }
-    }
-
-    /// Stores all that remains at the end of the input.
-    fn finish(&mut self) -> Result<(), ImportError> {
-        self.open.take().map_or(Ok(()), |open| self.close(open))?;
-        self.flush()
-    }
-
-    /// Stores a string, or a whole collection that fits in a request.
-    pub(super) fn send(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
-        let bytes = match &pair.value {
-            Content::String(value) => value.len(),
-            Content::Collection(part) => part.bytes(&pair.key),
-        };
-        if bytes > PIPELINED_BYTES_MAX {
-            // An earlier line may have the same key.
-            self.flush()?;
-            return self.store_alone(line, &pair);
-        }
-        if let Some(value) = plain_value(&pair).filter(|_| self.batch.is_empty()) {
-            return match self.pipeline.set(&pair.key, value) {
-                Ok(ticket) => {
-                    self.lines.insert(ticket, line);
-                    self.take_answers(WRITES_IN_FLIGHT)
-                }
-                Err(error) => Err(self.stop_at(line, error.to_string())),
-            };
-        }
-        self.batch_bytes += pair.key.len() + bytes;
-        self.batch.push((line, pair));
-        let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= WRITES_IN_FLIGHT;
-        if is_full { self.flush() } else { Ok(()) }
-    }
-
-    /// Stores all pairs that were passed to `send`.
-    pub(super) fn flush(&mut self) -> Result<(), ImportError> {
-        self.take_answers(0)?;
-        let batch = std::mem::take(&mut self.batch);
-        self.batch_bytes = 0;
-        let mut writes = TransactionBuilder::default();
-        batch.iter().for_each(|(_, pair)| add_commands(pair, &mut writes));
-        if batch.len() > 1 && self.client.with(CallOptions::default()).write_all(&writes).is_ok() {
-            self.count(batch.len());
-            return Ok(());
-        }
-        // After a failure this finds the line to report. Storing a pair again is harmless.
-        batch.iter().try_for_each(|(line, pair)| self.store_alone(*line, pair))
-    }
-
-    fn store_alone(&mut self, line: u64, pair: &Pair) -> Result<(), ImportError> {
-        let calls = self.client.with(CallOptions::default());
-        let stored = match plain_value(pair) {
-            Some(value) => calls.set(&pair.key, value).map(drop),
-            None => {
-                let mut writes = TransactionBuilder::default();
-                add_commands(pair, &mut writes);
-                calls.write_all(&writes)
-            }
-        };
-        stored.map_err(|error| self.stop(Some(line), error.to_string()))?;
-        self.count(1);
-        Ok(())
-    }
-
-    pub(super) fn count(&mut self, stored: usize) {
-        self.stored += stored as u64;
-        self.progress.at(self.stored, None);
-    }
-
-    /// Waits until at most `under_way` pairs are in flight. After a failure, waits for all, so that
-    /// the earlier pairs are stored.
-    fn take_answers(&mut self, under_way: usize) -> Result<(), ImportError> {
-        let mut failed: Option<(u64, client::Error)> = None;
-        while failed.is_some() || self.pipeline.in_flight() + self.pipeline.ready() > under_way {
-            let Some((ticket, answer)) = self.pipeline.next() else { break };
-            let line = self.lines.remove(&ticket).expect("each pair in flight has a line");
-            match answer {
-                Ok(_) => self.stored += 1,
-                Err(error) if failed.as_ref().is_none_or(|(first, _)| line < *first) => {
-                    failed = Some((line, error));
-                }
-                Err(_) => {}
-            }
-        }
-        self.progress.at(self.stored, None);
-        match failed {
-            Some((line, error)) => Err(self.stop(Some(line), error.to_string())),
-            None => Ok(()),
-        }
-    }
-
-    /// Converts an input error: an I/O failure or invalid text.
-    fn unreadable(&mut self, line: Option<u64>, error: io::Error) -> ImportError {
-        if error.kind() != ErrorKind::InvalidData {
-            return ImportError::File { path: self.path.to_owned(), source: error };
-        }
-        match self.flush() {
-            Ok(()) => self.stop(line, error.to_string()),
-            Err(earlier) => earlier,
-        }
-    }
-
-    /// Stores all earlier pairs, then returns the error for this line.
-    pub(super) fn stop_at(&mut self, line: u64, what: String) -> ImportError {
-        match self.flush() {
-            Ok(()) => self.stop(Some(line), what),
-            Err(earlier) => earlier,
-        }
-    }
-
-    fn stop(&self, line: Option<u64>, what: String) -> ImportError {
-        ImportError::Line { path: self.path.to_owned(), line, what, stored: self.stored }
+    let path = flags.file.as_deref().expect("the argument is required");
+    let meter = Meter::default();
+    match Opened::open(path, meter.counter()).map_err(|error| Error::Migration(error.into()))? {
+        Opened::Redis(files) => import_redis::import(flags, path, files, &meter),
+        Opened::Other(_) if flags.replace => Err(Error::Usage(clap::Error::raw(
+            ErrorKind::ArgumentConflict,
+            "--replace applies only to an AOF",
+        ))),
+        Opened::Other(input) => json::import(flags, path, input),
     }
 }

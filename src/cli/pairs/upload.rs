@@ -1,7 +1,5 @@
 //! Stores a collection that takes several requests.
 
-use std::io::{self, Write as _};
-
 use kvorum_migrate::target::{self, Staging};
 
 use crate::cli::pair::Expiry;
@@ -35,7 +33,7 @@ impl<'a> Upload<'a> {
             }
         });
         if let Some(warning) = written.map_err(|error| error.to_string())? {
-            let _ = writeln!(io::stderr(), "kvorum: {warning}");
+            super::warn(warning);
         }
         Ok(())
     }

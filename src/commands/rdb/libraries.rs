@@ -14,6 +14,12 @@ const LIBRARY: u8 = 245;
 const CANNOT_READ: CommandError<'static> =
     CommandError::Words("ERR failed loading functions from payload");
 
+/// Returns whether a key in the database of functions has the code of a library as its value.
+#[must_use]
+pub fn is_library_key(key: &[u8]) -> bool {
+    key.starts_with(b"c")
+}
+
 /// Returns the payload of libraries.
 pub(crate) fn encode(codes: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut out = Vec::new();

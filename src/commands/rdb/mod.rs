@@ -46,6 +46,7 @@ pub(crate) use decode::decode;
 pub use dialect::{Dialect, Loss};
 pub use encode::dump;
 pub(crate) use encode::encode;
+pub use libraries::is_library_key;
 pub use payload::{Checksum, Version, seal, unseal};
 pub use reader::{Budget, Reader};
 pub use source::Source;

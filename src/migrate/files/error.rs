@@ -8,7 +8,7 @@ use kvorum_commands::rdb;
 const NAME_BYTES_SHOWN: usize = 200;
 
 /// Displays a name from a file in quotes, escaped and shortened.
-pub(crate) struct Name<'a>(pub(crate) &'a [u8]);
+pub struct Name<'a>(pub &'a [u8]);
 
 impl fmt::Display for Name<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -92,6 +92,12 @@ impl FileError {
         matches!(self.problem, Problem::Truncated(_))
     }
 
+    /// Returns whether the input violates its format.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        matches!(self.problem, Problem::Damaged(_))
+    }
+
     /// Returns whether the reader has skipped something that kvorum cannot store, and can continue.
     #[must_use]
     pub fn is_unsupported(&self) -> bool {
@@ -110,10 +116,8 @@ impl fmt::Display for FileError {
         }
         match &self.problem {
             Problem::Io(error) => write!(f, ": cannot read the input: {error}"),
-            Problem::Truncated(end) => {
-                write!(f, ": the input is truncated after {end} bytes; copy it again")
-            }
-            Problem::Damaged(how) => write!(f, ": the input is damaged ({how}); copy it again"),
+            Problem::Truncated(end) => write!(f, ": the input is truncated after {end} bytes"),
+            Problem::Damaged(how) => write!(f, ": the input is damaged ({how})"),
             Problem::Unsupported(what) | Problem::Unreadable(what) => write!(f, ": {what}"),
         }
     }

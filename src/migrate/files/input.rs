@@ -55,9 +55,16 @@ impl<'a> Input<'a> {
     /// # Errors
     /// The input cannot be read.
     pub fn peek(&mut self, len: usize) -> io::Result<&[u8]> {
-        while self.unread().len() < len && self.read_more() {}
+        self.look_ahead(len);
         self.stop.take().transpose()?;
         Ok(self.unread())
+    }
+
+    /// Like `peek`, but keeps a failure until a reader gets to it.
+    pub(super) fn look_ahead(&mut self, len: usize) -> &[u8] {
+        while self.unread().len() < len && self.read_more() {}
+        self.forget_end();
+        self.unread()
     }
 
     pub(super) fn unread(&self) -> &[u8] {

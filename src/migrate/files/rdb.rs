@@ -88,9 +88,12 @@ pub struct RdbReader<'i, 'a> {
     unread: Option<(CollectionType, Vec<u8>)>,
 }
 
-/// Returns the version of a file that begins with these bytes, if it is an RDB file.
-pub(super) fn version_of(start: &[u8]) -> Option<Version> {
-    let header = start.get(..9)?;
+/// Returns whether a file that begins with these bytes claims to be an RDB file.
+pub(super) fn is_start(start: &[u8]) -> bool {
+    start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")
+}
+
+fn version_of(header: &[u8; 9]) -> Option<Version> {
     let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY"))?;
     str::from_utf8(digits).ok()?.parse().ok().map(Version)
 }
@@ -103,7 +106,7 @@ impl<'i, 'a> RdbReader<'i, 'a> {
     pub fn open(input: &'i mut Input<'a>) -> Result<Self, FileError> {
         input.start_checksum();
         let mut reader = RdbReader::of_value(input, Version(0), Limits::MAX);
-        let header = reader.decode(|it| it.array::<9>()).and_then(|header| {
+        let header = reader.decode(|it| it.array()).and_then(|header| {
             version_of(&header).ok_or(Problem::Damaged("the header is not that of an RDB file"))
         });
         reader.version = header.map_err(|problem| FileError::at(reader.offset, problem))?;
@@ -141,12 +144,6 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         let mut reader = RdbReader::of_value(&mut input, version, limits);
         reader.database = database.into();
         take(reader.key(type_byte, name.to_vec(), expires_at.map(|at| at.max(1)))?)
-    }
-
-    /// Returns the number of bytes consumed.
-    #[must_use]
-    pub fn offset(&self) -> u64 {
-        self.input.offset()
     }
 
     /// Returns the next record, or `None` once the checksum is verified.

@@ -38,7 +38,7 @@ pub(super) fn is(word: &[u8], name: &str) -> bool {
 }
 
 /// Returns the size of a command in a transaction.
-pub(super) fn call_bytes(words: &[&[u8]]) -> usize {
+pub(crate) fn call_bytes(words: &[&[u8]]) -> usize {
     CALL_OVERHEAD + words.iter().map(|word| WORD_OVERHEAD + word.len()).sum::<usize>()
 }
 

@@ -35,8 +35,8 @@ use crate::files::{Input, Key, Name, RdbReader, Record, Value};
 /// The batches of keys in flight: while one is applied, the next ones are synced and received.
 const KEY_BATCHES_MAX: usize = 4;
 
-/// The bytes that a request may need beside its key, its value and its guard's arguments.
-const REQUEST_OVERHEAD_BYTES: usize = 2048;
+/// The bytes that a request may need beside its commands, or beside one key and its value.
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 2048;
 
 /// A cluster that is being filled. After an error, it sends nothing that was queued before.
 pub struct Target {

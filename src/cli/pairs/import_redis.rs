@@ -1,0 +1,119 @@
+//! Imports RDB and AOF files, and prints the progress and the result.
+
+use std::cell::{Cell, RefCell};
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::rc::Rc;
+
+use kvorum_migrate::files::{self, Bytes, Event, Files, Options, Summary};
+use kvorum_migrate::target::Target;
+
+use super::{ImportFlags, warn};
+use crate::cli::Error;
+use crate::cli::progress::Progress;
+use crate::cli::servers::ClientError;
+use crate::client::Cause;
+
+/// Reports how much of the input a pass has read, so that it also advances within a large key.
+#[derive(Clone, Default)]
+pub(super) struct Meter(Rc<Reading>);
+
+#[derive(Default)]
+struct Reading {
+    bytes: Cell<u64>,
+    /// The current pass, and the size of the input in MiB.
+    pass: RefCell<Option<(Progress, Option<u64>)>>,
+}
+
+impl Meter {
+    pub(super) fn counter(&self) -> Rc<dyn Fn(usize)> {
+        let reading = Rc::clone(&self.0);
+        Rc::new(move |len| {
+            reading.bytes.update(|bytes| bytes + len as u64);
+            if let Some((progress, total)) = &mut *reading.pass.borrow_mut() {
+                progress.at(mebibytes(reading.bytes.get()), *total);
+            }
+        })
+    }
+
+    fn begin(&self, what: &'static str, total_bytes: Option<u64>) {
+        self.end();
+        self.0.pass.replace(Some((Progress::new(what, "MiB"), total_bytes.map(mebibytes))));
+    }
+
+    fn end(&self) {
+        if let Some((progress, _)) = self.0.pass.take() {
+            progress.end();
+            self.0.bytes.set(0);
+        }
+    }
+}
+
+fn mebibytes(bytes: u64) -> u64 {
+    bytes.div_ceil(1 << 20)
+}
+
+pub(super) fn import(
+    flags: &ImportFlags,
+    path: &Path,
+    mut files: Files,
+    meter: &Meter,
+) -> Result<(), Error> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if name.contains(".incr.aof") || name.contains(".base.") {
+        warn(format_args!(
+            "{name} is one file of an appendonlydir; name the directory to import all"
+        ));
+    }
+    let mut target = match flags.client.client() {
+        // A file can be checked before there is a cluster.
+        Err(ClientError::Call(error))
+            if flags.dry_run && matches!(error.cause(), Cause::NoServer(_)) =>
+        {
+            warn(format_args!("checking only the input, not the target: {}", error.cause()));
+            None
+        }
+        client => Some(Target::connect(&client?).map_err(|it| Error::Migration(it.into()))?),
+    };
+    let options = Options {
+        is_dry_run: flags.dry_run,
+        replaces: flags.replace,
+        skips_unsupported: flags.skip_unsupported,
+        allows_truncated: flags.allow_truncated,
+        ignores_memory_max: flags.ignore_memory_max,
+    };
+    let total = files.bytes();
+    let imported = files::import(&mut files, target.as_mut(), options, &mut |event| match event {
+        Event::Checking => meter.begin("import: checking", total),
+        Event::Storing => meter.begin("import: storing", total),
+        Event::Warning(warning) => warn(warning),
+    });
+    let summary = imported.map_err(|error| Error::Migration(error.into()))?;
+    meter.end();
+    Ok(writeln!(io::stdout(), "{}", describe(summary, flags.dry_run))?)
+}
+
+/// Returns a line such as `imported 12 keys, 1 function library; 3 keys had expired`.
+fn describe(summary: Summary, is_dry_run: bool) -> String {
+    let Summary { keys, expired, libraries, commands, unsupported, memory_bytes, .. } = summary;
+    let verb = if is_dry_run { "would import" } else { "imported" };
+    let mut line = format!("{verb} {}", counted(keys, "key", "keys"));
+    if is_dry_run {
+        line += &format!(" (about {} of memory)", Bytes(memory_bytes));
+    }
+    for (count, before, one, many) in [
+        (libraries, ", ", "function library", "function libraries"),
+        (commands, ", ", "command", "commands"),
+        (expired, "; ", "key had expired", "keys had expired"),
+        (unsupported, "; skipped ", "unsupported record", "unsupported records"),
+    ] {
+        if count > 0 {
+            line = line + before + &counted(count, one, many);
+        }
+    }
+    line
+}
+
+pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}

@@ -1,0 +1,168 @@
+//! Reads whole values from a snapshot, for the exports to Redis.
+
+use std::collections::HashMap;
+
+use kvorum_collections::{Collection, CollectionRef, Element, Large};
+use kvorum_commands::keyspace::Value;
+use kvorum_commands::rdb;
+use kvorum_core::state::metadata::StateMetadata;
+use kvorum_core::state::store::leases::id_of;
+use kvorum_core::state::store::{EncodedItem, Form};
+use kvorum_protocol::limits::{FUNCTIONS, LEASES, SETTINGS};
+use kvorum_protocol::{LogIndex, LogTimeMs};
+
+use super::export::{ExportFlags, Snapshot};
+use super::import_redis::counted;
+use super::warn;
+use crate::cli::Error;
+use crate::snapshot::{Chunk, Reader};
+
+/// Something that Redis can store.
+pub(in crate::cli) enum Exported<'a> {
+    /// The code of a library of functions.
+    Function(&'a [u8]),
+    /// A key that has not expired. A hash has no fields that have.
+    Key { database: u8, name: &'a [u8], expires_at: Option<u64>, value: Value<'a> },
+}
+
+type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
+
+/// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and warns about
+/// the keys that it omits. It holds one large collection in memory at a time.
+pub(in crate::cli) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Error> {
+    let Snapshot { file, now, fetched } = Snapshot::open(flags, None)?;
+    let mut leases = HashMap::new();
+    if flags.include_leased {
+        // A lease can come after its keys in the file.
+        each_item(Reader::open(&file.disk, &file.name, None)?, |item| {
+            if item.fields.database == LEASES {
+                leases.extend(id_of(item.key).zip(item.fields.deadline));
+            }
+            Ok(())
+        })?;
+    }
+    let reader = Reader::open(&file.disk, &file.name, None)?;
+    drop(fetched);
+    let (metadata, time) = (reader.head().metadata, reader.head().end.time);
+    let time = time.max(now.unwrap_or_default());
+    let (large, leased, etcd) = (None, 0, 0);
+    let mut values = Values { flags, metadata, time, leases, large, leased, etcd, visit };
+    each_item(reader, |item| values.item(item))?;
+    values.finish_large()?;
+    if values.leased > 0 {
+        let keys = counted(values.leased, "lock or leased key", "locks or leased keys");
+        warn(format_args!("omitted {keys}, because Redis has no leases; see --include-leased"));
+    }
+    if values.etcd > 0 {
+        warn("omitted the data of the etcd API, which Redis cannot represent");
+    }
+    Ok(())
+}
+
+fn each_item(
+    mut reader: Reader<'_>,
+    mut take: impl FnMut(EncodedItem<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    while let Some(chunk) = reader.next_chunk()? {
+        let Chunk::Items { mut body, .. } = chunk else { continue };
+        // The reader has checked the items, so only the end of the body fails to decode.
+        while let Ok((item, rest)) = EncodedItem::decode(body) {
+            take(item)?;
+            body = rest;
+        }
+    }
+    Ok(())
+}
+
+/// The database of a key and its expiry time.
+type Place = (u8, Option<u64>);
+
+struct Values<'a> {
+    flags: &'a ExportFlags,
+    metadata: StateMetadata,
+    /// Keys and fields that have expired by this time are omitted.
+    time: LogTimeMs,
+    /// When each lease expires. Empty unless leased keys are exported.
+    leases: HashMap<LogIndex, LogTimeMs>,
+    /// The collection whose pieces are being read. Other items can come between them.
+    large: Option<(Place, Vec<u8>, Large)>,
+    /// The numbers of omitted items.
+    leased: u64,
+    etcd: u64,
+    visit: Visit<'a>,
+}
+
+impl Values<'_> {
+    fn item(&mut self, item: EncodedItem<'_>) -> Result<(), Error> {
+        let EncodedItem { fields, key, value, .. } = item;
+        if let Form::Large(_) = fields.form {
+            self.finish_large()?;
+        }
+        let place = if item.is_key() { self.place(&item) } else { None };
+        match (fields.form, place) {
+            _ if fields.database == FUNCTIONS && rdb::is_library_key(key) => {
+                return (self.visit)(Exported::Function(value));
+            }
+            (Form::String, Some(place)) => return self.key(place, key, Value::String(value)),
+            (Form::Packed(kind), Some(place)) => {
+                return self.collection(place, key, CollectionRef::Packed(kind, value));
+            }
+            (Form::Large(kind), Some(place)) => {
+                self.large = Some((place, key.to_vec(), Large::new(kind)));
+            }
+            _ => {}
+        }
+        if let Some(((_, _, large), piece)) = self.large.as_mut().zip(item.piece()) {
+            large.extend(piece).map_err(|invalid| Error::Migration(invalid.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for an item that is not exported as a key.
+    fn place(&mut self, item: &EncodedItem<'_>) -> Option<Place> {
+        let fields = &item.fields;
+        self.etcd += u64::from(fields.database > SETTINGS);
+        let database = self.metadata.database_at(fields.database)?;
+        let lease_expiry = fields.lease.map(|id| self.leases.get(&id).copied());
+        if lease_expiry == Some(None) {
+            self.leased += 1;
+            return None;
+        }
+        let expires_at = fields.deadline.into_iter().chain(lease_expiry.flatten()).min();
+        let is_live = expires_at.is_none_or(|at| at > self.time);
+        is_live.then(|| (database, expires_at.filter(|_| !self.flags.no_expiry).map(|at| at.0)))
+    }
+
+    fn finish_large(&mut self) -> Result<(), Error> {
+        let Some((place, name, large)) = self.large.take() else { return Ok(()) };
+        self.collection(place, &name, CollectionRef::Large(&large))
+    }
+
+    fn collection(
+        &mut self,
+        place: Place,
+        name: &[u8],
+        collection: CollectionRef<'_>,
+    ) -> Result<(), Error> {
+        if collection.first_deadline().is_none() {
+            return self.key(place, name, Value::Collection(collection));
+        }
+        let mut hash: Collection = collection.to_owned();
+        hash.hash_mut().remove_expired(self.time.0);
+        if self.flags.no_expiry {
+            let live = collection.elements().filter_map(|element| match element {
+                Element::Field(field) if field.deadline > Some(self.time.0) => Some(field),
+                _ => None,
+            });
+            live.for_each(|field| _ = hash.hash_mut().insert(field.name, field.value, None));
+        }
+        if hash.as_ref().is_empty() {
+            return Ok(());
+        }
+        self.key(place, name, Value::Collection(hash.as_ref()))
+    }
+
+    fn key(&mut self, place: Place, name: &[u8], value: Value<'_>) -> Result<(), Error> {
+        (self.visit)(Exported::Key { database: place.0, name, expires_at: place.1, value })
+    }
+}

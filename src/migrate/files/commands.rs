@@ -1,0 +1,83 @@
+//! Turns a write of an AOF into commands that kvorum accepts, and that each fit in a request.
+
+use std::time::SystemTime;
+
+use kvorum_commands::CommandNumber;
+use kvorum_protocol::Limits;
+use kvorum_protocol::command::Call;
+
+use super::error::Problem;
+use super::{RdbReader, Write};
+use crate::redis::replay::translate;
+use crate::target::{Add, Error, REQUEST_OVERHEAD_BYTES, commands_of};
+
+/// Calls `add` with the commands that have the effect of a write.
+///
+/// # Errors
+/// kvorum lacks the command, or it is too large. Nothing was added, unless the error is in a large
+/// `RESTORE` payload.
+pub(super) fn convert(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result<(), Error> {
+    let unsupported = |what: String| Error::File(write.error(Problem::Unsupported(what)));
+    let bytes_max = limits.request_bytes_max() - REQUEST_OVERHEAD_BYTES;
+    let key_bytes = write.words.get(1).map_or(0, |key| key.len());
+    let value_bytes_max = limits.value_bytes_max.min(bytes_max.saturating_sub(key_bytes + 256));
+    let is = |name: &str| write.words[0].eq_ignore_ascii_case(name.as_bytes());
+    match *write.words {
+        [_, key, value, ref options @ ..]
+            if value.len() > value_bytes_max && (is("SET") || is("APPEND")) =>
+        {
+            let mut chunks = value.chunks(value_bytes_max.max(1));
+            add(&[&[write.words[0], key, chunks.next().unwrap_or_default()], options].concat());
+            chunks.for_each(|chunk| add(&[b"APPEND", key, chunk]));
+            return Ok(());
+        }
+        [_, key, ttl, payload, ref options @ ..]
+            if payload.len() > value_bytes_max && (is("RESTORE") || is("RESTORE-ASKING")) =>
+        {
+            let is_absolute = options.iter().any(|it| it.eq_ignore_ascii_case(b"ABSTTL"));
+            let ttl = str::from_utf8(ttl).ok().and_then(|ttl| ttl.parse::<u64>().ok());
+            let since = if is_absolute { 0 } else { now_ms() };
+            let expires_at = ttl.filter(|ttl| *ttl > 0).map(|ttl| ttl.saturating_add(since));
+            let place = (write.checked_database()?, key, expires_at);
+            let read = RdbReader::read_payload(place, payload, limits, |key| {
+                commands_of(key, limits, add).map(drop)
+            });
+            return read.map_err(|error| match error {
+                Error::File(error) => write.error(error.problem).into(),
+                error => error,
+            });
+        }
+        _ => {}
+    }
+    let longest = write.words[1..].iter().map(|word| word.len()).max().unwrap_or(0);
+    if longest > limits.value_bytes_max.max(limits.key_bytes_max) {
+        return Err(unsupported(format!(
+            "an argument of {longest} bytes is over the server's --value-bytes-max of {}",
+            limits.value_bytes_max
+        )));
+    }
+    let mut is_known = true;
+    let translated = translate(write.words, bytes_max, &mut |words| {
+        is_known &= exists(words[0]);
+        if is_known {
+            add(words);
+        }
+    });
+    if !is_known {
+        let name = write.words[0][..write.words[0].len().min(64)].to_ascii_uppercase();
+        return Err(unsupported(format!("kvorum has no command {}", name.escape_ascii())));
+    }
+    translated.map_err(|what| write.error(Problem::Unreadable(what)).into())
+}
+
+fn exists(name: &[u8]) -> bool {
+    let mut call = Vec::with_capacity(64);
+    Call::encode(0, [name].into_iter(), &mut call);
+    CommandNumber::of_call(Call::written(&call)) != CommandNumber::default()
+}
+
+/// Returns the Unix time in milliseconds.
+pub(super) fn now_ms() -> u64 {
+    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    since_epoch.as_millis().try_into().unwrap_or(u64::MAX)
+}

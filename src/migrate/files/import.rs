@@ -1,0 +1,281 @@
+//! Imports the files of a Redis.
+//!
+//! A first pass reads everything and writes nothing, so a damaged file, an unsupported key or a lack
+//! of memory leaves the target as it was. The second pass stores the data. A pipe allows only that
+//! one, so its errors leave a part of the data stored, and the message says so.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use kvorum_protocol::Limits;
+
+use super::loader::{Loader, admit};
+use super::pass::{Notice, Pass};
+use super::{FileError, Files, Summary};
+use crate::target::{Error, Memory, Target, TargetError};
+
+/// The flags of an import.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// `--dry-run`: check everything, and write nothing.
+    pub is_dry_run: bool,
+    /// `--replace`: delete all keys before an AOF.
+    pub replaces: bool,
+    /// `--skip-unsupported`: list what kvorum cannot store, and continue.
+    pub skips_unsupported: bool,
+    /// `--allow-truncated`: drop an incomplete command at the end of an AOF.
+    pub allows_truncated: bool,
+    /// `--ignore-memory-max`: import even if the keys do not seem to fit.
+    pub ignores_memory_max: bool,
+}
+
+/// Something to show to the user.
+#[derive(Debug)]
+pub enum Event {
+    /// The pass that checks begins.
+    Checking,
+    /// The pass that stores begins.
+    Storing,
+    /// A warning.
+    Warning(String),
+}
+
+/// The reason that an import stopped.
+#[derive(Debug)]
+pub struct ImportError {
+    path: PathBuf,
+    what: String,
+}
+
+impl ImportError {
+    pub(super) fn new(path: &Path, what: impl Into<String>) -> ImportError {
+        ImportError { path: path.to_owned(), what: what.into() }
+    }
+
+    /// Adds the state in which the target is left.
+    fn leaving(self, state: &str) -> ImportError {
+        ImportError { what: format!("{}; {state}", self.what), ..self }
+    }
+}
+
+impl fmt::Display for ImportError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", shown(&self.path), self.what)
+    }
+}
+
+impl std::error::Error for ImportError {}
+
+fn shown(path: &Path) -> impl fmt::Display {
+    if path == Path::new("-") { Path::new("standard input") } else { path }.display()
+}
+
+const UNCHANGED: &str = "nothing was imported";
+const PART_OF_RDB: &str = "some keys may be stored, and it is safe to import again";
+const PART_OF_AOF: &str = "the target has a part of the data, so import again with --replace";
+
+/// The reason that a pass stopped.
+pub(super) enum Failure {
+    File(FileError),
+    /// The last command or transaction of an AOF is incomplete.
+    TruncatedTail(FileError),
+    Target(TargetError),
+    Refused(String),
+}
+
+impl Failure {
+    fn at(self, path: &Path) -> ImportError {
+        let what = match self {
+            Failure::File(error) if error.is_unsupported() => {
+                format!("{error}; use --skip-unsupported to import everything else")
+            }
+            Failure::File(error) if error.is_truncated() || error.is_damaged() => {
+                format!("{error}; copy or save it again")
+            }
+            Failure::File(error) => error.to_string(),
+            Failure::TruncatedTail(error) => {
+                format!("{error}; use --allow-truncated to import the commands before this offset")
+            }
+            Failure::Target(error) => error.to_string(),
+            Failure::Refused(what) => what,
+        };
+        ImportError::new(path, what)
+    }
+}
+
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Failure {
+        Failure::File(error)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::File(error) => Failure::File(error),
+            Error::Target(error) => Failure::Target(error),
+        }
+    }
+}
+
+impl From<TargetError> for Failure {
+    fn from(error: TargetError) -> Failure {
+        Failure::Target(error)
+    }
+}
+
+/// Imports the files. Without a target, it only checks them.
+///
+/// # Errors
+/// The input is invalid or unsupported, the target is unsuitable, or a write failed.
+pub fn import(
+    files: &mut Files,
+    target: Option<&mut Target>,
+    options: Options,
+    notify: &mut dyn FnMut(Event),
+) -> Result<Summary, ImportError> {
+    let limits = target.as_deref().map_or(Limits::MAX, Target::limits);
+    let mut import = Import { files, options, limits, notify };
+    let Some(target) = target else { return import.check(None) };
+    if options.is_dry_run {
+        return import.check(Some(target));
+    }
+    let is_seekable = import.files.bytes().is_some();
+    let checked = is_seekable.then(|| import.check(Some(target))).transpose()?;
+    import.store(target, checked)
+}
+
+struct Import<'a> {
+    files: &'a mut Files,
+    options: Options,
+    limits: Limits,
+    notify: &'a mut dyn FnMut(Event),
+}
+
+impl Import<'_> {
+    fn check(&mut self, target: Option<&Target>) -> Result<Summary, ImportError> {
+        (self.notify)(Event::Checking);
+        let checked = self.check_files().and_then(|summary| {
+            let admitted = target.map_or(Ok(()), |target| {
+                admit(target, summary.is_aof, self.options)?;
+                self.check_memory(target, summary)
+            });
+            admitted.map(|()| summary).map_err(|failure| failure.at(self.files.path()))
+        });
+        checked.map_err(|error| error.leaving(UNCHANGED))
+    }
+
+    fn check_files(&mut self) -> Result<Summary, ImportError> {
+        let mut pass = Pass::new(self.files.has_manifest, None, self.options, self.limits);
+        let mut unsupported = None;
+        for at in 0..self.files.members.len() {
+            self.read(&mut pass, at, true)?;
+            unsupported = unsupported.or(pass.first_unsupported.take().zip(Some(at)));
+        }
+        match unsupported.filter(|_| !self.options.skips_unsupported) {
+            None => Ok(pass.summary),
+            Some((error, at)) => {
+                let others = match pass.summary.unsupported - 1 {
+                    0 => String::new(),
+                    others => format!(" (and {others} more, which --dry-run lists)"),
+                };
+                let what = format!("{error}{others}; use --skip-unsupported to import the rest");
+                Err(ImportError::new(&self.files.members[at].path, what))
+            }
+        }
+    }
+
+    fn check_memory(&mut self, target: &Target, summary: Summary) -> Result<(), Failure> {
+        let Some((free, limit)) = self.free_memory(target) else {
+            if target.capacity().memory.is_none() {
+                let warning = "cannot check --memory-max, because the user may not run INFO";
+                (self.notify)(Event::Warning(warning.to_owned()));
+            }
+            return Ok(());
+        };
+        let (keys, all) = (summary.memory_bytes, summary.memory_bytes + summary.command_bytes);
+        if keys > free && !self.options.ignores_memory_max {
+            return Err(Failure::Refused(format!(
+                "the keys need about {}, but {limit}; raise it, or use --ignore-memory-max if they \
+                 replace existing keys",
+                Bytes(keys)
+            )));
+        }
+        if all > free {
+            let warning = format!("the data may not fit: it can take {}, and {limit}", Bytes(all));
+            (self.notify)(Event::Warning(warning));
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes that are free if there is a limit, and a description of both.
+    fn free_memory(&self, target: &Target) -> Option<(u64, String)> {
+        let Memory { max, used } = target.capacity().memory?;
+        let (max, used) = (max?, if self.options.replaces { 0 } else { used });
+        let free = max.saturating_sub(used);
+        Some((free, format!("only {} of --memory-max {} are free", Bytes(free), Bytes(max))))
+    }
+
+    fn store(
+        &mut self,
+        target: &mut Target,
+        checked: Option<Summary>,
+    ) -> Result<Summary, ImportError> {
+        (self.notify)(Event::Storing);
+        let is_aof = checked.map_or(self.files.has_manifest, |summary| summary.is_aof);
+        let loader = Loader::new(target, self.options);
+        let mut pass = Pass::new(is_aof, Some(loader), self.options, self.limits);
+        let mut members = 0..self.files.members.len();
+        let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
+        let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));
+        let at_end = |failure: Failure| failure.at(self.files.path());
+        // An input without data must still replace the target's.
+        let stored = stored.and_then(|()| loader.begin(summary.is_aof).map_err(at_end));
+        let finished = loader.finish().map_err(|error| at_end(error.into()));
+        for warning in loader.target.take_warnings() {
+            (self.notify)(Event::Warning(warning));
+        }
+        stored.and(finished).map(|()| checked.unwrap_or(summary)).map_err(|error| {
+            error.leaving(match (loader.has_begun(), summary.is_aof) {
+                (false, _) => UNCHANGED,
+                (true, false) => PART_OF_RDB,
+                (true, true) => PART_OF_AOF,
+            })
+        })
+    }
+
+    /// Reads one file. Only the first pass reports what it finds.
+    fn read(&mut self, pass: &mut Pass<'_>, at: usize, is_first: bool) -> Result<(), ImportError> {
+        let free = pass.loader.as_ref().and_then(|loader| self.free_memory(loader.target));
+        let is_last = at + 1 == self.files.members.len();
+        let member = &mut self.files.members[at];
+        let mut input = member.input()?;
+        let read = pass.file(&mut input, is_last, &mut |notice| {
+            let warning = match (notice, &free) {
+                _ if !is_first => return,
+                (Notice::Skipped(error), _) => format!("skipping {}: {error}", shown(&member.path)),
+                // Without a pass that checks, this is all that is known beforehand.
+                (Notice::SourceMemory(bytes), Some((free, limit))) if bytes > *free => {
+                    format!("the data may not fit: it took {} in Redis, and {limit}", Bytes(bytes))
+                }
+                (Notice::SourceMemory(_), _) => return,
+            };
+            (self.notify)(Event::Warning(warning));
+        });
+        read.map_err(|failure| failure.at(&member.path))
+    }
+}
+
+/// Displays an amount of memory.
+pub struct Bytes(pub u64);
+
+impl fmt::Display for Bytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (unit, shift) = match self.0 >> 20 {
+            0 => ("KiB", 10),
+            1..1024 => ("MiB", 20),
+            _ => ("GiB", 30),
+        };
+        write!(f, "{:.1} {unit}", self.0 as f64 / f64::from(1 << shift))
+    }
+}

@@ -1,0 +1,191 @@
+//! One pass over the files of an import, which either checks them or stores them.
+
+use kvorum_protocol::Limits;
+
+use super::commands::{convert, now_ms};
+use super::error::FileError;
+use super::import::{Failure, Options};
+use super::loader::Loader;
+use super::source::START_BYTES;
+use super::{Input, Key, RdbReader, Record, Replay, Value, Write, estimate, rdb};
+
+/// The length of the random marker that follows a diskless transfer, which `redis-cli --rdb -`
+/// cannot remove from its output.
+const END_MARKER_BYTES: usize = 40;
+
+/// The contents of an input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The keys of RDB files, without those in `expired`.
+    pub keys: u64,
+    /// The keys that had expired before the import.
+    pub expired: u64,
+    /// The libraries of functions in RDB files.
+    pub libraries: u64,
+    /// The commands of AOF files, without `SELECT`, `MULTI` and `EXEC`.
+    pub commands: u64,
+    /// The keys, commands and module records that kvorum cannot store.
+    pub unsupported: u64,
+    /// The estimated memory of the keys. Only a pass that checks computes it.
+    pub memory_bytes: u64,
+    /// The bytes of the commands' arguments.
+    pub command_bytes: u64,
+    /// Whether the input is an AOF or the base of one.
+    pub is_aof: bool,
+}
+
+/// Something that a pass has found.
+pub(super) enum Notice<'a> {
+    /// The pass continues without this.
+    Skipped(&'a FileError),
+    /// The bytes that the server which saved the file had allocated.
+    SourceMemory(u64),
+}
+
+type Notify<'a> = &'a mut dyn FnMut(Notice<'_>);
+
+pub(super) struct Pass<'t> {
+    pub(super) summary: Summary,
+    /// The first unsupported record of the current file.
+    pub(super) first_unsupported: Option<FileError>,
+    /// `None` in a pass that checks.
+    pub(super) loader: Option<Loader<'t>>,
+    options: Options,
+    limits: Limits,
+    now: u64,
+}
+
+impl<'t> Pass<'t> {
+    pub(super) fn new(
+        is_aof: bool,
+        loader: Option<Loader<'t>>,
+        options: Options,
+        limits: Limits,
+    ) -> Pass<'t> {
+        let summary = Summary { is_aof, ..Summary::default() };
+        Pass { summary, first_unsupported: None, loader, options, limits, now: now_ms() }
+    }
+
+    /// Reads an RDB file, commands, or both.
+    pub(super) fn file(
+        &mut self,
+        input: &mut Input<'_>,
+        is_last: bool,
+        notify: Notify<'_>,
+    ) -> Result<(), Failure> {
+        if rdb::is_start(input.look_ahead(START_BYTES)) {
+            self.records(input, notify)?;
+            let rest = input.look_ahead(END_MARKER_BYTES + 1);
+            if rest.len() == END_MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
+                input.take_buffered(END_MARKER_BYTES);
+            }
+        }
+        let has_commands = !input.look_ahead(1).is_empty();
+        self.summary.is_aof |= matches!(input.unread(), [b'*' | b'#', ..]);
+        let replayed = Replay::default().run(input, &mut |write| {
+            let result = self.write(&write);
+            self.tolerate(result, notify)
+        });
+        match replayed {
+            Err(Failure::File(error)) if error.is_truncated() && has_commands && is_last => {
+                if !self.options.allows_truncated {
+                    return Err(Failure::TruncatedTail(error));
+                }
+                notify(Notice::Skipped(&error));
+            }
+            replayed => replayed?,
+        }
+        self.loader.as_mut().map_or(Ok(()), Loader::flush)
+    }
+
+    fn records(&mut self, input: &mut Input<'_>, notify: Notify<'_>) -> Result<(), Failure> {
+        let mut reader = RdbReader::open(input)?.with_limits(self.limits);
+        while let Some(record) = reader.next()? {
+            let result = self.record(record, notify);
+            self.tolerate(result, notify)?;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, record: Record<'_>, notify: Notify<'_>) -> Result<(), Failure> {
+        match record {
+            Record::Key(key) => return self.key(key),
+            Record::Unsupported(error) => return Err(error.into()),
+            Record::Function { .. } => self.summary.libraries += 1,
+            Record::Aux { ref name, ref value } => match &name[..] {
+                b"lua" => {}
+                b"aof-base" | b"aof-preamble" => {
+                    self.summary.is_aof |= value == b"1";
+                    return Ok(());
+                }
+                b"used-mem" => {
+                    let bytes = str::from_utf8(value).ok().and_then(|bytes| bytes.parse().ok());
+                    bytes.into_iter().for_each(|bytes| notify(Notice::SourceMemory(bytes)));
+                    return Ok(());
+                }
+                _ => return Ok(()),
+            },
+        }
+        let is_aof = self.summary.is_aof;
+        self.loader.as_mut().map_or(Ok(()), |loader| loader.record(record, is_aof))
+    }
+
+    fn key(&mut self, key: Key<'_>) -> Result<(), Failure> {
+        // A command of an AOF may extend a TTL that has ended by now.
+        let has_expired = !self.summary.is_aof && key.expires_at.is_some_and(|at| at <= self.now);
+        let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
+        if let Some(loader) = &mut self.loader {
+            loader.record(Record::Key(key), self.summary.is_aof)?;
+        } else {
+            let bytes = match key.value {
+                Value::String(string) => string.len() as u64,
+                Value::Small(small) => estimate::collection(small.size),
+                Value::Large(large) => estimate::collection(large.size()?),
+            };
+            let bytes = estimate::key(&key.name, key.expires_at.is_some(), bytes);
+            self.summary.memory_bytes += if has_expired { 0 } else { bytes };
+        }
+        self.summary.expired += u64::from(has_expired);
+        self.summary.keys += u64::from(!has_expired && !is_empty);
+        Ok(())
+    }
+
+    fn write(&mut self, write: &Write<'_>) -> Result<(), Failure> {
+        let database = write.checked_database()?;
+        match &mut self.loader {
+            Some(loader) => {
+                loader.begin(true)?;
+                let mut stored = Ok(());
+                let converted = convert(write, self.limits, &mut |words| {
+                    if stored.is_ok() {
+                        stored = loader.command(write.offset, database, words);
+                    }
+                });
+                stored.and(converted.map_err(Failure::from))?;
+            }
+            None => convert(write, self.limits, &mut |_| {})?,
+        }
+        self.summary.commands += 1;
+        self.summary.command_bytes +=
+            write.words[1..].iter().map(|it| it.len() as u64).sum::<u64>();
+        Ok(())
+    }
+
+    /// Continues after something that kvorum cannot store, unless that would skip it unasked.
+    fn tolerate(&mut self, result: Result<(), Failure>, notify: Notify<'_>) -> Result<(), Failure> {
+        let Options { skips_unsupported, is_dry_run, .. } = self.options;
+        match result {
+            Err(Failure::File(error))
+                if error.is_unsupported() && (skips_unsupported || self.loader.is_none()) =>
+            {
+                self.summary.unsupported += 1;
+                if skips_unsupported || is_dry_run {
+                    notify(Notice::Skipped(&error));
+                }
+                self.first_unsupported.get_or_insert(error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Opens the input of an import, and recognizes its format by its content.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek as _, SeekFrom};
+use std::os::fd::AsFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use flate2::bufread::MultiGzDecoder;
+
+use super::{ImportError, Input, manifest, rdb};
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// The bytes that suffice to recognize a format.
+pub(super) const START_BYTES: usize = 9;
+
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+
+/// Receives the number of bytes of each read from a file, before decompression.
+type OnRead = Rc<dyn Fn(usize)>;
+
+/// An opened input.
+pub enum Opened {
+    /// An RDB file, an AOF, or the files of a manifest.
+    Redis(Files),
+    /// Anything else, decompressed.
+    Other(Input<'static>),
+}
+
+/// The files of a Redis, in the order in which it loads them.
+pub struct Files {
+    /// The only file, or the manifest.
+    path: PathBuf,
+    pub(super) members: Vec<Member>,
+    pub(super) has_manifest: bool,
+}
+
+/// A file that stays open, so that a running Redis cannot replace it between two passes.
+pub(super) struct Member {
+    pub(super) path: PathBuf,
+    file: File,
+    /// The start and the length when it was opened. `None` for a pipe, which can be read only once.
+    extent: Option<(u64, u64)>,
+    /// The input from which the format was recognized, until the first pass continues with it.
+    peeked: Option<Input<'static>>,
+    on_read: OnRead,
+}
+
+impl Opened {
+    /// Opens a file, a manifest or its directory. The path `-` stands for standard input.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a manifest is missing or invalid.
+    pub fn open(path: &Path, on_read: OnRead) -> Result<Opened, ImportError> {
+        let is_directory = path != Path::new("-") && path.is_dir();
+        let path = if is_directory { find_manifest(path)? } else { path.to_owned() };
+        let mut member = Member::open(&path, Rc::clone(&on_read))?;
+        let mut input = member.input()?;
+        let start = input.peek(START_BYTES).map_err(|error| unreadable(&path, error))?;
+        let is_aof = matches!(start, [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', b':', ..]);
+        if is_directory || start.starts_with(b"file ") {
+            let members = open_listed(&path, input, &on_read)?;
+            Ok(Opened::Redis(Files { path, members, has_manifest: true }))
+        } else if is_aof || rdb::is_start(start) {
+            member.peeked = Some(input);
+            Ok(Opened::Redis(Files { path, members: vec![member], has_manifest: false }))
+        } else {
+            Ok(Opened::Other(input))
+        }
+    }
+}
+
+impl Files {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the total size, unless the input is a pipe.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        self.members.iter().map(|member| Some(member.extent?.1)).sum()
+    }
+}
+
+impl Member {
+    fn open(path: &Path, on_read: OnRead) -> Result<Member, ImportError> {
+        let open = || {
+            let mut file = match path == Path::new("-") {
+                true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
+                false => File::open(path)?,
+            };
+            let metadata = file.metadata()?;
+            let start = metadata.is_file().then(|| file.stream_position()).transpose()?;
+            let extent = start.map(|start| (start, metadata.len().saturating_sub(start)));
+            Ok(Member { path: path.to_owned(), file, extent, peeked: None, on_read })
+        };
+        open().map_err(|error| unreadable(path, error))
+    }
+
+    /// Returns the decompressed content from its start.
+    pub(super) fn input(&mut self) -> Result<Input<'static>, ImportError> {
+        let open = |member: &Member| {
+            let mut file = member.file.try_clone()?;
+            if let Some((start, _)) = member.extent {
+                file.seek(SeekFrom::Start(start))?;
+            }
+            let file = file.take(member.extent.map_or(u64::MAX, |(_, len)| len));
+            let mut input = Input::new(Counted(file, Rc::clone(&member.on_read)));
+            let is_compressed = input.peek(GZIP_MAGIC.len())?.starts_with(&GZIP_MAGIC);
+            Ok(if is_compressed { Input::new(MultiGzDecoder::new(input)) } else { input })
+        };
+        self.peeked.take().map_or_else(|| open(self), Ok).map_err(|it| unreadable(&self.path, it))
+    }
+}
+
+struct Counted<R>(R, OnRead);
+
+impl<R: Read> Read for Counted<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0.read(out).inspect(|len| self.1(*len))
+    }
+}
+
+pub(super) fn unreadable(path: &Path, error: io::Error) -> ImportError {
+    // Only the decompressor reports errors that are not the system's.
+    let remedy =
+        if error.raw_os_error().is_some() { "check the path" } else { "test it with gunzip -t" };
+    ImportError::new(path, format!("{error}; {remedy}"))
+}
+
+fn find_manifest(directory: &Path) -> Result<PathBuf, ImportError> {
+    let is_manifest = |name: &[u8]| {
+        let name = name.strip_suffix(b".gz").unwrap_or(name);
+        // Redis writes a new manifest under a temporary name, and macOS adds hidden files.
+        name.ends_with(b".manifest") && !name.starts_with(b"temp-") && !name.starts_with(b"._")
+    };
+    let names = fs::read_dir(directory)
+        .and_then(|entries| entries.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>());
+    let mut names = names.map_err(|error| unreadable(directory, error))?;
+    names.retain(|name| is_manifest(name.as_bytes()));
+    let what = match &names[..] {
+        [name] => return Ok(directory.join(name)),
+        [] => {
+            "the directory has no AOF manifest; name an appendonlydir, or a file such as dump.rdb"
+        }
+        _ => "the directory has several AOF manifests; name one of them",
+    };
+    Err(ImportError::new(directory, what))
+}
+
+/// Opens the files of a manifest. Each may have been compressed since, and so end in `.gz`.
+fn open_listed(
+    path: &Path,
+    input: Input<'_>,
+    on_read: &OnRead,
+) -> Result<Vec<Member>, ImportError> {
+    let mut text = Vec::new();
+    let read = input.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut text);
+    if read.map_err(|error| unreadable(path, error))? as u64 > MANIFEST_BYTES_MAX {
+        return Err(ImportError::new(path, "the file is too long for an AOF manifest"));
+    }
+    let names = manifest::parse(&text).map_err(|what| ImportError::new(path, what))?;
+    let open = |name: Vec<u8>| {
+        let listed = path.with_file_name(OsStr::from_bytes(&name));
+        let compressed = listed.with_added_extension("gz");
+        let is_compressed = !listed.exists() && compressed.exists();
+        Member::open(if is_compressed { &compressed } else { &listed }, Rc::clone(on_read))
+    };
+    names.into_iter().map(open).collect()
+}

@@ -1,0 +1,58 @@
+//! What an RDB export cannot represent, and its flags. `rdb` compares its data.
+
+use std::fs;
+
+use super::data::noise;
+use super::{LATER, Ran, Source, ask, connect, export, import, run, spawn, text};
+use crate::support::program;
+use crate::support::server::Server;
+
+#[test]
+fn an_export_names_what_redis_cannot_represent() {
+    let server = Server::start(&[]);
+    let client = &mut connect(server.address());
+    run(
+        client,
+        &format!("HSET user a 1 b 2; HPEXPIREAT user {LATER} FIELDS 1 a; LOCK job 3600000 me"),
+    );
+    run(client, &format!("SET later 1 PXAT {LATER}; SWAPDB 0 3"));
+    let exported = export(&server, &[]);
+    exported.warns(r#"1 key, such as "user": hash fields lose their TTLs"#);
+    exported.warns("omitted 1 lock or leased key");
+    let source = Source::loading("redis-server", &exported.stdout);
+    let redis = &mut source.client();
+    run(redis, "SELECT 3");
+    assert_eq!((ask(redis, "DBSIZE"), ask(redis, "HLEN user")), (2_u8, 2_u8));
+
+    let directory = tempfile::tempdir().unwrap();
+    let (backup, file) = (directory.path().join("backup"), directory.path().join("dump.rdb"));
+    Ran::of(spawn(server.address(), &["backup", text(&backup)])).line();
+    let flags = ["--from", text(&backup), "--include-leased", "--no-expiry", "--redis-version=7.4"];
+    let arguments = [&["export", "--format=rdb", text(&file)], &flags[..]].concat();
+    assert_eq!(Ran::of(spawn(server.address(), &arguments)).stderr, "");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
+    let other = Server::start(&[]);
+    assert_eq!(import(&other, &[], &file).line(), "imported 3 keys");
+    let client = &mut connect(other.address());
+    run(client, "SELECT 3");
+    assert_eq!(
+        (ask(client, "PTTL later"), ask(client, "HPTTL user FIELDS 1 a")),
+        (-1_i8, (-1_i8,))
+    );
+}
+
+#[test]
+fn a_stream_whose_encoding_differs_between_releases_is_written_for_the_chosen_one() {
+    let (server, value) = (Server::start(&[]), noise(1, 16378));
+    run(&mut connect(server.address()), &format!("XADD s 1 a {value} b after"));
+    let loads = |program: &str, exported: &Ran| {
+        let source = Source::loading(program, &exported.stdout);
+        let [(_, fields)]: [(String, Vec<String>); 1] = ask(&mut source.client(), "XRANGE s - +");
+        assert_eq!(fields, ["a", &value, "b", "after"]);
+    };
+    let exported = export(&server, &[]);
+    exported.warns("see --redis-version 8.8");
+    loads("redis-server", &exported);
+    let Some(redis) = program("redis8", "redis-server") else { return };
+    loads(&redis, &export(&server, &["--redis-version", "8.8"]));
+}
