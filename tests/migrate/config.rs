@@ -103,7 +103,7 @@ fn ask(client: &mut Resp, command: &str) -> String {
 
 #[test]
 fn settings_get_their_equivalents() {
-    check("", "", "kvorum syncs every write");
+    check("appendonly no", "", "kvorum syncs every write");
     check("appendonly yes", "fsync = '1000'", "a power cut can lose");
     check("appendonly yes; appendfsync no", "fsync = 'never'", "a power cut can lose");
     check("appendfsync no", "", "no effect without `appendonly yes`");
@@ -204,6 +204,7 @@ fn other_directives_are_listed_without_their_values() {
     check("requirepas hunter2", "", "redis.conf:1: requirepas: unknown directive");
     check("include missing/*.conf", "", "no file matches");
     check("rename-command CONFIG hunter2; rename-command hunter2 x", "", "deny CONFIG to every");
+    check("rename-command KEYS ''", "", "deny LIST, EXPORT and BACKUP");
     check("rename-command ACL ''", "", "kvorum user add admin --admin");
 }
 
@@ -220,6 +221,7 @@ fn the_syntax_is_that_of_redis() {
         (b"requirepass hunter2 two", "requirepass: expected one argument"),
         (b"requirepass\xc2\xa0hunter2", "expected the name of a directive"),
         (b"port 7 # seven", "a comment must be on a line of its own"),
+        (b"# port 7\n", "redis.conf has no directives"),
         (b"port 65536", "expected a port"),
         (b"maxmemory 1.5gb", "expected a size"),
         (b"maxmemory-policy lru", "expected one of noeviction"),

@@ -110,6 +110,10 @@ impl Directives {
     pub fn read(path: &Path) -> Result<Directives, ConvertError> {
         let mut directives = Directives::default();
         directives.include(path, None)?;
+        if directives.list.is_empty() {
+            // Redis's defaults have no password, so a failed copy must not pass for them.
+            return Err(ConvertError(format!("{} has no directives; check the path", shown(path))));
+        }
         Ok(directives)
     }
 

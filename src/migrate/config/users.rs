@@ -78,6 +78,13 @@ pub(super) fn convert(
             );
         }
     }
+    if accounts.iter().any(|account| !account.user.is_unrestricted()) {
+        conversion.differs(
+            "user",
+            "categories such as +@read also grant kvorum's own commands; deny LIST, EXPORT and \
+             BACKUP to a user that must not list or copy all keys",
+        );
+    }
     conversion.commands.extend(accounts.iter().map(Account::command));
     Ok(is_open)
 }
@@ -119,7 +126,7 @@ fn protect(default: &User, line: &Directive, conversion: &mut Conversion) -> boo
         }
     };
     conversion.set("password_file", PASSWORD_FILE);
-    conversion.differs(line, format_args!("{step} {PASSWORD_FILE}, with mode 640"));
+    conversion.differs(line, format_args!("{step} {PASSWORD_FILE}, for only the server to read"));
     if default.is_on() && default.passwords().len() == 0 {
         conversion.differs(line, "remove `password_file` after the ACL commands");
     }
@@ -145,7 +152,10 @@ fn implicit_default(
             "a password file cannot hold this password, so the ACL commands set it; write another \
              one to"
         };
-        conversion.differs(directive, format_args!("{step} {PASSWORD_FILE}, with mode 640"));
+        conversion.differs(
+            directive,
+            format_args!("{step} {PASSWORD_FILE}, for only the server to read"),
+        );
     }
     rules.extend(common.denials.iter().cloned());
     let mut account =
