@@ -218,9 +218,10 @@ impl Directives {
             let mut arguments = split(text)
                 .ok_or_else(|| error("unbalanced quotes; a closing quote must end the argument"))?;
             let name = arguments.remove(0).to_ascii_lowercase();
-            let name = String::from_utf8(name).ok().filter(|name| is_name(name)).ok_or_else(|| {
-                error("expected the name of a directive and a space; check that this is a redis.conf")
-            })?;
+            let name =
+                String::from_utf8(name).ok().filter(|name| is_name(name)).ok_or_else(|| {
+                    error("expected the name of a directive; check that this is a redis.conf")
+                })?;
             directives.push(Directive { file: Rc::clone(&file), line, name, arguments });
         }
         Ok(directives)
