@@ -13,7 +13,7 @@ pub struct ServeFlags {
 
     /// Node id, from 1 to 65535; `ordinal` is the number at the end of the host name plus 1, so
     /// kvorum-0 is node 1 [default: 1]
-    #[arg(long, value_name = "N|ordinal", help_heading = "Node")]
+    #[arg(long, value_name = "N", help_heading = "Node")]
     pub id: Option<String>,
 
     /// Directory for the log and snapshots; created if missing [default: kvorum-data]
