@@ -234,10 +234,12 @@ impl Reactor {
         }
         clients.accept(now);
         admin.answer_queries(now, clients, group);
+        clients.advance_etcd(now, group);
         let writes_max = halving.half.filter(|_| !group.log.is_busy());
         group.run_commands(|group| clients.serve(now, group, writes_max));
         group.skip_long_command(now);
         clients.check_passwords(now, group);
+        clients.advance_etcd(now, group);
     }
 
     /// Step 4. Passes the turn's writes to the log thread and the peers.
@@ -262,6 +264,7 @@ impl Reactor {
         self.admin.report_events(now, &mut self.group.node);
         self.clients.follow_cluster(now, &mut self.group);
         self.clients.notify_watchers(now, &self.group.node);
+        self.clients.server.etcd.iter_mut().for_each(|etcd| etcd.dispatch(&self.group.node));
         self.clients.notify_observers(now, &mut self.group.node);
         self.group.advance_snapshots(now, is_idle, &mut self.clients);
         if !self.group.out.replies.is_empty() || self.clients.has_unflushed() {

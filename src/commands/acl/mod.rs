@@ -11,12 +11,14 @@
 mod access;
 pub(crate) mod commands;
 mod denials;
+mod etcd;
 mod requests;
 mod selector;
 mod user;
 
 pub use crate::data::leases::owners::uses_leases;
 pub use denials::{Context, Denials};
+pub use etcd::{EtcdGrants, EtcdUse};
 pub use requests::in_name_of;
 pub(super) use user::modifier_version;
 pub use user::{ModifierError, User};

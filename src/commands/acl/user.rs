@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, HARDENED, NEWEST};
 use kvorum_protocol::resp::Arguments;
 
 use super::selector::{STORED, Selector};
-use super::{Denial, Reason};
+use super::{Denial, EtcdGrants, Reason};
 use crate::table::resolve;
 use crate::table::spec::CommandSpec;
 
@@ -38,6 +38,8 @@ pub enum ModifierError {
     FirstArgument,
     /// More passwords than a user may have.
     TooManyPasswords,
+    /// A pattern for etcd keys that is neither a key nor a prefix.
+    EtcdPattern,
 }
 
 impl fmt::Display for ModifierError {
@@ -65,6 +67,9 @@ impl fmt::Display for ModifierError {
             ModifierError::TooManyPasswords => {
                 "A user has at most 8 passwords; remove one that is not used any more"
             }
+            ModifierError::EtcdPattern => {
+                "A pattern for etcd keys must be a literal key, or a literal prefix followed by *"
+            }
         })
     }
 }
@@ -78,6 +83,7 @@ pub struct User {
     passwords: Vec<Box<str>>,
     root: Selector,
     others: Vec<Selector>,
+    etcd: EtcdGrants,
 }
 
 /// Shows the permissions and omits the password hashes.
@@ -94,6 +100,13 @@ impl User {
     pub fn unrestricted() -> User {
         let (is_on, needs_no_password, root) = (true, true, Selector::all());
         User { is_on, needs_no_password, root, ..User::default() }
+    }
+
+    /// Returns the `default` user as long as no `ACL SETUSER` has changed it. Only this user has
+    /// the etcd keyspace without a rule, so that etcd clients work on a node without users.
+    #[must_use]
+    pub fn initial_default() -> User {
+        User { etcd: EtcdGrants::all(), ..User::unrestricted() }
     }
 
     /// Parses the output of [`rules`](User::rules). Ignores unknown rules, which a later release
@@ -138,6 +151,8 @@ impl User {
             _ if is("resetpass") => (self.needs_no_password, self.passwords) = (false, Vec::new()),
             _ if is("clearselectors") => self.others.clear(),
             _ if is("reset") => *self = User::default(),
+            _ if cluster_version >= ETCD && is("resetetcd") => self.etcd = EtcdGrants::default(),
+            _ if cluster_version >= ETCD && EtcdGrants::is_rule(word) => self.etcd.add(word)?,
             [b'#', hash @ ..] => {
                 let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
                 let hash = hash.ok_or(ModifierError::Hash)?;
@@ -188,6 +203,10 @@ impl User {
             text.extend_from_slice(&selector.text());
             text.push(b')');
         }
+        for rule in self.etcd.rules() {
+            text.push(b' ');
+            text.extend(rule);
+        }
         text
     }
 
@@ -198,9 +217,17 @@ impl User {
 
     /// Returns the commands, keys and channels of each selector for `ACL GETUSER`, root first.
     pub(crate) fn selectors(&self) -> impl ExactSizeIterator<Item = [Vec<u8>; 3]> {
-        let selectors: Vec<_> = std::iter::once(&self.root).chain(&self.others).collect();
         let shown = |of: &Selector| [of.commands().into_bytes(), of.keys(), of.channels()];
-        selectors.into_iter().map(shown)
+        let mut all: Vec<_> = std::iter::once(&self.root).chain(&self.others).map(shown).collect();
+        let keys = Some(self.root.keys()).filter(|keys| !keys.is_empty());
+        all[0][1] = keys.into_iter().chain(self.etcd.rules()).collect::<Vec<_>>().join(&b' ');
+        all.into_iter()
+    }
+
+    /// Returns the user's permissions in the etcd keyspace.
+    #[must_use]
+    pub fn etcd(&self) -> &EtcdGrants {
+        &self.etcd
     }
 
     /// Returns whether the user is enabled.
@@ -275,6 +302,9 @@ impl User {
 /// Returns the lowest cluster version that accepts one word of `ACL SETUSER`, or [`COMMANDS`] if
 /// none does. The word may be a selector or a part of one.
 pub(crate) fn modifier_version(word: &[u8]) -> u16 {
+    if EtcdGrants::is_rule(word) {
+        return ETCD;
+    }
     let word = word.strip_prefix(b"(").unwrap_or(word);
     let rules = word.strip_suffix(b")").unwrap_or(word).split(|byte| *byte == b' ');
     let first_version = |rule| {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -12,7 +13,7 @@ use super::lifecycle::ADMIN;
 use crate::command_error::CommandError;
 use crate::keyspace::{KeyspaceMut, within};
 use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, argument};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, Secrets, argument};
 
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;
@@ -25,6 +26,8 @@ pub(super) const CONFIG_RECORD: CommandSpec = CommandSpec {
     about: About {
         flags: &[Admin, NoScript, Loading, Stale],
         arguments: &[argument("name", Kind::String), argument("value", Kind::String)],
+        secrets: Some(Secrets::From(3)),
+        options_version: Some(|args| Record::parse(args.get(2)).map_or(COMMANDS, Record::version)),
         ..ADMIN
     },
 };
@@ -36,6 +39,8 @@ pub enum Record {
     Addresses(NodeId),
     /// The last request for a leadership transfer.
     Transfer,
+    /// The key with which a member signs the tokens of etcd clients.
+    TokenKey(NodeId),
 }
 
 impl Record {
@@ -47,10 +52,17 @@ impl Record {
     }
 
     fn parse(name: &[u8]) -> Option<Record> {
-        match str::from_utf8(name).ok()? {
-            "transfer" => Some(Record::Transfer),
-            name => Some(Record::Addresses(NodeId(name.strip_prefix("addresses:")?.parse().ok()?))),
+        let name = str::from_utf8(name).ok()?;
+        match name.split_once(':') {
+            Some(("addresses", member)) => Some(Record::Addresses(NodeId(member.parse().ok()?))),
+            Some(("token-key", member)) => Some(Record::TokenKey(NodeId(member.parse().ok()?))),
+            _ => (name == "transfer").then_some(Record::Transfer),
         }
+    }
+
+    /// Returns the cluster version that the record needs, beyond that of the command.
+    fn version(self) -> u16 {
+        if matches!(self, Record::TokenKey(_)) { ETCD } else { COMMANDS }
     }
 }
 
@@ -60,6 +72,7 @@ impl fmt::Display for Record {
         match self {
             Record::Addresses(member) => write!(f, "addresses:{}", member.0),
             Record::Transfer => f.write_str("transfer"),
+            Record::TokenKey(member) => write!(f, "token-key:{}", member.0),
         }
     }
 }
@@ -70,7 +83,8 @@ fn store<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let record = Record::parse(args.get(2)).ok_or(CommandError::Syntax)?;
+    let record = Record::parse(args.get(2)).filter(|it| it.version() <= keys.cluster_version());
+    let record = record.ok_or(CommandError::Syntax)?;
     if args.get(3).len() > VALUE_BYTES_MAX {
         return Err(CommandError::Words(
             "ERR the value of a record is over the limit of 1024 bytes",

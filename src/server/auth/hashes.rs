@@ -163,13 +163,16 @@ fn hash(password: &[u8]) -> Box<str> {
 /// Whether a password matches a hash. The comparison takes constant time.
 fn is_hash_of(password: &[u8], hash: &str) -> bool {
     if !hash.starts_with('$') {
-        let is_same = |(one, other): (u8, u8)| one ^ other;
-        let digest = sha256(password);
-        let pairs = digest.bytes().zip(hash.bytes());
-        return digest.len() == hash.len() && pairs.map(is_same).fold(0, |all, one| all | one) == 0;
+        return is_same_secret(sha256(password).as_bytes(), hash.as_bytes());
     }
     let hash = parse_argon2(hash);
     hash.is_some_and(|hash| Argon2::default().verify_password(password, &hash).is_ok())
+}
+
+/// Compares two secrets, in a time that depends only on their lengths.
+pub fn is_same_secret(one: &[u8], other: &[u8]) -> bool {
+    let differences = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
+    one.len() == other.len() && differences == 0
 }
 
 /// Parses an argon2 hash, unless it is incomplete or too expensive to verify.

@@ -1,18 +1,19 @@
 //! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
 //! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and
-//! `permissions` authenticates and authorizes a connection.
+//! `permissions` authenticates and authorizes a connection. `tokens` are for etcd clients.
 
 mod hashes;
 mod logins;
 mod permissions;
 mod published;
+mod tokens;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use kvorum_commands::acl::{DEFAULT, Denial, Denials, User};
+use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdUse, User};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use kvorum_protocol::{LogIndex, Request};
 use sha2::Sha256;
@@ -20,7 +21,7 @@ use sha2::Sha256;
 use crate::core::Node;
 use crate::server::connection::QuotaHandle;
 
-pub use hashes::{HashThread, sha256};
+pub use hashes::{HashThread, is_same_secret, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
 pub use permissions::{Login, PasswordCheck, Unhashed, refusal_response};
@@ -31,6 +32,30 @@ pub use published::{Profile, PublishedUsers};
 struct Account {
     name: Box<str>,
     user: User,
+}
+
+/// A permission that a call on the etcd keyspace needs.
+#[derive(Clone, Copy, Debug)]
+pub enum EtcdNeed<'a> {
+    /// For the keys that a `key` and a `range_end` select.
+    Range(EtcdUse, &'a [u8], &'a [u8]),
+    /// For at least one key. A user who may write counts as a reader too.
+    Any(EtcdUse),
+    /// For the whole keyspace.
+    All(EtcdUse),
+}
+
+impl<'a> EtcdNeed<'a> {
+    /// Returns whether it is for reading or for writing.
+    pub fn usage(&self) -> EtcdUse {
+        let (EtcdNeed::Range(usage, ..) | EtcdNeed::Any(usage) | EtcdNeed::All(usage)) = *self;
+        usage
+    }
+
+    /// Returns the first key of a range.
+    pub fn key(&self) -> Option<&'a [u8]> {
+        if let EtcdNeed::Range(_, key, _) = self { Some(key) } else { None }
+    }
 }
 
 /// A client's identity and permissions.
@@ -61,6 +86,21 @@ impl Access {
         self.account.as_ref()?.user.permits_request(request).err()
     }
 
+    /// Whether its user has a permission in the etcd keyspace.
+    pub fn permits_etcd(&self, need: EtcdNeed<'_>) -> bool {
+        let grants = self.account.as_ref().map(|account| account.user.etcd());
+        grants.is_some_and(|grants| match need {
+            EtcdNeed::Range(usage, key, range_end) => grants.permit(usage, key, range_end),
+            EtcdNeed::Any(usage) => grants.permit_any(usage) || grants.permit_any(EtcdUse::Write),
+            EtcdNeed::All(usage) => grants.permit_all(usage),
+        })
+    }
+
+    /// Whether the client has presented a password or a certificate.
+    pub fn has_logged_in(&self) -> bool {
+        self.has_logged_in
+    }
+
     /// Whether the client must authenticate first.
     #[inline]
     pub fn needs_login(&self) -> bool {
@@ -73,6 +113,8 @@ pub struct Users {
     accounts: HashMap<Box<str>, Rc<Account>>,
     /// The users' fingerprint when `accounts` was built.
     seen: Option<u64>,
+    /// How often `accounts` was built.
+    generation: u64,
     /// The index of an undecided user change at the end of the log at startup, or 0. No client is
     /// admitted anonymously until it is decided.
     awaited: LogIndex,
@@ -105,6 +147,7 @@ impl Users {
         Users {
             accounts: HashMap::new(),
             seen: None,
+            generation: 0,
             awaited,
             requires_login,
             password: password.map(String::into),
@@ -135,10 +178,11 @@ impl Users {
     pub fn reload(&mut self, node: &Node) {
         let store = node.store();
         self.seen = Some(store.print_of(USERS));
+        self.generation += 1;
         if self.is_decided(node) {
             self.awaited = LogIndex(0);
         }
-        let default = Account { name: DEFAULT.into(), user: User::unrestricted() };
+        let default = Account { name: DEFAULT.into(), user: User::initial_default() };
         let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
         store.each(USERS, |item| {
             let name: Box<str> = String::from_utf8_lossy(item.key()).into();
@@ -148,6 +192,16 @@ impl Users {
         self.accounts = accounts;
         self.logins.note_changed_users();
         self.publish();
+    }
+
+    /// Returns a number that changes whenever the users may have changed.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Whether there is a user besides `default`, or a client must authenticate.
+    pub fn is_configured(&self) -> bool {
+        self.accounts.len() > 1 || !self.allows_anonymous()
     }
 
     /// Replaces this node's password for `default`.
@@ -234,12 +288,15 @@ impl Users {
 
     /// Returns a keyed hash of `words`.
     fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
-        let mac = Hmac::<Sha256>::new_from_slice(&self.secret);
-        let mut mac = mac.expect("HMAC accepts any key length");
-        for word in words {
-            mac.update(&(word.len() as u64).to_le_bytes());
-            mac.update(word);
-        }
-        mac.finalize().into_bytes().into()
+        keyed_hash(&self.secret, words)
     }
+}
+
+fn keyed_hash<'a>(key: &[u8], words: impl Iterator<Item = &'a [u8]>) -> Digest {
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts any key length");
+    for word in words {
+        mac.update(&(word.len() as u64).to_le_bytes());
+        mac.update(word);
+    }
+    mac.finalize().into_bytes().into()
 }

@@ -1,15 +1,15 @@
 //! Authentication and authorization of a connection, for all protocols. Each command of a
 //! restricted user is checked; unrestricted users skip the check.
 
-use kvorum_commands::acl::{self, Context, Denial, Refusal};
+use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
-use super::Access;
 use super::hashes::{Job, check_modifier};
 use super::logins::{Answer, Digest, Ticket, Verdict};
+use super::{Access, EtcdNeed};
 use crate::core::Instant;
 use crate::server::connection::QuotaHandle;
 use crate::server::request::{ClientState, ServerContext, Turn};
@@ -79,6 +79,30 @@ impl ClientState {
         let denial = account.user.permits_request(request).err()?;
         self.note_denial(turn, &denial, Context::TopLevel);
         Some(Refusal::Denied(denial))
+    }
+
+    /// Checks that `access`, the user of one of this connection's calls, has all these permissions.
+    pub fn authorize_etcd<'k>(
+        &self,
+        turn: &mut Turn<'_>,
+        access: &Access,
+        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
+    ) -> bool {
+        let Some(need) = needs.into_iter().find(|need| !access.permits_etcd(*need)) else {
+            return true;
+        };
+        let object = [b"etcd~", need.key().unwrap_or(b"*")].concat().into();
+        let (denial, denials) =
+            (Denial { reason: Reason::Key, object }, &mut turn.server.users.denials);
+        denials.note(&denial, Context::TopLevel, access.user(), &self.describe(), turn.now.wall_ms);
+        false
+    }
+
+    /// Whether the user may read snapshots, as far as the etcd keyspace in them is concerned.
+    #[cold]
+    pub fn may_read_snapshots(&self, turn: &mut Turn<'_>) -> bool {
+        !turn.node.has_etcd_data()
+            || self.authorize_etcd(turn, &self.access, [EtcdNeed::All(EtcdUse::Read)])
     }
 
     fn note_denial(&self, turn: &mut Turn<'_>, denial: &Denial, context: Context) {

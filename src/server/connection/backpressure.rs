@@ -48,6 +48,11 @@ impl Connection {
         self.stall_checks == STALL_CHECKS_MAX && self.unsent_bytes() > 0
     }
 
+    /// Whether it has output for which the client has not opened its HTTP/2 window.
+    pub fn is_flow_controlled(&self) -> bool {
+        matches!(&self.frontend, Frontend::Etcd(etcd) if etcd.held_bytes().1 > 0)
+    }
+
     /// Whether the connection is abandoned, and its unread replies are dropped.
     pub fn is_abandoned(&self) -> bool {
         matches!(self.frontend, Frontend::Abandoned)
@@ -130,12 +135,13 @@ impl Connection {
             }
             return if self.readable { Next::Again } else { self.idle_step() };
         }
-        let awaits_format = first.is_empty() && self.frontend.is_undetected();
+        let awaits_format =
+            first.is_empty() && (self.frontend.is_undetected() || self.frontend.is_etcd());
         if awaits_format && !self.input_ended && self.stall_checks < STALL_CHECKS_MAX {
             return self.idle_step();
         }
         let error = self.frontend.rejection(&first, ErrorCode::Busy, reason);
-        self.outbox.buffer(pool).extend_from_slice(error.as_bytes());
+        self.outbox.buffer(pool).extend(error);
         self.close_state = CloseState::AfterReplies;
         match self.send(pool) {
             Some(next) => next,

@@ -45,7 +45,7 @@ impl Connection {
         };
         self.tls_state = TlsState::Settled;
         let pause = match &turn.server.tls {
-            Some(tls) if begins_tls => match tls.accept(first) {
+            Some(tls) if begins_tls => match tls.accept(first, self.frontend.is_etcd()) {
                 Ok(session) => {
                     self.stream.secure(session);
                     self.tls_state = TlsState::Handshake;
@@ -60,13 +60,13 @@ impl Connection {
             },
             Some(tls) if tls.is_required => {
                 let error = self.frontend.rejection(first, ErrorCode::Denied, ONLY_TLS);
-                self.outbox.buffer(pool).extend_from_slice(error.as_bytes());
+                self.outbox.buffer(pool).extend(error);
                 Pause::Close
             }
             None if begins_tls => {
                 // Without a reply the TLS client would wait forever.
                 let error = Port::Main.rejection(b"", ErrorCode::BadRequest, NO_TLS);
-                self.outbox.buffer(pool).extend_from_slice(error.as_bytes());
+                self.outbox.buffer(pool).extend(error);
                 Pause::Close
             }
             _ => return None,
@@ -111,6 +111,9 @@ impl Connection {
         }
         self.tls_state = TlsState::Settled;
         self.unfinished_since = None;
+        if let Frontend::Etcd(etcd) = &mut self.frontend {
+            etcd.is_secure = true;
+        }
         if self.rejection.is_none() {
             self.log_in_by_certificate(turn);
         }

@@ -9,6 +9,7 @@ use super::Connection;
 use super::quotas::{QuotaHandle, Quotas, network};
 use crate::config::Config;
 use crate::core::Instant;
+use crate::server::frontends::Frontend;
 use crate::server::request::{ClientState, ServerContext};
 
 /// The error for a connection beyond the node's limit.
@@ -113,7 +114,7 @@ impl BufferTotals {
     }
 
     /// Returns how large this client's inbox, now `inbox_bytes`, may grow.
-    pub(super) fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
+    pub fn inbox_bytes_max(&self, client: &ClientState, inbox_bytes: usize) -> usize {
         let left = self.input_max.saturating_sub(self.bytes.saturating_sub(self.unread_bytes));
         inbox_bytes + client.memory_left().map_or(left, |own| own.min(left))
     }
@@ -155,7 +156,29 @@ impl Connection {
         totals.bytes = totals.bytes + bytes - before.bytes;
         totals.unread_bytes = totals.unread_bytes + unread_bytes - before.unread_bytes;
         self.client.count_buffers(bytes);
-        self.frontend.report_errors(&mut server.observers.commands);
+        match &mut self.frontend {
+            Frontend::Resp(resp) => resp.report_errors(&mut server.observers.commands),
+            Frontend::Etcd(etcd) => {
+                let held = etcd.held_bytes();
+                self.count_calls(held, &mut server.buffers);
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds the input and the output that etcd calls hold to the totals.
+    #[inline(never)]
+    fn count_calls(&mut self, (input, output): (usize, usize), totals: &mut BufferTotals) {
+        self.usage.bytes += input + output;
+        self.usage.unread_bytes += output;
+        totals.bytes += input + output;
+        totals.unread_bytes += output;
+        self.client.count_buffers(self.usage.bytes);
+    }
+
+    /// Returns the bytes that the client had not read at the last update, with those of its calls.
+    pub fn counted_unread_bytes(&self) -> usize {
+        self.usage.unread_bytes
     }
 
     /// Describes the socket and the buffers, for `CLIENT LIST`.

@@ -275,7 +275,7 @@ impl Connection {
         };
         match filled {
             Err(_) => return Next::Drop,
-            Ok(Filled::Nothing) => {}
+            Ok(Filled::Nothing) if !self.frontend.is_etcd() => {}
             Ok(Filled::Shared(input)) => {
                 let served = self.dispatch(turn, input, pool);
                 self.note_progress(served.consumed);
@@ -284,7 +284,7 @@ impl Connection {
                 self.shrink_inbox();
                 self.pause = served.pause;
             }
-            Ok(Filled::Inbox) => {
+            Ok(Filled::Nothing | Filled::Inbox) => {
                 let mut input = std::mem::take(&mut self.inbox);
                 let served = self.dispatch(turn, &input, pool);
                 self.note_progress(served.consumed);

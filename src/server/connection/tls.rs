@@ -18,6 +18,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct ClientTls {
     config: Arc<ServerConfig>,
+    /// The configuration of the etcd port, which offers the HTTP versions by ALPN.
+    http_config: Arc<ServerConfig>,
     /// Whether plaintext clients are rejected.
     pub is_required: bool,
     /// The handshake budget of this turn.
@@ -28,17 +30,19 @@ pub struct ClientTls {
 impl ClientTls {
     /// Creates the TLS state from `config`.
     pub fn new(config: Arc<ServerConfig>, is_required: bool) -> ClientTls {
-        ClientTls { config, is_required, handshakes: Handshakes::default(), logged_at: None }
+        let (http_config, handshakes) = (with_http(&config), Handshakes::default());
+        ClientTls { config, http_config, is_required, handshakes, logged_at: None }
     }
 
     /// Replaces the configuration for new connections. Existing ones are unaffected.
     pub fn set_config(&mut self, config: Arc<ServerConfig>) {
-        self.config = config;
+        (self.http_config, self.config) = (with_http(&config), config);
     }
 
     /// Starts a TLS session whose first bytes, `received`, are already read.
-    pub fn accept(&self, received: &[u8]) -> Result<Session, Failure> {
-        Ok(Session::server(&self.config)?.after(received))
+    pub fn accept(&self, received: &[u8], is_http: bool) -> Result<Session, Failure> {
+        let config = if is_http { &self.http_config } else { &self.config };
+        Ok(Session::server(config)?.after(received))
     }
 
     /// Logs a failed handshake, rate-limited.
@@ -48,4 +52,10 @@ impl ClientTls {
             log::info!("{peer}: TLS handshake failed: {error}");
         }
     }
+}
+
+fn with_http(config: &ServerConfig) -> Arc<ServerConfig> {
+    let mut config = config.clone();
+    config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+    Arc::new(config)
 }

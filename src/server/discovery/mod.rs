@@ -1,7 +1,7 @@
 //! Lets Sentinel clients and cluster clients find the leader.
 //!
-//! The member list has each member's client address. `records` stores the addresses of cluster
-//! ports and Sentinel ports in the log, and `topology` combines both for a connection's mode.
+//! The member list has each member's client address. `records` stores the addresses of the other
+//! client ports in the log, and `topology` combines both for a connection's mode.
 //! `events` derives Sentinel's events from this node's own view, so they need no log entry.
 
 mod events;
@@ -16,7 +16,7 @@ use crate::core::{Instant, Node};
 use crate::server::request::Turn;
 
 pub use events::Event;
-pub use records::{Addresses, request_transfer};
+pub use records::{Addresses, etcd_address, request_transfer, store_token_key, token_key};
 pub use topology::{cluster_address, cluster_master, topology};
 
 /// The interval at which a node checks the records and the reachability of the other members.
@@ -43,6 +43,8 @@ pub struct Discovery {
     next_write: Instant,
     /// The version of the last transfer request that this node has executed.
     executed_transfer: LogIndex,
+    /// The key for tokens that this process stores if the member has none.
+    token_key: Option<u128>,
 }
 
 impl Discovery {

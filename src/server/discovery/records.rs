@@ -25,6 +25,8 @@ pub struct Addresses<S = String> {
     pub cluster: Option<S>,
     /// The Sentinel port.
     pub sentinel: Option<S>,
+    /// The etcd port.
+    pub etcd: Option<S>,
 }
 
 impl<'a> Addresses<&'a str> {
@@ -33,18 +35,23 @@ impl<'a> Addresses<&'a str> {
         if member != turn.node.config().id {
             return Addresses::stored(turn, member);
         }
-        let Addresses { cluster, sentinel } = &turn.server.discovery.own;
-        Addresses { cluster: cluster.as_deref(), sentinel: sentinel.as_deref() }
+        let Addresses { cluster, sentinel, etcd } = &turn.server.discovery.own;
+        Addresses {
+            cluster: cluster.as_deref(),
+            sentinel: sentinel.as_deref(),
+            etcd: etcd.as_deref(),
+        }
     }
 
     fn stored(turn: &'a Turn<'_>, member: NodeId) -> Addresses<&'a str> {
         let (_, text) = read(turn, Record::Addresses(member)).unwrap_or_default();
         let find = |name: &str| text.split(' ').find_map(|field| field.strip_prefix(name));
-        Addresses { cluster: find("cluster="), sentinel: find("sentinel=") }
+        Addresses { cluster: find("cluster="), sentinel: find("sentinel="), etcd: find("etcd=") }
     }
 
     fn encode(self) -> String {
-        let fields = [("cluster=", self.cluster), ("sentinel=", self.sentinel)];
+        let fields =
+            [("cluster=", self.cluster), ("sentinel=", self.sentinel), ("etcd=", self.etcd)];
         let fields =
             fields.into_iter().filter_map(|(name, address)| Some([name, address?].concat()));
         fields.collect::<Vec<_>>().join(" ")
@@ -81,6 +88,37 @@ pub(super) fn execute_transfer(turn: &mut Turn<'_>) {
     }
 }
 
+/// Returns the address of a member's etcd port, if it is known to have one.
+pub fn etcd_address<'t>(turn: &'t Turn<'_>, member: NodeId) -> Option<&'t str> {
+    Addresses::of(turn, member).etcd
+}
+
+/// Returns the key with which a member signs tokens, if it has issued any.
+pub fn token_key<'t>(turn: &'t Turn<'_>, member: NodeId) -> Option<&'t str> {
+    read(turn, Record::TokenKey(member)).map(|(_, key)| key)
+}
+
+/// Calls `submit` with the write of this node's key for tokens. All writes of a process store the
+/// same key, so that a repeated one invalidates no token.
+pub fn store_token_key<R>(
+    turn: &mut Turn<'_>,
+    submit: impl FnOnce(&mut Turn<'_>, &Command<'_>) -> R,
+) -> R {
+    let key = *turn.server.discovery.token_key.get_or_insert_with(rand::random);
+    let record = Record::TokenKey(turn.node.config().id);
+    with_command(turn, record, &format!("{key:032x}"), submit)
+}
+
+fn with_command<R>(
+    turn: &mut Turn<'_>,
+    record: Record,
+    text: &str,
+    submit: impl FnOnce(&mut Turn<'_>, &Command<'_>) -> R,
+) -> R {
+    let (value, mut scratch) = (prefix(turn) + text, Vec::new());
+    submit(turn, &Command::new(Op::Call(record.call(&value, &mut scratch))))
+}
+
 fn prefix(turn: &Turn<'_>) -> String {
     format!("{:016x} ", turn.group.cluster_id.0)
 }
@@ -96,9 +134,9 @@ fn read<'t>(turn: &'t Turn<'_>, record: Record) -> Option<(LogIndex, &'t str)> {
 fn write(turn: &mut Turn<'_>, record: Record, text: &str) -> bool {
     let has_records = turn.node.forwards_writes();
     if has_records {
-        let (value, mut scratch) = (prefix(turn) + text, Vec::new());
-        let command = Command::new(Op::Call(record.call(&value, &mut scratch)));
-        turn.node.write(turn.now, RECORDS, &command, &Options::default());
+        with_command(turn, record, text, |turn, command| {
+            turn.node.write(turn.now, RECORDS, command, &Options::default())
+        });
     }
     has_records
 }

@@ -1,17 +1,19 @@
 //! The client protocols. A frontend only decodes requests and encodes replies: `request` executes
-//! them. [`binary`] replies in completion order, [`text`] and [`resp`] in request order.
+//! them. [`binary`] replies in completion order, [`text`] and [`resp`] in request order. [`etcd`]
+//! serves a keyspace of its own, and so has its own path to the core.
 //!
 //! To add a protocol, implement [`Protocol`] in a new module here, add its variant to [`Frontend`]
 //! and `dispatch!`, and select it in [`detect`] or by a [`Port`].
 
 mod binary;
 mod detect;
+pub mod etcd;
 mod resp;
 mod text;
 
 use std::net::SocketAddr;
 
-use kvorum_commands::{CommandStats, Mode, Push};
+use kvorum_commands::{Mode, Push};
 use kvorum_protocol::resp::{Args, Version};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
 use mio::net::TcpStream;
@@ -22,6 +24,7 @@ use crate::server::pubsub::{Fanout, Frames};
 use crate::server::request::{ClientState, Served, ServerContext, Turn};
 
 use binary::BinaryFrontend;
+use etcd::EtcdFrontend;
 use resp::{Lookahead, RespFrontend};
 use text::TextFrontend;
 
@@ -40,6 +43,7 @@ pub enum Frontend {
     Binary(BinaryFrontend),
     Text(TextFrontend),
     Resp(Box<RespFrontend>),
+    Etcd(Box<EtcdFrontend>),
     /// The connection is abandoned, and gets no more replies.
     Abandoned,
 }
@@ -52,6 +56,7 @@ macro_rules! dispatch {
             Frontend::Binary($it) => $call,
             Frontend::Text($it) => $call,
             Frontend::Resp($it) => $call,
+            Frontend::Etcd($it) => $call,
             Frontend::Undetected { .. } | Frontend::Abandoned => $otherwise,
         }
     };
@@ -235,7 +240,8 @@ impl Frontend {
     /// Returns the frontend of a new connection on `port`.
     pub fn new(port: Port, peer: SocketAddr, socket: &TcpStream) -> Frontend {
         match port {
-            Port::Main | Port::Local | Port::Etcd => {
+            Port::Etcd => Frontend::Etcd(Box::new(EtcdFrontend::new(peer, socket))),
+            Port::Main | Port::Local => {
                 Frontend::Undetected { pinged: false, mode: Mode::Standalone }
             }
             Port::MainInClusterMode => Frontend::Undetected { pinged: false, mode: Mode::Cluster },
@@ -251,22 +257,24 @@ impl Frontend {
 
     /// Formats the error for a connection that is rejected before its first request, whose `first`
     /// bytes may have arrived.
-    pub fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> String {
-        detect::rejection(self.resp().is_some() || detect::looks_like_resp(first), code, reason)
+    pub fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
+        if self.is_etcd() {
+            return EtcdFrontend::rejection(first, code, reason);
+        }
+        let is_resp = self.resp().is_some() || detect::looks_like_resp(first);
+        detect::rejection(is_resp, code, reason).into()
+    }
+
+    /// Whether the connection is on the etcd port. Its calls also advance without input.
+    #[inline]
+    pub fn is_etcd(&self) -> bool {
+        matches!(self, Frontend::Etcd(_))
     }
 
     /// Takes the pushes that were held back until the end of this round of replies.
     #[inline]
     pub fn take_held(&mut self) -> Option<Vec<u8>> {
         if let Frontend::Resp(resp) = self { resp.take_held() } else { None }
-    }
-
-    /// Counts the RESP error replies since the last call.
-    #[inline]
-    pub fn report_errors(&mut self, stats: &mut CommandStats) {
-        if let Frontend::Resp(resp) = self {
-            resp.report_errors(stats);
-        }
     }
 
     /// Returns the RESP state, for `CLIENT LIST`.
@@ -295,10 +303,13 @@ pub enum Port {
 
 impl Port {
     /// Like [`Frontend::rejection`], for a socket that does not become a connection.
-    pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> String {
+    pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
+        if self == Port::Etcd {
+            return EtcdFrontend::rejection(first, code, reason);
+        }
         let is_resp =
             matches!(self, Port::Resp(_)) && first.is_empty() || detect::looks_like_resp(first);
-        detect::rejection(is_resp, code, reason)
+        detect::rejection(is_resp, code, reason).into()
     }
 }
 

@@ -3,9 +3,11 @@
 mod acceptor;
 mod blocked;
 mod draining;
+mod etcd;
 mod read_ahead;
 mod retry_queue;
 mod sentinel;
+mod users;
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,9 +26,10 @@ use crate::server::auth::HashThread;
 use crate::server::clock;
 use crate::server::connection::{Connection, Connections, Next, OutboxPool};
 use crate::server::frontends::Port;
+use crate::server::frontends::etcd::Service;
 use crate::server::listener::Listener;
 use crate::server::pubsub::{PubSub, PushSender};
-use crate::server::request::blocking::{End, WAITERS};
+use crate::server::request::blocking::WAITERS;
 use crate::server::request::{ClientState, ServerContext, Turn, collect_script_calls};
 use crate::server::stats::latencies::reason_of;
 
@@ -148,6 +151,7 @@ impl Clients {
             .min(self.pubsub.deadline())
             .min(self.server.users.logins.deadline())
             .min(self.server.waiters.deadline())
+            .min(self.server.etcd.as_ref().map_or(Instant::NEVER, |etcd| etcd.deadline()))
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())
     }
@@ -315,18 +319,23 @@ impl Clients {
         let requests = self.server.counters.requests - requests_before;
         connection.client().note_requests(requests, now.monotonic);
         // The larger of before and after: input that was just consumed took time too.
-        let buffer_bytes = connection.counted_bytes().max(connection.buffer_bytes());
+        let mut buffer_bytes = connection.counted_bytes().max(connection.buffer_bytes());
+        if connection.frontend().is_etcd() {
+            // Its calls take time without filling a buffer.
+            buffer_bytes = usize::MAX;
+        }
         connection.update_totals(&mut self.server);
         if connection.is_open() {
             self.pubsub.resume_watches(&mut connection);
         } else {
             // Unsubscribe now: the client may close the socket much later.
             self.pubsub.remove(id);
+            self.cancel_etcd_calls(id);
         }
         self.connections.put_back(connection);
         self.unblock_if_closing(id);
         self.schedule(id, next);
-        for killed in std::mem::take(&mut self.server.control.killed) {
+        while let Some(killed) = self.server.control.killed.pop() {
             // Flush earlier replies first.
             self.flush();
             self.remove(killed);
@@ -345,41 +354,6 @@ impl Clients {
         }
     }
 
-    // Users
-
-    #[cold]
-    fn reload_users(&mut self, node: &Node) {
-        self.server.users.reload(node);
-        self.connections.enqueue_if(|connection| {
-            let watches = self.pubsub.has_watcher(connection.id());
-            let must_close = !connection.renew_access(&self.server.users, watches);
-            if must_close {
-                let peer = connection.client().peer;
-                log::info!("{peer}: closed: its user was changed, disabled or deleted");
-                connection.close();
-                self.server.waiters.end(connection.id(), &End::Closed);
-            } else {
-                self.server.waiters.authorize(connection.id(), &connection.client().access);
-            }
-            must_close
-        });
-    }
-
-    /// Passes this turn's passwords to the hash thread. Before a wrong password is refused, starts
-    /// a linearizable read, after which this node has every user that was created earlier.
-    pub fn check_passwords(&mut self, now: &Now, group: &mut RaftGroup) {
-        let logins = &mut self.server.users.logins;
-        for job in logins.take_jobs() {
-            if let Err(job) = self.hash_thread.submit(job) {
-                // Fail closed: a password that cannot be checked is rejected.
-                logins.on_result(job.fail());
-            }
-        }
-        if logins.begin_catch_up() && group.read_barrier(now, LOGINS, None).is_some() {
-            logins.end_catch_up();
-        }
-    }
-
     // Replies and pushes
 
     /// Encodes the core's replies for their connections. Calls `unclaimed` for each reply without
@@ -391,6 +365,12 @@ impl Clients {
                 if reply.to.connection == WAITERS {
                     let response = out.response(&reply.answer, node.members());
                     self.on_waiter_response(reply.to, &response, node);
+                    continue;
+                }
+                if let Some(etcd) = &mut self.server.etcd
+                    && Service::is_addressed_by(reply.to)
+                {
+                    etcd.on_reply(reply, out, node);
                     continue;
                 }
                 if reply.to == LOGINS {
@@ -525,6 +505,7 @@ impl Clients {
         let Some(connection) = self.connections.remove(id) else { return };
         connection.remove_from_totals(&mut self.server);
         self.pubsub.remove(id);
+        self.cancel_etcd_calls(id);
         self.server.observers.remove_monitor(id);
         self.server.control.remove(id);
         self.unblock_if_closing(id);
@@ -566,8 +547,10 @@ impl Clients {
         }
         let (limit, is_urgent) = (self.server.buffers.output_max, self.server.buffers.are_full());
         let mut candidates: Vec<(usize, u64)> = (self.connections.iter())
-            .filter(|it| !it.is_abandoned() && (is_urgent || it.is_stalled()))
-            .map(|it| (it.unread_bytes(), it.id()))
+            .filter(|it| {
+                !it.is_abandoned() && (is_urgent || it.is_stalled() || it.is_flow_controlled())
+            })
+            .map(|it| (it.unread_bytes().max(it.counted_unread_bytes()), it.id()))
             .collect();
         candidates.sort_unstable();
         while self.server.buffers.is_over_output_max()
@@ -584,6 +567,7 @@ impl Clients {
             if connection.unread_bytes() > EVICTED_BYTES_MAX {
                 self.remove(id);
             }
+            self.cancel_etcd_calls(id);
         }
         // Buffer space is available again for the remaining clients.
         for (_, id) in candidates {

@@ -14,7 +14,7 @@ use crate::core::Instant;
 use crate::server::auth::Users;
 use crate::server::connection::{Admission, BufferTotals, ClientTls};
 use crate::server::discovery::Discovery;
-use crate::server::frontends::Scratch;
+use crate::server::frontends::{Scratch, etcd};
 use crate::server::logging::AuditLog;
 use crate::server::stats::Counters;
 use crate::server::stats::latencies::Latencies;
@@ -39,6 +39,8 @@ pub struct ServerContext {
     pub resp_port: Option<u16>,
     /// The state for Sentinel clients and cluster clients.
     pub discovery: Discovery,
+    /// The state of the etcd port; `None` without that port, and while it is being served.
+    pub etcd: Option<Box<etcd::Service>>,
     /// TLS for clients; `None` without a certificate.
     pub tls: Option<ClientTls>,
     /// The connection limit and the quotas.
@@ -78,6 +80,7 @@ impl ServerContext {
             is_reachable: false,
             resp_port: None,
             discovery: Discovery::default(),
+            etcd: config.etcd_port.as_ref().map(|_| Box::new(etcd::Service::new())),
             tls: None,
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),

@@ -26,6 +26,9 @@ use crate::server::stats::status;
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
 
+const BACKUP_NEEDS_ETCD: &str = "a backup contains the etcd keyspace, which this user may not read; \
+    give the user the rule etcd%R~*";
+
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -276,6 +279,9 @@ impl ClientState {
                 }
                 Err(refusal) => refusal.response(turn.node.members()),
             },
+            Request::SnapshotRead(_) if !self.may_read_snapshots(turn) => {
+                Response::Error { code: ErrorCode::Denied, message: BACKUP_NEEDS_ETCD }
+            }
             Request::SnapshotRead(read) => {
                 self.read_snapshot(turn, tag, *read);
                 return waits(turn);

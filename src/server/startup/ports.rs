@@ -117,7 +117,7 @@ impl Ports {
         })
     }
 
-    /// Returns the advertised addresses of the cluster port and the Sentinel port. `client` is that
+    /// Returns the advertised addresses of the cluster, Sentinel and etcd ports. `client` is that
     /// of the client port.
     ///
     /// # Errors
@@ -136,7 +136,11 @@ impl Ports {
         };
         let cluster = config.cluster_port.as_ref().map(|port| advertised(port, &self.cluster));
         let sentinel = config.sentinel_port.as_ref().map(|port| advertised(port, &self.sentinel));
-        Ok(discovery::Addresses { cluster: cluster.transpose()?, sentinel: sentinel.transpose()? })
+        let etcd =
+            config.etcd_port.as_ref().map(|port| advertised(port, &self.etcd)).transpose()?;
+        etcd.iter().for_each(|address| log::info!("etcd API at {address}"));
+        let (cluster, sentinel) = (cluster.transpose()?, sentinel.transpose()?);
+        Ok(discovery::Addresses { cluster, sentinel, etcd })
     }
 
     /// Whether a client port is reachable from other machines.

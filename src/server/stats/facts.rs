@@ -14,6 +14,7 @@ use log::LevelFilter;
 
 use crate::config::{self, Relaxed};
 use crate::server::discovery::{cluster_address, topology};
+use crate::server::frontends::Frontend;
 use crate::server::logging;
 use crate::server::reactor::READ_BUFFER_BYTES;
 use crate::server::request::{Baseline, ClientState, Turn};
@@ -33,12 +34,15 @@ pub fn with_facts<R>(
     let others = |visit: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {
         let others = turn.clients.iter();
         for connection in others.filter(|other| other.is_open()) {
-            let Some(resp) = connection.frontend().resp() else { continue };
-            let addresses = [resp.peer_address(), resp.local_address()];
-            visit(
-                client_facts(connection.client(), addresses, connection.socket_facts(), turn),
-                resp.state(),
-            );
+            let (addresses, state) = match connection.frontend() {
+                Frontend::Resp(resp) => ([resp.peer_address(), resp.local_address()], resp.state()),
+                Frontend::Etcd(etcd) => {
+                    (etcd.addresses.each_ref().map(String::as_str), &ConnectionState::default())
+                }
+                _ => continue,
+            };
+            let socket = connection.socket_facts();
+            visit(client_facts(connection.client(), addresses, socket, turn), state);
         }
     };
     let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };

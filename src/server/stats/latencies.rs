@@ -8,6 +8,7 @@
 //! time before the turn began: on average, a request waits for half a turn, and is served halfway
 //! through the next.
 
+use kvorum_commands::AuditClass;
 use kvorum_protocol::{Command, ErrorCode, Op, Read, Response};
 
 use crate::core::Instant;
@@ -45,6 +46,15 @@ impl Group {
         match read {
             Read::Call(call) if call.is_script() => Group::Script,
             _ => Group::Read,
+        }
+    }
+
+    /// Returns the group of an etcd call.
+    pub fn of_class(class: AuditClass) -> Group {
+        match class {
+            AuditClass::Read => Group::Read,
+            AuditClass::Change => Group::Write,
+            _ => Group::Other,
         }
     }
 

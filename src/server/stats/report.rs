@@ -9,6 +9,7 @@ use kvorum_protocol::{NodeId, Role};
 
 use super::facts::{client_address, stats_facts, with_cluster};
 use super::latencies::Latencies;
+use crate::server::frontends::etcd::EtcdReport;
 use crate::server::request::{Baseline, Turn};
 use crate::server::stats::process::ProcessUse;
 
@@ -53,6 +54,8 @@ pub struct Report {
     pub connections_max: u64,
     /// How often a connection was paused by a rate limit.
     pub slowed_total: u64,
+    /// The numbers of the etcd port, if the node has one.
+    pub etcd: Option<EtcdReport>,
 }
 
 /// This node's view of a member.
@@ -92,13 +95,14 @@ impl Report {
         let state = node.state();
         let stats = stats_facts(turn, &ProcessUse::default(), &Baseline::default());
         let relaxed = server.config.relaxed(node.voters().len());
+        let etcd_watch_bytes = server.etcd.as_ref().map_or(0, |etcd| etcd.watch_bytes());
         let bytes = [
             ("keys", state.store.bytes()),
             ("sessions", state.sessions.bytes() + state.replies.bytes()),
             ("history", state.history.bytes()),
             ("buffers", server.buffers.bytes()),
             ("log", node.log_memory_bytes()),
-            ("watches", turn.pubsub.watchers.bytes()),
+            ("watches", turn.pubsub.watchers.bytes() + etcd_watch_bytes),
         ];
         with_cluster(turn, Mode::Standalone, |cluster| Report {
             id: cluster.node_id,
@@ -120,6 +124,7 @@ impl Report {
             watches: turn.pubsub.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
+            etcd: server.etcd.as_ref().and_then(|etcd| etcd.report(node)),
         })
     }
 }

@@ -115,6 +115,7 @@ fn line(turn: &Turn<'_>) -> String {
         )
     })
     .expect("writing to a String cannot fail");
+    line.extend(turn.server.discovery.own.etcd.iter().flat_map(|address| [" etcd=", address]));
     line
 }
 

@@ -1,8 +1,9 @@
 //! Every metric's name, type, help text and source. The table in `docs/monitoring.md` is generated
 //! from this output.
 
-use super::{Kind, Metric, Samples, Source, seconds};
+use super::{Kind, Metric, Samples, Source, line, seconds};
 use crate::server::admin::query::ReactorStatus;
+use crate::server::frontends::etcd::EtcdReport;
 use crate::server::stats::latencies::{Group, reason};
 use crate::server::stats::report::Report;
 
@@ -40,10 +41,49 @@ impl Source<'_> {
     fn report(&self) -> impl Iterator<Item = &Report> {
         self.status().map(|status| &status.report)
     }
+
+    /// Yields the numbers of the etcd port, if the node has one.
+    fn etcd(&self) -> impl Iterator<Item = &EtcdReport> {
+        self.report().flat_map(|report| &report.etcd)
+    }
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 5] = [&CLUSTER, &REQUESTS, &MEMORY, &DISK, &PROCESS];
+pub const METRICS: [&[Metric]; 6] = [&CLUSTER, &REQUESTS, &ETCD, &MEMORY, &DISK, &PROCESS];
+
+const ETCD: [Metric; 7] = [
+    counter(
+        "kvorum_etcd_requests_total",
+        "Finished etcd calls, by method and gRPC code.",
+        |source, out| {
+            for (method, code, count) in source.etcd().flat_map(|etcd| &etcd.calls) {
+                let name = out.name;
+                line(
+                    out.out,
+                    format_args!("{name}{{method=\"{method}\",code=\"{code}\"}} {count}"),
+                );
+            }
+        },
+    ),
+    gauge("kvorum_etcd_watches", "Watches of etcd clients on this node.", |source, out| {
+        source.etcd().for_each(|etcd| out.one(etcd.watches));
+    }),
+    gauge("kvorum_etcd_revision", "Current revision of the etcd keyspace.", |source, out| {
+        source.etcd().for_each(|etcd| out.one(etcd.revision));
+    }),
+    gauge("kvorum_etcd_compacted_revision", "Revision of the last compaction.", |source, out| {
+        source.etcd().for_each(|etcd| out.one(etcd.compacted));
+    }),
+    gauge("kvorum_etcd_keys", "Keys in the etcd keyspace.", |source, out| {
+        source.etcd().for_each(|etcd| out.one(etcd.sizes.keys));
+    }),
+    gauge("kvorum_etcd_leases", "Leases in the etcd keyspace.", |source, out| {
+        source.etcd().for_each(|etcd| out.one(etcd.sizes.leases));
+    }),
+    gauge("kvorum_etcd_bytes", "Memory of the etcd keyspace, with its history.", |source, out| {
+        source.etcd().for_each(|etcd| out.one(etcd.sizes.bytes));
+    }),
+];
 
 const CLUSTER: [Metric; 17] = [
     gauge("kvorum_build_info", "Always 1. The label is the kvorum version.", |_, out| {

@@ -114,5 +114,5 @@ pub fn reject(mut stream: TcpStream, port: Port, reason: &str) {
     let mut first = [0; 1024];
     let count = stream.read(&mut first).unwrap_or_default();
     // If the write fails, the client still sees the close.
-    let _ = stream.write(port.rejection(&first[..count], ErrorCode::Busy, reason).as_bytes());
+    let _ = stream.write(&port.rejection(&first[..count], ErrorCode::Busy, reason));
 }

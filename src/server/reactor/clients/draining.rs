@@ -9,9 +9,14 @@ impl Clients {
     }
 
     /// Closes each connection whose input is executed up to the end of a request. A blocked
-    /// connection closes too, because its later requests could wait forever.
+    /// connection closes too, because its later requests could wait forever. A connection of the
+    /// etcd port announces the shutdown to its client, and then closes itself.
     pub fn close_drained(&mut self) {
+        self.server.etcd.iter_mut().for_each(|etcd| etcd.drain());
         self.connections.enqueue_if(|connection| {
+            if self.server.etcd.as_ref().is_some_and(|etcd| etcd.has(connection.id())) {
+                return false;
+            }
             let is_drained = connection.socket_facts().input_bytes == 0;
             let closes =
                 connection.is_open() && (is_drained || self.server.waiters.has(connection.id()));

@@ -5,6 +5,7 @@ mod monitors;
 mod timing;
 mod translate;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use kvorum_commands::{
@@ -162,6 +163,35 @@ impl Observers {
             address: client.peer,
             protocol: "tls",
             command: Observed::new(args.of(&[])),
+            outcome,
+        });
+    }
+
+    /// Whether the node has an audit log.
+    pub fn has_audit_log(&self) -> bool {
+        self.audit.is_some()
+    }
+
+    /// Audits a call of the etcd port. No other observer sees it, because reading their output
+    /// needs no permission in the etcd keyspace.
+    pub fn note_etcd(
+        &mut self,
+        now: &Now,
+        (user, address): (&str, SocketAddr),
+        (method, class): (&'static str, AuditClass),
+        names: &[&[u8]],
+        outcome: &str,
+    ) {
+        let Some(audit) = &mut self.audit else { return };
+        let mut args = Args::new();
+        [method.as_bytes()].iter().chain(names).for_each(|word| args.add(word));
+        let command = Observed::verb(method, class, args.of(&[]));
+        audit.note(&Entry {
+            at_ms: now.wall_ms,
+            user,
+            address,
+            protocol: "etcd",
+            command,
             outcome,
         });
     }

@@ -1,0 +1,72 @@
+//! The writes and the transactions of the KV service.
+
+use kvorum_commands::acl::EtcdUse::{Read, Write as Change};
+use kvorum_etcd::Write;
+use kvorum_etcd::messages::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, ImportRequest,
+    ImportResponse, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
+};
+
+use crate::server::auth::EtcdNeed;
+use crate::server::frontends::etcd::status::Status;
+use crate::server::frontends::etcd::task::{Advanced, Context, task, view, write_and_respond};
+
+/// Appends the permissions for changing a range, and for reading it if the caller gets `prev_kv`.
+fn add_write<'a>(key: &'a [u8], range_end: &'a [u8], prev_kv: bool, needs: &mut Vec<EtcdNeed<'a>>) {
+    needs.push(EtcdNeed::Range(Change, key, range_end));
+    needs.extend(prev_kv.then_some(EtcdNeed::Range(Read, key, range_end)));
+}
+
+/// Appends the permissions for the comparisons and for both branches.
+fn add_txn<'a>(txn: &'a TxnRequest, needs: &mut Vec<EtcdNeed<'a>>) {
+    needs.extend(txn.compare.iter().map(|it| EtcdNeed::Range(Read, &it.key, &it.range_end)));
+    for operation in txn.success.iter().chain(&txn.failure).flat_map(|it| &it.request) {
+        match operation {
+            Operation::Range(it) => needs.push(EtcdNeed::Range(Read, &it.key, &it.range_end)),
+            Operation::Put(it) => add_write(&it.key, &[], it.prev_kv, needs),
+            Operation::DeleteRange(it) => add_write(&it.key, &it.range_end, it.prev_kv, needs),
+            Operation::Txn(nested) => add_txn(nested, needs),
+        }
+    }
+}
+
+pub fn put(context: &mut Context<'_, '_>, request: PutRequest) -> Advanced {
+    let mut needs = Vec::new();
+    add_write(&request.key, &[], request.prev_kv, &mut needs);
+    context.authorize(&needs)?;
+    write_and_respond::<PutResponse>(Write::Put(request))
+}
+
+pub fn delete_range(context: &mut Context<'_, '_>, request: DeleteRangeRequest) -> Advanced {
+    let mut needs = Vec::new();
+    add_write(&request.key, &request.range_end, request.prev_kv, &mut needs);
+    context.authorize(&needs)?;
+    write_and_respond::<DeleteRangeResponse>(Write::DeleteRange(request))
+}
+
+pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
+    let mut needs = Vec::new();
+    add_txn(&request, &mut needs);
+    context.authorize(&needs)?;
+    if !request.is_read_only() {
+        return write_and_respond::<TxnResponse>(Write::Txn(request));
+    }
+    let is_serializable = request.is_serializable();
+    let read = task(move |context| context.respond(view(context.turn).txn(&request)?));
+    context.read(is_serializable, read)
+}
+
+/// Authorizes a call that affects all keys.
+pub fn authorize_all(context: &mut Context<'_, '_>) -> Result<(), Status> {
+    context.authorize(&[EtcdNeed::All(Change)])
+}
+
+pub fn compact(context: &mut Context<'_, '_>, request: CompactionRequest) -> Advanced {
+    authorize_all(context)?;
+    write_and_respond::<CompactionResponse>(Write::Compact(request))
+}
+
+/// Loads a batch of `kvorum import`. The call is authorized before its request is decoded.
+pub fn import(request: ImportRequest) -> Advanced {
+    write_and_respond::<ImportResponse>(Write::Import(request))
+}

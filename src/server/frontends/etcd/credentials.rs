@@ -1,0 +1,141 @@
+//! Finds the user of a call, and checks its permissions.
+//!
+//! Credentials belong to a call, because a proxy may share a connection among users. A token
+//! selects the user. Without one, the client certificate does, or else the call is anonymous.
+
+use std::rc::Rc;
+
+use kvorum_commands::AuditClass;
+use kvorum_commands::acl::EtcdUse;
+use kvorum_etcd::Error;
+use kvorum_protocol::ErrorCode;
+
+use super::status::Status;
+use super::task::Context;
+use crate::server::auth::{Access, EtcdNeed, Login, is_same_secret};
+use crate::server::discovery::token_key;
+use crate::server::request::{ClientState, Turn};
+use crate::server::stats::observers::ACCEPTED;
+
+/// The credentials that a connection has presented.
+pub struct Credentials {
+    /// The user that its certificate names.
+    certified: Option<Box<str>>,
+    /// The last valid token, with the generation of the users and the result of its check.
+    verified: Option<(Box<[u8]>, u64, Rc<Access>)>,
+}
+
+impl Credentials {
+    /// Records the certificate of a connection that has sent no request yet.
+    pub fn new(client: &ClientState) -> Credentials {
+        let certified = client.access.has_logged_in().then(|| client.user().into());
+        Credentials { certified, verified: None }
+    }
+
+    fn identify(
+        &mut self,
+        token: Option<&[u8]>,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+    ) -> Result<Rc<Access>, Error> {
+        let (users, generation) = (&turn.server.users, turn.server.users.generation());
+        let Some(token) = token else {
+            let certified = self.certified.as_ref().map(|name| users.admit(name));
+            let access = certified.unwrap_or_else(|| Some(users.anonymous_access()));
+            return access
+                .filter(|access| !access.needs_login())
+                .map(Rc::new)
+                .ok_or(Error::UserEmpty);
+        };
+        if let Some((known, checked, access)) = &self.verified
+            && *checked == generation
+            && is_same_secret(known, token)
+        {
+            return Ok(Rc::clone(access));
+        }
+        let access = users.verify_token(token, |member| token_key(turn, member));
+        let access = access.ok_or(Error::InvalidAuthToken)?;
+        // The quotas of the latest user apply to the connection, and CLIENT LIST shows that user.
+        if client.switch_user(turn.server, access.clone(), turn.now.monotonic) != Login::Done {
+            return Err(Error::TooManyRequests);
+        }
+        Ok(Rc::clone(&self.verified.insert((token.into(), generation, Rc::new(access))).2))
+    }
+}
+
+/// The user of a call.
+pub struct Caller {
+    token: Option<Box<[u8]>>,
+    /// The generation of the users for which `access` is valid.
+    generation: Option<u64>,
+    access: Result<Rc<Access>, Error>,
+}
+
+impl Caller {
+    pub fn new(token: Option<Box<[u8]>>) -> Caller {
+        Caller { token, generation: None, access: Err(Error::UserEmpty) }
+    }
+
+    /// Identifies the user again if the users have changed, and returns whether they have. An
+    /// invalid token is always checked again, because this node may not have had its key.
+    pub fn update(
+        &mut self,
+        credentials: &mut Credentials,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let generation = turn.server.users.generation();
+        let before = self.generation.replace(generation);
+        if before != Some(generation) || self.has_invalid_token() {
+            self.access = credentials.identify(self.token.as_deref(), client, turn);
+        }
+        before.is_some_and(|before| before != generation)
+    }
+
+    pub fn has_invalid_token(&self) -> bool {
+        matches!(self.access, Err(Error::InvalidAuthToken))
+    }
+
+    /// Returns the user's permissions, or the reason why the call has no user.
+    pub fn access(&self) -> Result<&Access, Error> {
+        self.access.as_deref().map_err(|error| *error)
+    }
+}
+
+impl Context<'_, '_> {
+    /// Checks that the caller has all these permissions, without an entry in the audit log.
+    pub fn check<'k>(
+        &mut self,
+        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
+    ) -> Result<(), Status> {
+        let is_permitted = self.client.authorize_etcd(self.turn, self.caller.access()?, needs);
+        if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
+    }
+
+    /// Checks that the caller has all these permissions, and audits the call.
+    pub fn authorize(&mut self, needs: &[EtcdNeed<'_>]) -> Result<(), Status> {
+        let result = self.check(needs.iter().copied());
+        if self.turn.server.observers.has_audit_log() {
+            let outcome = match result {
+                Ok(()) => ACCEPTED,
+                Err(_) if self.caller.access().is_ok() => ErrorCode::Denied.word(),
+                Err(_) => ErrorCode::LoginRequired.word(),
+            };
+            let mut keys: Vec<_> = needs.iter().filter_map(EtcdNeed::key).collect();
+            keys.dedup();
+            let only_reads =
+                !needs.is_empty() && needs.iter().all(|it| it.usage() == EtcdUse::Read);
+            self.audit(&keys, only_reads, outcome);
+        }
+        result
+    }
+
+    /// Adds the call to the audit log.
+    pub fn audit(&mut self, names: &[&[u8]], only_reads: bool, outcome: &str) {
+        let Some(method) = self.method else { return };
+        let class = if only_reads { AuditClass::Read } else { method.class() };
+        let user = self.caller.access().map_or("", Access::user);
+        let (now, observers) = (self.turn.now, &mut self.turn.server.observers);
+        observers.note_etcd(now, (user, self.client.peer), (method.name(), class), names, outcome);
+    }
+}

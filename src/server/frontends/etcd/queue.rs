@@ -1,0 +1,266 @@
+//! The requests of the etcd port that wait in the core.
+//!
+//! The core sees two clients, whatever the number of connections: one sends all writes, and one all
+//! read barriers, so that a read never waits for an unrelated write. All linearizable reads of a
+//! turn share one barrier, and all its lease renewals share entries.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_etcd::limits::RENEWALS_MAX;
+use kvorum_etcd::messages::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RenewRequest, RenewResponse,
+};
+use kvorum_etcd::{Error, Write, decode_reply};
+use kvorum_protocol::{Command, Response};
+use slab::Slab;
+
+use super::status::Status;
+use super::task::CallId;
+use crate::core::{
+    self, Answer, Instant, Node, Options, Output, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
+};
+use crate::server::request::Turn;
+
+/// The connection ids in the core. No real connection has them.
+const WRITES: u64 = u64::MAX - 16;
+const BARRIERS: u64 = u64::MAX - 17;
+
+/// The interval at which a shared request is retried while the core has no capacity.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The result of a call's request.
+#[derive(Debug)]
+pub enum Reply {
+    /// The reply of an entry.
+    Applied(Bytes),
+    /// The responses to the call's renewals, in order.
+    Renewed(Vec<LeaseKeepAliveResponse>),
+    /// The barrier has passed.
+    Passed,
+    Failed(Status),
+}
+
+/// The calls that wait for one reply of the core.
+#[derive(Debug)]
+enum Waiting {
+    /// `None` if no call needs the reply.
+    Write(Option<CallId>),
+    Barrier(Vec<CallId>),
+    /// Each call with the number of its renewals.
+    Renewals(Vec<(CallId, usize)>),
+}
+
+/// The requests in the core, and those that wait for the end of the turn.
+#[derive(Debug, Default)]
+pub struct Queue {
+    /// By the tag of the reply.
+    waiting: Slab<Waiting>,
+    readers: Vec<CallId>,
+    renewals: VecDeque<(CallId, Vec<LeaseKeepAliveRequest>)>,
+    /// Writes whose calls have ended.
+    cleanups: VecDeque<Write>,
+    /// Since when the core has had no capacity for these, and when they are retried.
+    blocked: Option<(Instant, Instant)>,
+    replies: Vec<(CallId, Reply)>,
+    scratch: Vec<u8>,
+}
+
+impl Queue {
+    pub fn is_addressed_by(to: ReplyTo) -> bool {
+        matches!(to.connection, WRITES | BARRIERS)
+    }
+
+    /// Returns the reply address of the next request.
+    fn next_address(&self, connection: u64) -> ReplyTo {
+        let tag = u32::try_from(self.waiting.vacant_key()).expect("the core limits its requests");
+        ReplyTo { forwards: true, ..ReplyTo::new(connection, tag) }
+    }
+
+    /// Submits a call's command. Returns false if it must be retried later.
+    ///
+    /// # Errors
+    /// The command is refused, and not applied.
+    pub fn command(
+        &mut self,
+        turn: &mut Turn<'_>,
+        call: CallId,
+        command: &Command<'_>,
+    ) -> Result<bool, Refusal> {
+        // The cleanup of a canceled Lock must not delete the key of its repetition.
+        let is_admitted =
+            self.submit_cleanups(turn, false) && admit(turn, self.next_address(WRITES), command)?;
+        if is_admitted {
+            self.waiting.insert(Waiting::Write(Some(call)));
+        }
+        Ok(is_admitted)
+    }
+
+    /// Like [`command`](Queue::command), for a write to the etcd keyspace.
+    pub fn write(
+        &mut self,
+        turn: &mut Turn<'_>,
+        call: CallId,
+        write: &Write,
+    ) -> Result<bool, Refusal> {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let result = self.command(turn, call, &write.command(&mut scratch));
+        self.scratch = scratch;
+        result
+    }
+
+    /// Lets a call wait until this node has applied all writes that have completed by now.
+    pub fn barrier(&mut self, call: CallId) {
+        self.readers.push(call);
+    }
+
+    /// Lets a call wait for the renewal of at most [`RENEWALS_MAX`] leases.
+    pub fn renew(&mut self, call: CallId, leases: Vec<LeaseKeepAliveRequest>) {
+        self.renewals.push_back((call, leases));
+    }
+
+    /// Submits a write whose outcome no call waits for.
+    pub fn clean_up(&mut self, write: Write) {
+        self.cleanups.push_back(write);
+    }
+
+    /// Returns when [`submit`](Queue::submit) has work.
+    pub fn deadline(&self) -> Instant {
+        match self.blocked {
+            Some((_, retry_at)) => retry_at,
+            None if self.cleanups.is_empty() => Instant::NEVER,
+            None => Instant::default(),
+        }
+    }
+
+    /// Submits the shared requests. They fail if the core has no capacity for a quorum timeout.
+    pub fn submit(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        let since = self.blocked.map_or(now, |(since, _)| since);
+        let is_late = now.since(since) > turn.node.config().quorum_timeout;
+        let is_done = self.submit_barrier(turn, is_late)
+            & (self.submit_renewals(turn, is_late) && self.submit_cleanups(turn, is_late));
+        self.blocked = (!is_done).then_some((since, now.after(RETRY_INTERVAL)));
+    }
+
+    fn submit_barrier(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
+        if self.readers.is_empty() {
+            return true;
+        }
+        let result = match turn.node.etcd_barrier(turn.now, self.next_address(BARRIERS)) {
+            Ok(ReadOutcome::Later) if !is_late => return false,
+            Ok(ReadOutcome::Later) => Some(Err(Refusal::Busy)),
+            Ok(ReadOutcome::Waiting { .. }) => None,
+            Ok(ReadOutcome::Ready(..)) => Some(Ok(&[][..])),
+            Err(refusal) => Some(Err(refusal)),
+        };
+        let waiting = Waiting::Barrier(std::mem::take(&mut self.readers));
+        match result {
+            Some(result) => self.answer(waiting, result),
+            None => _ = self.waiting.insert(waiting),
+        }
+        true
+    }
+
+    fn submit_renewals(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
+        while !self.renewals.is_empty() {
+            let (mut leases, mut calls) = (Vec::new(), Vec::new());
+            for (call, own) in &self.renewals {
+                if leases.len() + own.len() > RENEWALS_MAX {
+                    break;
+                }
+                leases.extend_from_slice(own);
+                calls.push((*call, own.len()));
+            }
+            let (write, count) = (Write::Renew(RenewRequest { leases }), calls.len());
+            if !self.submit_shared(turn, &write, Waiting::Renewals(calls), is_late) {
+                return false;
+            }
+            self.renewals.drain(..count);
+        }
+        true
+    }
+
+    fn submit_cleanups(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
+        while let Some(write) = self.cleanups.pop_front() {
+            if !self.submit_shared(turn, &write, Waiting::Write(None), is_late) {
+                self.cleanups.push_front(write);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns false if the write must be retried later.
+    fn submit_shared(
+        &mut self,
+        turn: &mut Turn<'_>,
+        write: &Write,
+        waiting: Waiting,
+        is_late: bool,
+    ) -> bool {
+        let to = self.next_address(WRITES);
+        match admit(turn, to, &write.command(&mut self.scratch)) {
+            Ok(true) => _ = self.waiting.insert(waiting),
+            Ok(false) if !is_late => return false,
+            Ok(false) => self.answer(waiting, Err(Refusal::Busy)),
+            Err(refusal) => self.answer(waiting, Err(refusal)),
+        }
+        true
+    }
+
+    /// Takes a reply of the core.
+    pub fn on_reply(&mut self, reply: &core::Reply, out: &Output, node: &Node) {
+        let waiting = self.waiting.remove(reply.to.tag as usize);
+        let result = match (reply.answer, out.response(&reply.answer, node.members())) {
+            (Answer::Refused(refusal), _) => Err(refusal),
+            (_, Response::Reply { reply, .. }) => Ok(reply),
+            _ => Ok(&[][..]),
+        };
+        self.answer(waiting, result);
+    }
+
+    fn answer(&mut self, waiting: Waiting, result: Result<&[u8], Refusal>) {
+        match waiting {
+            Waiting::Write(None) => {}
+            Waiting::Write(Some(call)) => self.replies.push(match result {
+                Ok(reply) => (call, Reply::Applied(Bytes::copy_from_slice(reply))),
+                Err(refusal) => (call, Reply::Failed(refusal.into())),
+            }),
+            Waiting::Barrier(calls) => {
+                let reply = || result.map_or_else(|it| Reply::Failed(it.into()), |_| Reply::Passed);
+                self.replies.extend(calls.into_iter().map(|call| (call, reply())));
+            }
+            Waiting::Renewals(calls) => {
+                let decode = |reply| Ok(decode_reply::<RenewResponse>(reply)?.leases.into_iter());
+                let mut leases = result.map_err(Status::from).and_then(decode).map_err(|status| {
+                    // Clients reopen a stream only after UNAVAILABLE.
+                    if status == Error::TooManyRequests.into() {
+                        Error::Timeout.into()
+                    } else {
+                        status
+                    }
+                });
+                self.replies.extend(calls.into_iter().map(|(call, count)| match &mut leases {
+                    Ok(leases) => (call, Reply::Renewed(leases.take(count).collect())),
+                    Err(status) => (call, Reply::Failed(status.clone())),
+                }));
+            }
+        }
+    }
+
+    /// Returns the replies since the last call.
+    pub fn take_replies(&mut self) -> impl Iterator<Item = (CallId, Reply)> {
+        self.replies.drain(..)
+    }
+}
+
+/// Passes a write to the core. Returns false if it must be retried later.
+fn admit(turn: &mut Turn<'_>, to: ReplyTo, command: &Command<'_>) -> Result<bool, Refusal> {
+    match turn.node.write(turn.now, to, command, &Options::default()) {
+        WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Ok(true),
+        WriteOutcome::Later => Ok(false),
+        WriteOutcome::Refused(refusal) => Err(refusal),
+    }
+}

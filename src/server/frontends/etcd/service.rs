@@ -1,0 +1,230 @@
+//! The state that all connections of the etcd port share, and its steps in the reactor's turn.
+
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use kvorum_etcd::Stats;
+
+use super::queue::Queue;
+use super::session::{Endpoint, Session};
+use super::task::Shared;
+use super::wire::Buffers;
+use crate::core::{Instant, Node, Output, Reply, ReplyTo};
+use crate::server::request::{ClientState, Turn};
+
+/// The shortest interval between two scans for expired timers.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(20);
+
+/// The number of election timeouts without a leader after which calls with `hasleader` fail.
+const LEADERLESS_ELECTION_TIMEOUTS: u32 = 3;
+
+/// The etcd port of a node.
+pub struct Service {
+    /// The sessions by connection id.
+    sessions: HashMap<u64, Session>,
+    shared: Shared,
+    /// The connections that the reactor must serve.
+    woken: Vec<u64>,
+    /// No session has an earlier timer.
+    timer: Instant,
+    /// When the timers were last scanned.
+    scanned_at: Instant,
+    /// When this node lost its leader; `None` while it has one.
+    leaderless_since: Option<Instant>,
+    was_loading: bool,
+    /// Whether the index of watches has changes left to look at.
+    is_dispatching: bool,
+}
+
+/// The numbers for the metrics.
+#[derive(Clone, Debug)]
+pub struct EtcdReport {
+    /// The finished calls, each count with its method and gRPC code.
+    pub calls: Vec<(&'static str, u8, u64)>,
+    pub watches: usize,
+    pub revision: i64,
+    pub compacted: i64,
+    pub sizes: Stats,
+}
+
+impl fmt::Debug for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Service({} sessions)", self.sessions.len())
+    }
+}
+
+impl Service {
+    /// Creates the service without connections.
+    pub fn new() -> Service {
+        Service {
+            sessions: HashMap::default(),
+            shared: Shared::default(),
+            woken: Vec::new(),
+            timer: Instant::NEVER,
+            scanned_at: Instant::default(),
+            leaderless_since: None,
+            was_loading: false,
+            is_dispatching: false,
+        }
+    }
+
+    /// Calls `action` with the service of a node that has the port, and with the rest of the turn.
+    pub fn with<R>(
+        turn: &mut Turn<'_>,
+        action: impl FnOnce(&mut Service, &mut Turn<'_>) -> R,
+    ) -> R {
+        let mut service = turn.server.etcd.take().expect("the node has an etcd port");
+        let result = action(&mut service, turn);
+        turn.server.etcd = Some(service);
+        result
+    }
+
+    /// Returns the session of a connection, which is created when it is first served.
+    pub(super) fn session(
+        &mut self,
+        client: &ClientState,
+        buffers: &Rc<Buffers>,
+        endpoint: impl FnOnce() -> Endpoint,
+    ) -> (&mut Session, &mut Shared) {
+        let create = || Session::new(client, Rc::clone(buffers), endpoint());
+        (self.sessions.entry(client.id).or_insert_with(create), &mut self.shared)
+    }
+
+    /// Records when a connection that was just served must be served again.
+    pub(super) fn reschedule(&mut self, connection: u64, node: &Node) {
+        let Some(session) = self.sessions.get_mut(&connection) else { return };
+        self.timer = self.timer.min(session.timer);
+        if session.has_work(node) {
+            self.woken.push(connection);
+        }
+    }
+
+    /// Cancels the calls of a connection that is closing.
+    pub fn remove(&mut self, connection: u64) {
+        if let Some(session) = self.sessions.remove(&connection) {
+            session.close(&mut self.shared);
+        }
+    }
+
+    /// Returns the connections to serve. They may repeat.
+    pub fn take_woken(&mut self) -> impl Iterator<Item = u64> {
+        self.woken.drain(..)
+    }
+
+    /// Returns when [`advance`](Service::advance) has work without an event.
+    pub fn deadline(&self) -> Instant {
+        if self.is_dispatching || !self.woken.is_empty() {
+            return Instant::default();
+        }
+        self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)).min(self.shared.queue.deadline())
+    }
+
+    /// Whether a reply of the core is for this service.
+    pub fn is_addressed_by(to: ReplyTo) -> bool {
+        Queue::is_addressed_by(to)
+    }
+
+    /// Passes a reply of the core to the calls that wait for it.
+    pub fn on_reply(&mut self, reply: &Reply, out: &Output, node: &Node) {
+        self.shared.queue.on_reply(reply, out, node);
+        self.deliver();
+    }
+
+    fn deliver(&mut self) {
+        for (call, reply) in self.shared.queue.take_replies() {
+            let Some(session) = self.sessions.get_mut(&call.connection) else { continue };
+            session.deliver(call.number, reply);
+            if self.woken.last() != Some(&call.connection) {
+                self.woken.push(call.connection);
+            }
+        }
+    }
+
+    /// Submits the requests that calls share, and wakes the calls that changes or timers concern.
+    pub fn advance(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now.monotonic;
+        self.shared.queue.submit(turn);
+        self.deliver();
+        self.follow_leader(now, turn.node);
+        self.dispatch(turn.node);
+        if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {
+            (self.timer, self.scanned_at) = (Instant::NEVER, now);
+            for (connection, session) in &mut self.sessions {
+                if session.timer <= now {
+                    session.wake_expired(now);
+                    self.woken.push(*connection);
+                }
+                self.timer = self.timer.min(session.timer);
+            }
+        }
+    }
+
+    /// Wakes the calls that the applied entries concern.
+    pub fn dispatch(&mut self, node: &Node) {
+        let view = node.etcd();
+        if std::mem::replace(&mut self.was_loading, view.is_none()) && view.is_some() {
+            self.wake_all();
+        }
+        self.is_dispatching = view.is_some_and(|view| {
+            self.shared.watches.dispatch(view, |call| {
+                if let Some(session) = self.sessions.get_mut(&call.connection) {
+                    session.wake(call.number);
+                    self.woken.push(call.connection);
+                }
+            })
+        });
+    }
+
+    /// The election timer wakes the reactor while there is no leader.
+    fn follow_leader(&mut self, now: Instant, node: &Node) {
+        if node.leader().is_some() {
+            (self.leaderless_since, self.shared.is_leaderless) = (None, false);
+            return;
+        }
+        let waited = now.since(*self.leaderless_since.get_or_insert(now));
+        if waited >= node.config().election_timeout * LEADERLESS_ELECTION_TIMEOUTS
+            && !std::mem::replace(&mut self.shared.is_leaderless, true)
+        {
+            self.wake_all();
+        }
+    }
+
+    /// Makes each call check its permissions and the state of the node.
+    pub fn wake_all(&mut self) {
+        for (connection, session) in &mut self.sessions {
+            session.wake_all();
+            self.woken.push(*connection);
+        }
+    }
+
+    /// Begins the shutdown: each connection ends its streams, and closes after its other calls.
+    pub fn drain(&mut self) {
+        if !std::mem::replace(&mut self.shared.is_draining, true) {
+            self.wake_all();
+        }
+    }
+
+    /// Whether a connection has a session, and so closes itself after [`drain`](Service::drain).
+    pub fn has(&self, connection: u64) -> bool {
+        self.sessions.contains_key(&connection)
+    }
+
+    /// Returns the memory of all watches.
+    pub fn watch_bytes(&self) -> usize {
+        self.shared.watches.bytes()
+    }
+
+    /// Returns the numbers for the metrics; `None` while a snapshot is loading.
+    pub fn report(&self, node: &Node) -> Option<EtcdReport> {
+        let (calls, view) = (self.shared.finished.iter(), node.etcd()?);
+        Some(EtcdReport {
+            calls: calls.map(|((method, code), count)| (method.name(), *code, *count)).collect(),
+            watches: self.shared.watches.len(),
+            revision: view.revision(),
+            compacted: view.compacted(),
+            sizes: view.stats(),
+        })
+    }
+}

@@ -1,0 +1,312 @@
+//! The calls of one connection, and the checks that all calls have in common.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use foldhash::HashMap;
+use kvorum_etcd::{Code, Error};
+
+use super::calls;
+use super::credentials::{Caller, Credentials};
+use super::limits::{CALLS_MAX, CONNECTION_OUTPUT_BYTES_SOFT};
+use super::methods::Method;
+use super::queue::Reply;
+use super::status::Status;
+use super::task::{CallId, Context, Shared, Step, Task};
+use super::wire::{Buffers, Channel, Head, Route, Stream};
+use crate::core::{Instant, Node};
+use crate::server::clock;
+use crate::server::request::{ClientState, Turn};
+use crate::server::stats::latencies::Group;
+
+/// The node's end of a connection.
+#[derive(Debug)]
+pub struct Endpoint {
+    /// The address to which the client has connected.
+    pub local: String,
+    /// Whether the connection uses TLS.
+    pub is_secure: bool,
+}
+
+struct Call {
+    /// `None` for a health check.
+    method: Option<Method>,
+    channel: Channel,
+    caller: Caller,
+    task: Box<dyn Task>,
+    /// The reply of the core that the task has not taken yet.
+    reply: Option<Reply>,
+    /// The metadata `hasleader`.
+    requires_leader: bool,
+    /// The end of `grpc-timeout`.
+    deadline: Instant,
+    /// When the task wants to advance again, at the latest.
+    timer: Instant,
+    /// Whether the call may last long, so that it must notice a cancellation.
+    is_long: bool,
+    /// Whether it is in the session's `ready` queue.
+    is_ready: bool,
+    /// The stamp for the latency of a short call.
+    stamp: Option<u32>,
+}
+
+/// The calls of a connection.
+pub struct Session {
+    connection: u64,
+    /// The calls by their numbers, which never repeat.
+    calls: HashMap<u64, Box<Call>>,
+    last_number: u64,
+    /// The calls that can advance.
+    ready: VecDeque<u64>,
+    /// The calls whose writes wait for capacity in the core.
+    backlog: Vec<u64>,
+    /// The calls that wait for a password check. Only the first one has begun it.
+    logins: VecDeque<u64>,
+    /// No call has an earlier timer or deadline.
+    pub timer: Instant,
+    credentials: Credentials,
+    endpoint: Endpoint,
+    buffers: Rc<Buffers>,
+}
+
+impl Session {
+    /// Creates the session of a connection that has sent no request yet.
+    pub fn new(client: &ClientState, buffers: Rc<Buffers>, endpoint: Endpoint) -> Session {
+        Session {
+            connection: client.id,
+            calls: HashMap::default(),
+            last_number: 0,
+            ready: VecDeque::new(),
+            backlog: Vec::new(),
+            logins: VecDeque::new(),
+            timer: Instant::NEVER,
+            credentials: Credentials::new(client),
+            endpoint,
+            buffers,
+        }
+    }
+
+    /// Begins the call of a request, or answers it at once.
+    pub fn open(&mut self, head: Head, stream: Stream, turn: &mut Turn<'_>, shared: &mut Shared) {
+        let now = turn.now.monotonic;
+        turn.server.counters.requests += 1;
+        self.last_number += 1;
+        let method = if let Route::Call(method) = head.route { Some(method) } else { None };
+        let streams = method.is_some_and(Method::streams);
+        let mut channel =
+            Channel::new(stream, head.encoding, streams, self.last_number, &self.buffers);
+        let refusal = match () {
+            () if self.calls.len() >= CALLS_MAX => Some(Error::TooManyRequests),
+            () if head.requires_leader && turn.node.leader().is_none() => Some(Error::NoLeader),
+            () => None,
+        };
+        if let Some(refusal) = refusal {
+            shared.count(method, refusal.code());
+            return channel.finish(&Err(refusal.into()));
+        }
+        let Some(task) = calls::begin(head.route, &mut channel, turn) else { return };
+        let is_long = method.is_some_and(Method::is_long);
+        let stamp = method.filter(|_| !is_long).map(|method| {
+            turn.server.latencies.wait();
+            turn.server.latencies.stamp(Group::of_class(method.class()))
+        });
+        let call = Call {
+            method,
+            channel,
+            caller: Caller::new(head.token),
+            task,
+            reply: None,
+            requires_leader: head.requires_leader,
+            deadline: head.timeout.map_or(Instant::NEVER, |timeout| now.after(timeout)),
+            timer: Instant::NEVER,
+            is_long,
+            is_ready: true,
+            stamp,
+        };
+        self.calls.insert(self.last_number, Box::new(call));
+        self.ready.push_back(self.last_number);
+    }
+
+    /// Makes a call advance when the connection is next served.
+    pub fn wake(&mut self, number: u64) {
+        if let Some(call) = self.calls.get_mut(&number)
+            && !std::mem::replace(&mut call.is_ready, true)
+        {
+            self.ready.push_back(number);
+        }
+    }
+
+    /// Passes a reply of the core to a call, unless that has ended.
+    pub fn deliver(&mut self, number: u64, reply: Reply) {
+        if let Some(call) = self.calls.get_mut(&number) {
+            call.reply = Some(reply);
+            self.wake(number);
+        }
+    }
+
+    pub fn wake_all(&mut self) {
+        self.wake_expired(Instant::NEVER);
+    }
+
+    /// Wakes the calls whose timer or deadline is not after `time`.
+    pub fn wake_expired(&mut self, time: Instant) {
+        self.timer = Instant::NEVER;
+        for (number, call) in &mut self.calls {
+            match call.timer.min(call.deadline) {
+                timer if timer > time => self.timer = self.timer.min(timer),
+                _ if std::mem::replace(&mut call.is_ready, true) => {}
+                _ => self.ready.push_back(*number),
+            }
+        }
+    }
+
+    /// Wakes the calls that retry whenever the connection is served. Returns whether one of them
+    /// waits for capacity in the core.
+    pub fn resume(&mut self) -> bool {
+        let backlog = std::mem::take(&mut self.backlog);
+        for number in backlog.iter().copied().chain(self.logins.front().copied()) {
+            self.wake(number);
+        }
+        !backlog.is_empty()
+    }
+
+    /// Whether a call waits for capacity in the core.
+    pub fn is_backlogged(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Whether [`advance`](Session::advance) would advance a call. None advances while a snapshot
+    /// is loading, or while the client must read first.
+    pub fn has_work(&mut self, node: &Node) -> bool {
+        self.buffers.take_woken().into_iter().for_each(|number| self.wake(number));
+        !self.ready.is_empty() && !self.is_full() && node.etcd().is_some()
+    }
+
+    fn is_full(&self) -> bool {
+        self.buffers.output.get() > CONNECTION_OUTPUT_BYTES_SOFT
+    }
+
+    /// Advances each ready call once, until the time is after `end`.
+    pub fn advance(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        shared: &mut Shared,
+        end: Instant,
+    ) {
+        if !self.has_work(turn.node) {
+            return;
+        }
+        for _ in 0..self.ready.len() {
+            let Some(number) = self.ready.pop_front() else { break };
+            let Some(mut call) = self.calls.remove(&number) else { continue };
+            call.is_ready = false;
+            match self.advance_call(number, &mut call, client, turn, shared) {
+                Ok(Step::Done) => self.finish(number, call, &Ok(()), turn, shared),
+                Ok(Step::Responded) => {}
+                Ok(step) => self.suspend(number, call, &step),
+                Err(status) => self.finish(number, call, &Err(status), turn, shared),
+            }
+            if self.is_full() || clock::monotonic() > end {
+                break;
+            }
+        }
+    }
+
+    fn advance_call(
+        &mut self,
+        number: u64,
+        call: &mut Call,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        shared: &mut Shared,
+    ) -> Result<Step, Status> {
+        call.channel.poll_input()?;
+        if call.is_long && call.channel.is_canceled() {
+            return Err(Status::CANCELED);
+        }
+        if call.deadline <= turn.now.monotonic {
+            return Err(Status::DEADLINE_EXCEEDED);
+        }
+        if call.method.is_some_and(Method::is_long) {
+            if shared.is_draining {
+                return Err(Error::Stopped.into());
+            }
+            if shared.is_leaderless && call.requires_leader {
+                return Err(Error::NoLeader.into());
+            }
+        }
+        let has_new_permissions = call.caller.update(&mut self.credentials, client, turn);
+        let mut context = Context {
+            id: CallId { connection: self.connection, number },
+            method: call.method,
+            turn,
+            client,
+            shared,
+            channel: &mut call.channel,
+            caller: &call.caller,
+            endpoint: &self.endpoint,
+            reply: &mut call.reply,
+            has_new_permissions,
+            is_backlogged: !self.backlog.is_empty(),
+            may_log_in: self.logins.front().is_none_or(|first| *first == number),
+            timer: Instant::NEVER,
+        };
+        let step = loop {
+            match call.task.advance(&mut context)? {
+                Step::Continue(next) => call.task = next,
+                step => break step,
+            }
+        };
+        call.timer = context.timer;
+        if !matches!(step, Step::Done | Step::Responded) {
+            call.channel.check_unread()?;
+        }
+        Ok(step)
+    }
+
+    fn suspend(&mut self, number: u64, mut call: Box<Call>, step: &Step) {
+        call.channel.flush();
+        self.timer = self.timer.min(call.timer).min(call.deadline);
+        match step {
+            Step::Yield => {
+                (call.is_ready, call.is_long) = (true, true);
+                self.ready.push_back(number);
+            }
+            Step::Backlog => self.backlog.push(number),
+            Step::AwaitPassword if !self.logins.contains(&number) => self.logins.push_back(number),
+            _ => {}
+        }
+        self.calls.insert(number, call);
+    }
+
+    fn finish(
+        &mut self,
+        number: u64,
+        mut call: Box<Call>,
+        result: &Result<(), Status>,
+        turn: &mut Turn<'_>,
+        shared: &mut Shared,
+    ) {
+        call.channel.finish(result);
+        if result.is_err() {
+            call.task.abandon(shared);
+        }
+        shared.count(call.method, result.as_ref().map_or_else(|status| status.code, |()| Code::Ok));
+        if let Some(stamp) = call.stamp {
+            turn.server.latencies.complete(stamp);
+        }
+        if call.method == Some(Method::Authenticate) {
+            self.logins.retain(|other| *other != number);
+            self.logins.front().copied().into_iter().for_each(|first| self.wake(first));
+        }
+    }
+
+    /// Cancels all calls.
+    pub fn close(self, shared: &mut Shared) {
+        for mut call in self.calls.into_values() {
+            call.task.abandon(shared);
+            shared.count(call.method, Code::Canceled);
+        }
+    }
+}

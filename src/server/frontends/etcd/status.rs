@@ -1,0 +1,55 @@
+//! The status with which a call fails.
+
+use std::borrow::Cow;
+
+use kvorum_etcd::{Code, Error};
+
+use crate::core::Refusal;
+
+/// A gRPC status other than OK.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    pub code: Code,
+    pub message: Cow<'static, str>,
+}
+
+impl Status {
+    /// The client has reset the stream.
+    pub const CANCELED: Status = Status::fixed(Code::Canceled, "context canceled");
+
+    /// The time in `grpc-timeout` has passed.
+    pub const DEADLINE_EXCEEDED: Status =
+        Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
+
+    /// The keyspace does not exist yet.
+    pub const OLD_MEMBERS: Status = Status::fixed(
+        Code::Unavailable,
+        "kvorum: the etcd API needs cluster version 7; upgrade all members, or remove members \
+         that no longer exist",
+    );
+
+    pub const fn fixed(code: Code, message: &'static str) -> Status {
+        Status { code, message: Cow::Borrowed(message) }
+    }
+
+    pub fn new(code: Code, message: String) -> Status {
+        Status { code, message: Cow::Owned(message) }
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        Status::fixed(error.code(), error.message())
+    }
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Status {
+        match refusal {
+            // etcd's `leader changed` would promise that a write is not applied.
+            Refusal::LeaderChanged => Error::Timeout.into(),
+            Refusal::OldMembers => Status::OLD_MEMBERS,
+            other => Error::from(other).into(),
+        }
+    }
+}

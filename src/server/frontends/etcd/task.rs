@@ -1,0 +1,277 @@
+//! The interface between a session and the state machines of its calls, and the steps that several
+//! of them share.
+
+use std::collections::BTreeMap;
+
+use kvorum_etcd::messages::ResponseHeader;
+use kvorum_etcd::{Code, Error, View, Write, decode_reply};
+use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
+
+use super::credentials::Caller;
+use super::methods::Method;
+use super::queue::{Queue, Reply};
+use super::session::Endpoint;
+use super::status::Status;
+use super::watch::{EventCache, WatchIndex};
+use super::wire::{Channel, Message};
+use crate::core::{Instant, Refusal};
+use crate::server::request::{ClientState, Turn};
+
+/// Identifies a call on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallId {
+    pub connection: u64,
+    pub number: u64,
+}
+
+/// The state that the calls of all connections share.
+#[derive(Default)]
+pub struct Shared {
+    pub queue: Queue,
+    pub watches: WatchIndex,
+    pub events: EventCache,
+    /// The number of finished calls, by method and gRPC code.
+    pub finished: BTreeMap<(Method, u8), u64>,
+    /// Whether the node is shutting down.
+    pub is_draining: bool,
+    /// Whether the node has had no leader for several election timeouts.
+    pub is_leaderless: bool,
+}
+
+impl Shared {
+    /// Counts a finished call.
+    pub fn count(&mut self, method: Option<Method>, code: Code) {
+        if let Some(method) = method {
+            *self.finished.entry((method, code as u8)).or_default() += 1;
+        }
+    }
+}
+
+/// The state of a call after its task has advanced.
+pub enum Step {
+    /// The call has succeeded.
+    Done,
+    /// The call has sent an HTTP response of its own.
+    Responded,
+    /// Another task takes over at once.
+    Continue(Box<dyn Task>),
+    /// The call waits for its stream, the core, a watch or its timer.
+    Wait,
+    /// The call has more work, after the other calls.
+    Yield,
+    /// The call waits for capacity in the core.
+    Backlog,
+    /// The call waits for a password check.
+    AwaitPassword,
+}
+
+/// The result of advancing a task. An error ends the call.
+pub type Advanced = Result<Step, Status>;
+
+/// The state machine of a call. It may be advanced at any time, also without a reason.
+pub trait Task {
+    /// Does a bounded amount of work.
+    fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced;
+
+    /// Releases the shared state of a call that has failed or is canceled.
+    fn abandon(&mut self, _shared: &mut Shared) {}
+}
+
+impl<F: FnMut(&mut Context<'_, '_>) -> Advanced> Task for F {
+    fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
+        self(context)
+    }
+}
+
+/// Makes a task of a closure.
+pub fn task(closure: impl FnMut(&mut Context<'_, '_>) -> Advanced + 'static) -> Box<dyn Task> {
+    Box::new(closure)
+}
+
+/// Everything that a task uses while it advances.
+pub struct Context<'a, 't> {
+    pub id: CallId,
+    pub method: Option<Method>,
+    pub turn: &'a mut Turn<'t>,
+    pub client: &'a mut ClientState,
+    pub shared: &'a mut Shared,
+    pub channel: &'a mut Channel,
+    pub caller: &'a Caller,
+    pub endpoint: &'a Endpoint,
+    pub reply: &'a mut Option<Reply>,
+    /// Whether the users have changed since the call last advanced.
+    pub has_new_permissions: bool,
+    /// Whether an earlier call of the connection waits for capacity in the core.
+    pub is_backlogged: bool,
+    /// Whether no other call of the connection waits for a password check.
+    pub may_log_in: bool,
+    /// Set by a task that must advance again by a certain time.
+    pub timer: Instant,
+}
+
+/// Returns the keyspace to a task.
+pub fn view<'a>(turn: &'a Turn<'_>) -> View<'a> {
+    turn.node.etcd().expect("no call advances while a snapshot is loading")
+}
+
+/// Returns the header of a response at `revision`.
+pub fn header(turn: &Turn<'_>, revision: i64) -> Option<ResponseHeader> {
+    Some(ResponseHeader {
+        cluster_id: turn.group.cluster_id.0,
+        member_id: turn.node.config().id.0.into(),
+        revision,
+        raft_term: turn.node.status().term.0,
+    })
+}
+
+/// A response message.
+pub trait Response: Message {
+    fn header(&mut self) -> &mut Option<ResponseHeader>;
+}
+
+macro_rules! responses {
+    ($($name:ident)*) => {$(
+        impl Response for kvorum_etcd::messages::$name {
+            fn header(&mut self) -> &mut Option<ResponseHeader> {
+                &mut self.header
+            }
+        }
+    )*};
+}
+
+responses! {
+    PutResponse DeleteRangeResponse TxnResponse CompactionResponse LeaseGrantResponse
+    LeaseRevokeResponse LeaseKeepAliveResponse LeaseTimeToLiveResponse LeaseLeasesResponse
+    LockResponse UnlockResponse CampaignResponse ProclaimResponse LeaderResponse ResignResponse
+    MemberListResponse StatusResponse AlarmResponse DefragmentResponse AuthenticateResponse
+    ImportResponse
+}
+
+impl Context<'_, '_> {
+    /// Returns the length of the longest request that the caller may send.
+    pub fn request_bytes_max(&self) -> usize {
+        if self.caller.access().is_ok() { usize::MAX } else { BYTES_BEFORE_LOGIN_MAX }
+    }
+
+    /// Takes the next request of a stream if it is complete, and counts it for the rate limits.
+    pub fn receive<M: Message>(&mut self) -> Result<Option<M>, Status> {
+        let Some(bytes) = self.channel.receive(self.request_bytes_max())? else { return Ok(None) };
+        self.turn.server.counters.requests += 1;
+        Ok(Some(self.channel.encoding.decode(bytes)?))
+    }
+
+    /// Completes the header of a response, and sends it. Without a header, the response gets the
+    /// current revision.
+    pub fn send(&mut self, mut response: impl Response) {
+        let revision = response.header().as_ref().map(|header| header.revision);
+        *response.header() =
+            header(self.turn, revision.unwrap_or_else(|| view(self.turn).revision()));
+        self.channel.send(&response);
+    }
+
+    /// Sends the only response of a call.
+    pub fn respond(&mut self, response: impl Response) -> Advanced {
+        self.send(response);
+        Ok(Step::Done)
+    }
+
+    /// Takes the reply of the core, if it has arrived.
+    ///
+    /// # Errors
+    /// The request has failed.
+    pub fn take_reply(&mut self) -> Result<Option<Reply>, Status> {
+        match self.reply.take() {
+            Some(Reply::Failed(status)) => Err(status),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Continues with `next` once this node has applied all writes that have completed by now.
+    pub fn after_barrier(&mut self, next: Box<dyn Task>) -> Advanced {
+        self.shared.queue.barrier(self.id);
+        let mut next = Some(next);
+        Ok(Step::Continue(task(move |context| {
+            let next = context.take_reply()?.and_then(|_| next.take());
+            Ok(next.map_or(Step::Wait, Step::Continue))
+        })))
+    }
+
+    /// Like [`after_barrier`](Context::after_barrier), but a serializable read continues at once.
+    pub fn read(&mut self, is_serializable: bool, next: Box<dyn Task>) -> Advanced {
+        if is_serializable { Ok(Step::Continue(next)) } else { self.after_barrier(next) }
+    }
+
+    /// Submits a request with `submit`, which returns whether the core has admitted it. Returns the
+    /// step to take if it has not. `deadline` is the task's state for this wait.
+    pub fn admit(
+        &mut self,
+        deadline: &mut Option<Instant>,
+        submit: impl FnOnce(&mut Queue, &mut Turn<'_>, CallId) -> Result<bool, Refusal>,
+    ) -> Result<Option<Step>, Status> {
+        if !self.is_backlogged && submit(&mut self.shared.queue, self.turn, self.id)? {
+            return Ok(None);
+        }
+        let (now, timeout) = (self.turn.now.monotonic, self.turn.node.config().quorum_timeout);
+        match now < *deadline.get_or_insert(now.after(timeout)) {
+            true => Ok(Some(Step::Backlog)),
+            false => Err(Error::TooManyRequests.into()),
+        }
+    }
+}
+
+/// A write on its way through the core.
+pub struct Submission {
+    /// `None` once the core has admitted it.
+    write: Option<Write>,
+    admission_deadline: Option<Instant>,
+}
+
+impl Submission {
+    /// # Errors
+    /// The write is invalid.
+    pub fn new(write: Write) -> Result<Submission, Status> {
+        write.check()?;
+        Ok(Submission { write: Some(write), admission_deadline: None })
+    }
+
+    /// Whether the write may be applied.
+    pub fn is_admitted(&self) -> bool {
+        self.write.is_none()
+    }
+
+    /// Returns the response, or the step by which the call waits for it.
+    pub fn poll<R: Message>(
+        &mut self,
+        context: &mut Context<'_, '_>,
+    ) -> Result<Result<R, Step>, Status> {
+        if let Some(write) = &self.write {
+            let submit = |queue: &mut Queue, turn: &mut Turn<'_>, id| queue.write(turn, id, write);
+            if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
+                return Ok(Err(step));
+            }
+            self.write = None;
+            context.channel.hold(0);
+        }
+        match context.take_reply()? {
+            Some(Reply::Applied(reply)) => Ok(Ok(decode_reply(&reply)?)),
+            _ => Ok(Err(Step::Wait)),
+        }
+    }
+}
+
+/// Submits a write, and passes its response to `then`.
+pub fn write<R: Message>(
+    write: Write,
+    mut then: impl FnMut(&mut Context<'_, '_>, R) -> Advanced + 'static,
+) -> Advanced {
+    let mut submission = Submission::new(write)?;
+    Ok(Step::Continue(task(move |context| match submission.poll(context)? {
+        Ok(response) => then(context, response),
+        Err(step) => Ok(step),
+    })))
+}
+
+/// Submits a write, and sends its response.
+pub fn write_and_respond<R: Response>(request: Write) -> Advanced {
+    write(request, |context, response: R| context.respond(response))
+}

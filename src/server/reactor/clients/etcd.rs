@@ -1,0 +1,35 @@
+//! Runs the [etcd service](Service) in the turn.
+
+use super::Clients;
+use crate::core::Now;
+use crate::server::frontends::etcd::Service;
+use crate::server::reactor::group::RaftGroup;
+
+impl Clients {
+    /// Submits the requests that etcd calls share, and queues the connections whose calls can
+    /// advance. Does nothing on a node without the port.
+    #[inline]
+    pub fn advance_etcd(&mut self, now: &Now, group: &mut RaftGroup) {
+        if self.server.etcd.is_some() {
+            self.advance_etcd_service(now, group);
+        }
+    }
+
+    #[inline(never)]
+    fn advance_etcd_service(&mut self, now: &Now, group: &mut RaftGroup) {
+        Service::with(&mut self.turn(now, group), Service::advance);
+        for id in self.server.etcd.iter_mut().flat_map(|service| service.take_woken()) {
+            if let Some(connection) = self.connections.enqueue(id) {
+                // One call that waits for capacity must not delay the replies to the others.
+                connection.end_backlog();
+            }
+        }
+    }
+
+    /// Cancels the etcd calls of a connection that is closing.
+    pub(super) fn cancel_etcd_calls(&mut self, id: u64) {
+        if let Some(service) = &mut self.server.etcd {
+            service.remove(id);
+        }
+    }
+}
