@@ -8,7 +8,7 @@ use kvorum_commands::rdb;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::limits::{FUNCTIONS, LEASES, SETTINGS};
+use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::export::{ExportFlags, Snapshot};
@@ -121,7 +121,7 @@ impl Values<'_> {
     /// Returns `None` for an item that is not exported as a key.
     fn place(&mut self, item: &EncodedItem<'_>) -> Option<Place> {
         let fields = &item.fields;
-        self.etcd += u64::from(fields.database > SETTINGS);
+        self.etcd += u64::from(fields.database == ETCD);
         let database = self.metadata.database_at(fields.database)?;
         let lease_expiry = fields.lease.map(|id| self.leases.get(&id).copied());
         if lease_expiry == Some(None) {
