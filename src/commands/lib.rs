@@ -59,7 +59,7 @@ pub use connection::routing::{Mode, SLOTS, hash_slot, reject_by_mode};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
-pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD};
+pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD, remove_expired_import};
 pub use data::keys::delete_one;
 pub use data::pop::{Blocking, Pop, blocking_of};
 pub use data::range::lists_keys;

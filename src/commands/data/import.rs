@@ -14,7 +14,7 @@
 
 use kvorum_protocol::cluster_version::ETCD;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::{DATABASES, SETTINGS};
+use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
@@ -93,7 +93,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "import|flushslots",
         arity: -4,
         run: Handler::Write(flush_slots),
-        summary: "Removes the keys in ranges of hash slots from all databases.",
+        summary: "Removes the keys in ranges of hash slots from the selected database.",
         about: About {
             complexity: "O(N) where N is the number of keys",
             arguments: &[many(argument(
@@ -209,6 +209,14 @@ impl Advance {
     }
 }
 
+/// Encodes the entry that removes the record if it has expired, into `scratch`, which must be empty.
+/// It changes no position, so it is harmless if an import has started in the meantime.
+pub fn remove_expired_import(scratch: &mut Vec<u8>) -> Call<'_> {
+    let words = ["IMPORT", "ADVANCE", "expiry", "", "", "1"];
+    Call::encode(0, words.into_iter().map(str::as_bytes), scratch);
+    Call::written(scratch)
+}
+
 /// Returns a word if it is printable ASCII of a limited length.
 fn text(word: &[u8], bytes_max: usize) -> Option<String> {
     let is_valid = word.len() <= bytes_max && word.iter().all(|byte| (b' '..=b'~').contains(byte));
@@ -258,23 +266,19 @@ fn flush_slots<'a>(
         let slots = range.and_then(|(first, last)| is_flushed.get_mut(first..=last));
         slots.ok_or(Words("ERR Invalid or out of range slot"))?.fill(true);
     }
-    for database in 0..DATABASES {
-        let mut flushed = Vec::new();
-        keys.of(database).each(&mut |key| {
-            let hash = key.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(key);
-            if is_flushed[usize::from(hash_slot(hash))] {
-                flushed.push(Box::<[u8]>::from(key));
-            }
-        });
-        // The order of the table differs between nodes.
-        flushed.sort_unstable();
-        within(keys, database, |keys| {
-            for key in flushed {
-                let hash = key.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(&key);
-                keys.restore_expired_fields(hash);
-                delete_one(keys, hash);
-            }
-        });
+    let mut flushed = Vec::new();
+    // Unlike the writer, a view does not sort all keys first.
+    keys.of(keys.database()).each(&mut |key| {
+        let key = key.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(key);
+        if is_flushed[usize::from(hash_slot(key))] {
+            flushed.push(Box::<[u8]>::from(key));
+        }
+    });
+    // The order of the table differs between nodes.
+    flushed.sort_unstable();
+    for key in flushed {
+        keys.restore_expired_fields(&key);
+        delete_one(keys, &key);
     }
     reply.simple("OK");
     Ok(())

@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
+use kvorum_commands::remove_expired_import;
 use kvorum_protocol::command::{Reason, Removal, Removed};
+use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
 
 use crate::injected_bugs::inject_bug;
@@ -113,6 +115,11 @@ impl Node {
             now.monotonic < self.expiry.paused_until || is_holding(&self.state.store, time);
         self.expiry.is_deferred |= is_paused;
         let keys = self.state.store.due_items(time).take_while(|_| !is_paused);
+        // A removal cannot name the record of an import, which needs an entry of its own.
+        let is_record = |item: &&Item| item.database() == SETTINGS;
+        let mut keys = keys.peekable();
+        let is_record_next = keys.peek().is_some_and(is_record);
+        let keys = keys.take_while(move |item| !is_record(item));
         let expired = leases.chain(keys).take(removed_max);
         let expired = expired.take_while(|item| {
             bytes += item.key().len();
@@ -125,12 +132,17 @@ impl Node {
         // Keys of a flushed database are reclaimed without an entry.
         let mut removed = removed.peekable();
         // Any entry removes the expired hash fields, even one without keys.
-        if removed.peek().is_none() && !self.state.store.has_expired_fields(time) {
+        let is_empty = removed.peek().is_none();
+        if is_empty && !is_record_next && !self.state.store.has_expired_fields(time) {
             return;
         }
-        let mut list = Vec::new();
+        let (mut list, mut call) = (Vec::new(), Vec::new());
         let removal = Removal::encode(Reason::Ended, removed, &mut list);
-        match self.push_own(&Command::new(Op::Remove(removal))) {
+        let op = match is_empty && is_record_next {
+            true => Op::Call(remove_expired_import(&mut call)),
+            false => Op::Remove(removal),
+        };
+        match self.push_own(&Command::new(op)) {
             Some(index) => self.expiry.last_entry = index,
             None => self.expiry.is_deferred = true,
         }
