@@ -1,3 +1,56 @@
-//! Reads from and writes to a running Redis.
+//! Copies, follows, compares and fills a running Redis or Redis Cluster.
+//!
+//! - [`copy`] copies the data once, with `PSYNC` or else with `SCAN` and `DUMP`.
+//! - [`follow`] copies it and then applies the replication stream, like a replica.
+//! - [`verify`] compares it with the data in kvorum.
+//! - [`Destination`] writes keys to a Redis. Nothing else in this module writes to one.
 
+mod connection;
+mod copy;
+mod error;
+mod export;
+mod follow;
+mod psync;
 pub mod replay;
+mod stop;
+mod topology;
+mod verify;
+
+pub use connection::Endpoint;
+pub use copy::copy;
+pub use error::Error;
+pub use export::Destination;
+pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
+pub use stop::Stop;
+pub use verify::{Summary, verify};
+
+/// The options of [`copy`] and [`follow`].
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Deletes the target's keys and functions before a copy. Otherwise [`copy`] keeps those that
+    /// the source lacks, and [`follow`] needs a target that has none.
+    pub replaces: bool,
+    /// Makes [`copy`] use `SCAN` and `DUMP` without trying `PSYNC`.
+    pub scans: bool,
+    /// Reports and skips the keys that kvorum cannot store, instead of failing.
+    pub skips_unsupported: bool,
+    /// The size limit of each shard's temporary file in [`follow`].
+    pub spool_bytes_max: u64,
+}
+
+/// Receives a line that the user should read. It may be called from any thread.
+pub type Notify<'a> = &'a (dyn Fn(&str) + Sync);
+
+/// A command with its arguments.
+type Words = Vec<Vec<u8>>;
+
+fn words(words: &[&[u8]]) -> Words {
+    words.iter().map(|word| word.to_vec()).collect()
+}
+
+/// Formats a key or an element for a message: quoted, escaped and of limited length.
+fn quoted(bytes: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 128;
+    let (shown, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES_MAX));
+    format!("\"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
+}

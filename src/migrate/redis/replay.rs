@@ -3,6 +3,8 @@
 //! Most are ordinary commands already. An unknown one passes unchanged and fails on the target, so
 //! nothing that changes data is skipped.
 
+use super::quoted;
+
 /// The bytes of a call beyond those of its words: for the call, and for each word.
 const CALL_OVERHEAD: usize = 9;
 const WORD_OVERHEAD: usize = 4;
@@ -91,11 +93,10 @@ fn split(words: &[&[u8]], bytes_max: usize, emit: &mut dyn FnMut(&[&[u8]])) -> R
         return Ok(());
     }
     let too_large = || {
-        let key = words.get(1).map_or(&[][..], |key| &key[..key.len().min(128)]);
         format!(
-            "{} \"{}\" has {} bytes, but a request may have {bytes_max}; raise --value-bytes-max",
-            words[0].escape_ascii(),
-            key.escape_ascii(),
+            "{} {} has {} bytes, but a request may have {bytes_max}; raise --value-bytes-max",
+            quoted(words[0]),
+            quoted(words.get(1).copied().unwrap_or_default()),
             call_bytes(words),
         )
     };

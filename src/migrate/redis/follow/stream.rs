@@ -1,0 +1,270 @@
+//! Applies the replication stream of one shard in batches.
+//!
+//! A batch ends between two commands and outside `MULTI`, and records that offset. A transaction or
+//! a command that exceeds one request takes several batches. All but the last record no offset, so
+//! an interruption between them leads to a full copy.
+//!
+//! A shard writes only the keys of its own slots. The other keys in its stream belong to a slot
+//! migration, after which the shards concerned are copied again.
+
+use std::io::Read;
+
+use kvorum_commands::first_key;
+use kvorum_protocol::Limits;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::{DATABASES, TRANSACTION_CALLS_MAX};
+use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
+
+use super::ledger::Ledger;
+use super::shard::Progress;
+use crate::redis::Error;
+use crate::redis::connection::unix_time_ms;
+use crate::redis::copy::check_database;
+use crate::redis::psync::Offset;
+use crate::redis::replay::{call_bytes, is, translate};
+use crate::redis::topology::{Shard, Slots};
+use crate::target::Target;
+
+/// The most bytes of the stream that are read for one batch.
+const CHUNK_BYTES: usize = 512 << 10;
+
+/// Commands that a source propagates without a client's write: expiry, eviction and messages.
+const BACKGROUND: [&str; 5] = ["DEL", "UNLINK", "HDEL", "PUBLISH", "SPUBLISH"];
+
+/// The commands that are not committed yet, as encoded calls.
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    /// The end of each call in `bytes`.
+    ends: Vec<usize>,
+}
+
+/// Turns the stream into import transactions.
+pub(super) struct Applier<'a, 'c> {
+    shard: &'a Shard,
+    ledger: &'a mut Ledger<'c>,
+    target: &'a mut Target,
+    progress: &'a Progress,
+    /// The most bytes of commands in one request.
+    bytes_max: usize,
+    batch: Batch,
+    args: Args,
+    /// The point before the command that is being processed.
+    offset: Offset,
+    is_in_multi: bool,
+    /// The last point outside `MULTI`, unless it is committed: the number of calls before it, its
+    /// offset and its database.
+    boundary: Option<(usize, u64, u32)>,
+}
+
+impl<'a, 'c> Applier<'a, 'c> {
+    pub(super) fn new(
+        shard: &'a Shard,
+        ledger: &'a mut Ledger<'c>,
+        target: &'a mut Target,
+        progress: &'a Progress,
+        offset: Offset,
+    ) -> Applier<'a, 'c> {
+        Applier {
+            shard,
+            ledger,
+            bytes_max: target.request_bytes_max(),
+            target,
+            progress,
+            batch: Batch::default(),
+            args: Args::new(),
+            boundary: Some((0, offset.bytes, offset.database)),
+            offset,
+            is_in_multi: false,
+        }
+    }
+
+    /// Commits the starting point, and applies the stream until an error ends it.
+    pub(super) fn run(mut self, mut stream: impl Read) -> Error {
+        let (mut decoder, mut args) = (Decoder::default(), Args::new());
+        let (mut chunk, mut input) = (vec![0; CHUNK_BYTES], Vec::new());
+        let mut step = || {
+            self.commit_complete()?;
+            let count = stream.read(&mut chunk).map_err(|it| Error::transient(it.to_string()))?;
+            input.extend_from_slice(&chunk[..count]);
+            let used = self.decode(&input, &mut decoder, &mut args)?;
+            input.drain(..used);
+            Ok(())
+        };
+        loop {
+            if let Err(error) = step() {
+                return error;
+            }
+        }
+    }
+
+    /// Processes the complete commands at the start of `input`, and returns their length.
+    fn decode(
+        &mut self,
+        input: &[u8],
+        decoder: &mut Decoder,
+        args: &mut Args,
+    ) -> Result<usize, Error> {
+        let mut rest = input;
+        loop {
+            let decoded = decoder.decode(rest, &Limits::MAX, args).map_err(|error| {
+                let (shard, at) = (self.shard, self.offset.bytes);
+                Error::fatal(format!("cannot read the stream of {shard} at offset {at}: {error}"))
+            })?;
+            let consumed = match decoded {
+                Decoded::NeedMore { .. } => return Ok(input.len() - rest.len()),
+                Decoded::Skip { consumed } => consumed,
+                Decoded::Command { consumed } => {
+                    self.command(&args.of(rest).from(0).collect::<Vec<_>>())?;
+                    consumed
+                }
+            };
+            rest = &rest[consumed..];
+            self.offset.bytes = self.offset.bytes.saturating_add(consumed as u64);
+            if !self.is_in_multi {
+                self.boundary =
+                    Some((self.batch.ends.len(), self.offset.bytes, self.offset.database));
+            }
+        }
+    }
+
+    fn command(&mut self, words: &[&[u8]]) -> Result<(), Error> {
+        match *words {
+            [name] if is(name, "MULTI") => self.is_in_multi = true,
+            [name] if is(name, "EXEC") => self.is_in_multi = false,
+            [name, number] if is(name, "SELECT") => {
+                self.offset.database = integer(number).unwrap_or(u32::MAX);
+            }
+            [name, ..] if is(name, "FUNCTION") && !self.shard.has_functions => {}
+            [name, ..] if is(name, "FLUSHALL") => self.flush(&self.shard.slots, 0..DATABASES)?,
+            [name, ..] if is(name, "FLUSHDB") => {
+                self.flush(&self.shard.slots, self.database()?..self.database()? + 1)?;
+            }
+            [name, _, _, ref ranges @ ..] if is(name, "TRIMSLOTS") => self.trim(ranges)?,
+            [name, verb, slot, ..] if is(name, "CLUSTER") && is(verb, "FLUSHSLOT") => {
+                self.trim(&[slot, slot])?;
+            }
+            // Valkey replicates the state of a slot migration.
+            [name, verb, ..]
+                if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
+            [name, key, ttl, payload, ref options @ ..]
+                if (is(name, "RESTORE") || is(name, "RESTORE-ASKING"))
+                    && payload.len()
+                        > self.target.limits().value_bytes_max.min(self.bytes_max / 2) =>
+            {
+                self.restore(key, ttl, payload, options)?;
+            }
+            _ => {
+                let mut pushed = Ok(());
+                translate(words, self.bytes_max, &mut |words| {
+                    if pushed.is_ok() {
+                        pushed = self.database().and_then(|database| self.push(database, words));
+                    }
+                })
+                .map_err(|reason| Error::fatal(format!("the source's command {reason}")))?;
+                pushed?;
+            }
+        }
+        Ok(())
+    }
+
+    fn database(&self) -> Result<u8, Error> {
+        check_database(self.offset.database)
+    }
+
+    fn flush(&mut self, slots: &Slots, databases: std::ops::Range<u8>) -> Result<(), Error> {
+        let Some(command) = slots.flush_command() else { return Ok(()) };
+        // A flush takes constant time only if its entry has not written before.
+        self.commit_complete()?;
+        let words: Vec<_> = command.iter().map(Vec::as_slice).collect();
+        databases.into_iter().try_for_each(|database| self.push(database, &words))
+    }
+
+    /// Deletes the shard's keys in the slots between each two of `bounds`.
+    fn trim(&mut self, bounds: &[&[u8]]) -> Result<(), Error> {
+        let range = |pair: &[&[u8]]| Some(integer(pair[0])?..=integer(pair[1])?);
+        let named = Slots::new(bounds.chunks_exact(2).filter_map(range));
+        self.flush(&named.intersection(&self.shard.slots), 0..DATABASES)
+    }
+
+    /// Stores a value that is too large for one request in parts.
+    fn restore(
+        &mut self,
+        key: &[u8],
+        ttl: &[u8],
+        payload: &[u8],
+        options: &[&[u8]],
+    ) -> Result<(), Error> {
+        if !self.shard.slots.has_key(key) {
+            return Ok(());
+        }
+        let start = if options.iter().any(|it| is(it, "ABSTTL")) { 0 } else { unix_time_ms() };
+        let ttl = integer::<u64>(ttl).filter(|ttl| *ttl > 0);
+        self.commit_all()?;
+        self.progress.count_command(true);
+        self.ledger.guard(self.target)?;
+        self.target.restore(self.database()?, key, ttl.map(|ttl| ttl + start), payload)?;
+        Ok(self.target.flush()?)
+    }
+
+    /// Adds a command to the batch, unless its key belongs to another shard.
+    fn push(&mut self, database: u8, words: &[&[u8]]) -> Result<(), Error> {
+        let bytes = call_bytes(words);
+        if !self.fits(bytes) {
+            self.commit_complete()?;
+        }
+        if !self.fits(bytes) {
+            self.commit_all()?;
+        }
+        let Batch { bytes, ends } = &mut self.batch;
+        let start = Call::encode(database, words.iter().copied(), bytes);
+        let slots = &self.shard.slots;
+        if !slots.is_all()
+            && first_key(self.args.load(Call::trusted(&bytes[start..])))
+                .is_some_and(|key| !slots.has_key(key))
+        {
+            bytes.truncate(start);
+            return Ok(());
+        }
+        ends.push(bytes.len());
+        self.progress.count_command(!BACKGROUND.iter().any(|name| is(words[0], name)));
+        Ok(())
+    }
+
+    fn fits(&self, bytes: usize) -> bool {
+        let Batch { bytes: used, ends } = &self.batch;
+        // Each call has a length in front of it, and the position is a call too.
+        used.len() + size_of::<u32>() * ends.len() + bytes <= self.bytes_max
+            && ends.len() + 1 < TRANSACTION_CALLS_MAX
+    }
+
+    /// Commits the calls before the boundary, with its offset.
+    fn commit_complete(&mut self) -> Result<(), Error> {
+        let Some((calls, bytes, database)) = self.boundary.take() else { return Ok(()) };
+        self.commit(calls, Some(Offset { id: self.offset.id.clone(), bytes, database }))?;
+        self.progress.set_committed(Some(bytes));
+        Ok(())
+    }
+
+    /// Commits all calls, although they end within a command or a transaction.
+    fn commit_all(&mut self) -> Result<(), Error> {
+        self.boundary = None;
+        self.commit(self.batch.ends.len(), None)
+    }
+
+    fn commit(&mut self, count: usize, offset: Option<Offset>) -> Result<(), Error> {
+        let Batch { bytes, ends } = &mut self.batch;
+        let mut start = 0;
+        let call = |&end: &usize| Call::trusted(&bytes[std::mem::replace(&mut start, end)..end]);
+        let calls: Vec<_> = ends[..count].iter().map(call).collect();
+        self.ledger.commit(&calls, offset)?;
+        bytes.drain(..start);
+        ends.drain(..count);
+        ends.iter_mut().for_each(|end| *end -= start);
+        Ok(())
+    }
+}
+
+fn integer<T: TryFrom<i64>>(word: &[u8]) -> Option<T> {
+    parse_integer(word)?.try_into().ok()
+}

@@ -1,0 +1,384 @@
+//! The comparison of one key, as a sequence of steps. Each step reads a bounded piece from both
+//! sides, so that the steps of many keys can share a round trip.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use kvorum_client::Value;
+
+use crate::redis::connection::{elements, field, page};
+use crate::redis::{Words, quoted, words};
+
+/// The approximate size of a piece.
+const PIECE_BYTES: u64 = 128 << 10;
+
+/// The most elements in a piece.
+const PIECE_ELEMENTS_MAX: u64 = 512;
+
+/// Two TTLs may differ by this much. A copy of a relative TTL cannot be exact.
+const TTL_TOLERANCE_MS: u64 = 1000;
+
+/// The bytes of a HyperLogLog that cache its cardinality, which a read may update.
+const HYPERLOGLOG_CACHE: std::ops::Range<usize> = 8..16;
+
+/// The commands that the source has.
+#[derive(Clone, Copy)]
+pub(super) struct Dialect {
+    pub(super) has_expiry_times: bool,
+    pub(super) has_field_ttls: bool,
+}
+
+/// A difference between the two sides.
+pub(super) struct Difference {
+    pub(super) text: String,
+    /// A hash of the replies that differ, which changes if either side is still being written.
+    pub(super) fingerprint: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    String,
+    List,
+    Set,
+    SortedSet,
+    Hash,
+    Stream,
+}
+
+enum Step {
+    /// The type, the TTL and the size.
+    Head,
+    Length,
+    /// The bytes or the ordered elements from this index on.
+    Range(u64),
+    /// The source's page at this cursor, and the same elements in the target. With equal lengths,
+    /// the target can have no others.
+    Scan(String),
+    /// The TTLs of the fields of a page, and the next cursor.
+    FieldTtls(Words, Option<String>),
+    /// The entries of a stream from this id on.
+    Entries(String),
+    /// The last id of a stream, and its consumer groups.
+    Groups,
+    /// The pending entries of the last of these groups, from this id on.
+    Pending(Words, String),
+}
+
+/// A key that is being compared.
+pub(super) struct Comparison {
+    pub(super) key: Vec<u8>,
+    dialect: Dialect,
+    step: Step,
+    kind: Kind,
+    /// The memory that the key takes in the target.
+    size: u64,
+    length: u64,
+}
+
+impl Comparison {
+    pub(super) fn new(key: Vec<u8>, dialect: Dialect) -> Comparison {
+        Comparison { key, dialect, step: Step::Head, kind: Kind::String, size: 0, length: 0 }
+    }
+
+    /// Returns the number of elements in a piece.
+    fn piece(&self) -> u64 {
+        let element_bytes = (self.size / self.length.max(1)).max(1);
+        match self.kind {
+            Kind::String => PIECE_BYTES,
+            _ => (PIECE_BYTES / element_bytes).clamp(1, PIECE_ELEMENTS_MAX),
+        }
+    }
+
+    /// Returns the expected size of the next step's requests and replies.
+    pub(super) fn step_bytes(&self) -> u64 {
+        let piece = (self.size / self.length.max(1)).saturating_mul(self.piece()).min(self.size);
+        3 * self.key.len() as u64 + if self.length == 0 { 0 } else { piece }
+    }
+
+    fn command(&self, name: &str, arguments: &[&[u8]]) -> Words {
+        let name = name.split(' ').map(str::as_bytes);
+        words(&name.chain([&*self.key]).chain(arguments.iter().copied()).collect::<Vec<_>>())
+    }
+
+    /// Returns the source's commands for the next step.
+    pub(super) fn source_commands(&self) -> Vec<Words> {
+        match &self.step {
+            Step::FieldTtls(..) if !self.dialect.has_field_ttls => Vec::new(),
+            _ => self.commands(),
+        }
+    }
+
+    /// Returns the target's commands for the next step, given the source's replies.
+    pub(super) fn target_commands(&self, source: &[Value]) -> Vec<Words> {
+        match &self.step {
+            Step::Head => [self.commands(), vec![self.command("MEMORY USAGE", &[])]].concat(),
+            Step::Scan(_) => {
+                let is_hash = self.kind == Kind::Hash;
+                let page = source.first().and_then(|reply| elements(reply).get(1));
+                let names = page.map_or(&[][..], elements).iter().step_by(1 + usize::from(is_hash));
+                let names: Vec<_> = names.filter_map(Value::as_bytes).collect();
+                let name = if is_hash { "HMGET" } else { "SMISMEMBER" };
+                (!names.is_empty()).then(|| self.command(name, &names)).into_iter().collect()
+            }
+            _ => self.commands(),
+        }
+    }
+
+    fn commands(&self) -> Vec<Words> {
+        let count = self.piece().to_string();
+        let count = count.as_bytes();
+        vec![match (&self.step, self.kind) {
+            (Step::Head, _) => {
+                let expiry = if self.dialect.has_expiry_times { "PEXPIRETIME" } else { "PTTL" };
+                return vec![self.command("TYPE", &[]), self.command(expiry, &[])];
+            }
+            (Step::Length, Kind::String) => self.command("STRLEN", &[]),
+            (Step::Length, Kind::List) => self.command("LLEN", &[]),
+            (Step::Length, Kind::Set) => self.command("SCARD", &[]),
+            (Step::Length, Kind::SortedSet) => self.command("ZCARD", &[]),
+            (Step::Length, Kind::Hash) => self.command("HLEN", &[]),
+            (Step::Length, Kind::Stream) => self.command("XLEN", &[]),
+            (Step::Range(first), kind) => {
+                let bounds = [*first, first + self.piece() - 1].map(|index| index.to_string());
+                let [first, last] = bounds.each_ref().map(String::as_bytes);
+                match kind {
+                    Kind::String => self.command("GETRANGE", &[first, last]),
+                    Kind::List => self.command("LRANGE", &[first, last]),
+                    _ => self.command("ZRANGE", &[first, last, b"WITHSCORES"]),
+                }
+            }
+            (Step::Scan(cursor), kind) => {
+                let name = if kind == Kind::Hash { "HSCAN" } else { "SSCAN" };
+                self.command(name, &[cursor.as_bytes(), b"COUNT", count])
+            }
+            (Step::FieldTtls(fields, _), _) => {
+                let count = fields.len().to_string();
+                [self.command("HPEXPIRETIME", &[b"FIELDS", count.as_bytes()]), fields.clone()]
+                    .concat()
+            }
+            (Step::Entries(id), _) => {
+                self.command("XRANGE", &[id.as_bytes(), b"+", b"COUNT", count])
+            }
+            (Step::Groups, _) => {
+                return vec![self.command("XINFO STREAM", &[]), self.command("XINFO GROUPS", &[])];
+            }
+            (Step::Pending(groups, id), _) => {
+                let group = groups.last().map_or(&[][..], Vec::as_slice);
+                let count = PIECE_ELEMENTS_MAX.to_string();
+                self.command("XPENDING", &[group, id.as_bytes(), b"+", count.as_bytes()])
+            }
+        }]
+    }
+
+    /// Compares the replies of a step. Returns whether another step follows.
+    pub(super) fn advance(
+        &mut self,
+        source: &[Value],
+        target: &[Value],
+    ) -> Result<bool, Difference> {
+        let step = std::mem::replace(&mut self.step, Step::Head);
+        // A TTL or an idle time changes by itself.
+        let is_timed = matches!(step, Step::Pending(..))
+            || matches!(step, Step::Head) && !self.dialect.has_expiry_times;
+        let is_error = |reply: &Value| matches!(reply, Value::Error(_));
+        let next = match source.iter().chain(target).any(is_error) {
+            true => Err("the key changed during the comparison".into()),
+            false => self.compare(step, source, target),
+        };
+        let next = next.map_err(|text: String| {
+            let mut hasher = DefaultHasher::new();
+            (!is_timed).then(|| format!("{source:?} {target:?}")).hash(&mut hasher);
+            Difference { text, fingerprint: hasher.finish() }
+        })?;
+        Ok(next.map(|next| self.step = next).is_some())
+    }
+
+    fn compare(&mut self, step: Step, source: &[Value], target: &[Value]) -> Next {
+        let [ours, theirs] = [target, source].map(|it| it.first().unwrap_or(&Value::Null));
+        match step {
+            Step::Head => self.compare_heads(source, target),
+            Step::Length => {
+                let [ours, theirs] = [ours, theirs].map(|it| it.as_integer().unwrap_or(0));
+                if ours != theirs {
+                    return Err(format!("the length is {theirs} in Redis and {ours} in kvorum"));
+                }
+                self.length = ours.unsigned_abs();
+                Ok(Some(match self.kind {
+                    Kind::String | Kind::List | Kind::SortedSet => Step::Range(0),
+                    Kind::Set | Kind::Hash => Step::Scan("0".into()),
+                    Kind::Stream => Step::Entries("-".into()),
+                }))
+            }
+            Step::Range(first) => {
+                self.compare_ranges(first, theirs, ours)?;
+                Ok(Some(first + self.piece()).filter(|next| *next < self.length).map(Step::Range))
+            }
+            Step::Scan(_) => self.compare_pages(theirs, ours),
+            Step::FieldTtls(fields, cursor) => {
+                let time = |reply, at| elements(reply).get(at).and_then(Value::as_integer);
+                for (at, name) in fields.iter().enumerate() {
+                    if !are_close(time(theirs, at).unwrap_or(-1), time(ours, at).unwrap_or(-1)) {
+                        return Err(format!("the TTL of field {} differs", quoted(name)));
+                    }
+                }
+                Ok(cursor.map(Step::Scan))
+            }
+            Step::Entries(_) => {
+                let (theirs, ours) = (elements(theirs), elements(ours));
+                if let Some(at) = first_mismatch(theirs, ours) {
+                    return Err(format!(
+                        "entry {} differs",
+                        id_of(theirs.get(at).or(ours.get(at)))
+                    ));
+                }
+                let next = next_id(ours).filter(|_| ours.len() as u64 == self.piece());
+                Ok(Some(next.map_or(Step::Groups, Step::Entries)))
+            }
+            Step::Groups => compare_groups(source, target),
+            Step::Pending(groups, _) => compare_pending(groups, elements(theirs), elements(ours)),
+        }
+    }
+
+    fn compare_heads(&mut self, source: &[Value], target: &[Value]) -> Next {
+        let name = |side: &[Value]| {
+            let name = side.first().and_then(Value::as_bytes).unwrap_or(b"none");
+            name.escape_ascii().to_string()
+        };
+        let number = |side: &[Value], at| side.get(at).and_then(Value::as_integer).unwrap_or(-1);
+        self.kind = match (&*name(source), &*name(target)) {
+            ("none", "none") => return Ok(None),
+            (_, "none") => return Err("missing in kvorum".into()),
+            ("none", _) => return Err("missing in Redis".into()),
+            ("string", "string") => Kind::String,
+            ("list", "list") => Kind::List,
+            ("set", "set") => Kind::Set,
+            ("zset", "zset") => Kind::SortedSet,
+            ("hash", "hash") => Kind::Hash,
+            ("stream", "stream") => Kind::Stream,
+            (theirs, ours) => {
+                return Err(format!("the type is {theirs} in Redis and {ours} in kvorum"));
+            }
+        };
+        self.size = number(target, 2).unsigned_abs();
+        match (number(source, 1), number(target, 1)) {
+            (theirs, ours) if are_close(theirs, ours) => Ok(Some(Step::Length)),
+            (..0, _) => Err("it has a TTL only in kvorum".into()),
+            (_, ..0) => Err("it has a TTL only in Redis".into()),
+            (theirs, ours) => Err(format!("the TTL differs by {} ms", theirs.abs_diff(ours))),
+        }
+    }
+
+    fn compare_ranges(&self, first: u64, theirs: &Value, ours: &Value) -> Result<(), String> {
+        let (at, unit) = match self.kind {
+            Kind::String => {
+                let [theirs, ours] = [theirs, ours].map(|piece| {
+                    let mut bytes = piece.as_bytes().unwrap_or_default().to_vec();
+                    if first == 0 && bytes.starts_with(b"HYLL") {
+                        bytes.get_mut(HYPERLOGLOG_CACHE).unwrap_or_default().fill(0);
+                    }
+                    bytes
+                });
+                (first_mismatch(&theirs, &ours), "byte")
+            }
+            Kind::List => (first_mismatch(elements(theirs), elements(ours)), "index"),
+            _ => (first_mismatch(&scored(theirs), &scored(ours)), "rank"),
+        };
+        at.map_or(Ok(()), |at| Err(format!("the value differs at {unit} {}", first + at as u64)))
+    }
+
+    fn compare_pages(&self, theirs: &Value, ours: &Value) -> Next {
+        let (cursor, page) = page(theirs.clone()).ok_or("Redis sent an invalid page")?;
+        let mut ours = elements(ours).iter();
+        if self.kind == Kind::Set {
+            return match page.iter().find(|_| ours.next() != Some(&Value::Integer(1))) {
+                Some(member) => Err(format!("member {} is missing in kvorum", quoted(member))),
+                None => Ok(cursor.map(Step::Scan)),
+            };
+        }
+        let mut pairs = page.chunks_exact(2);
+        if let Some(pair) = pairs.find(|it| ours.next().and_then(Value::as_bytes) != Some(&it[1])) {
+            return Err(format!("field {} differs", quoted(&pair[0])));
+        }
+        let fields: Words = page.into_iter().step_by(2).collect();
+        Ok(if fields.is_empty() {
+            cursor.map(Step::Scan)
+        } else {
+            Some(Step::FieldTtls(fields, cursor))
+        })
+    }
+}
+
+/// The next step, if any, or else the description of a difference.
+type Next = Result<Option<Step>, String>;
+
+fn compare_groups(source: &[Value], target: &[Value]) -> Next {
+    let [theirs, ours] = [source, target].map(|it| field(it.first()?, "last-generated-id"));
+    if theirs != ours {
+        return Err("the last id differs".into());
+    }
+    let [theirs, ours] = [source, target].map(|side| {
+        let groups = side.get(1).map_or(&[][..], elements).iter();
+        let text = |group, name| field(group, name).and_then(Value::as_bytes).unwrap_or_default();
+        groups.map(|it| (text(it, "name"), text(it, "last-delivered-id"))).collect::<Vec<_>>()
+    });
+    if let Some(group) =
+        first_mismatch(&theirs, &ours).and_then(|at| theirs.get(at).or(ours.get(at)))
+    {
+        return Err(format!("consumer group {} differs", quoted(group.0)));
+    }
+    let groups: Words = ours.iter().map(|(name, _)| name.to_vec()).collect();
+    Ok((!groups.is_empty()).then(|| Step::Pending(groups, "-".into())))
+}
+
+fn compare_pending(mut groups: Words, theirs: &[Value], ours: &[Value]) -> Next {
+    let [theirs_untimed, ours_untimed] = [theirs, ours].map(|entries| {
+        // The id, the consumer and the number of deliveries, without the idle time.
+        entries.iter().map(|entry| [0, 1, 3].map(|at| elements(entry).get(at))).collect::<Vec<_>>()
+    });
+    if let Some(at) = first_mismatch(&theirs_untimed, &ours_untimed) {
+        let (id, group) =
+            (id_of(theirs.get(at).or(ours.get(at))), groups.pop().unwrap_or_default());
+        return Err(format!("pending entry {id} of consumer group {} differs", quoted(&group)));
+    }
+    let next = next_id(ours).filter(|_| ours.len() as u64 == PIECE_ELEMENTS_MAX);
+    if next.is_none() {
+        groups.pop();
+    }
+    Ok((!groups.is_empty()).then(|| Step::Pending(groups, next.unwrap_or("-".into()))))
+}
+
+/// Returns whether two replies of the `PTTL` family mean the same. Negative ones mean no TTL.
+fn are_close(one: i64, other: i64) -> bool {
+    if one < 0 || other < 0 { one == other } else { one.abs_diff(other) <= TTL_TOLERANCE_MS }
+}
+
+fn first_mismatch<T: PartialEq>(one: &[T], other: &[T]) -> Option<usize> {
+    (one != other).then(|| one.iter().zip(other).take_while(|(one, other)| one == other).count())
+}
+
+/// Returns the members and scores of a reply in RESP2, which is flat, or in RESP3.
+fn scored(reply: &Value) -> Vec<(Option<&[u8]>, Option<f64>)> {
+    let flat = elements(reply).iter().flat_map(|element| match element {
+        Value::Array(pair) => pair,
+        element => std::slice::from_ref(element),
+    });
+    let score = |score: &Value| match score {
+        Value::Double(score) => Some(*score),
+        score => str::from_utf8(score.as_bytes()?).ok()?.parse().ok(),
+    };
+    let flat: Vec<_> = flat.collect();
+    flat.chunks_exact(2).map(|pair| (pair[0].as_bytes(), score(pair[1]))).collect()
+}
+
+fn id_of(entry: Option<&Value>) -> String {
+    let id = entry.and_then(|entry| elements(entry).first()?.as_bytes());
+    id.unwrap_or_default().escape_ascii().to_string()
+}
+
+/// Returns the id after that of the last entry. Redis 5 has no exclusive ranges.
+fn next_id(entries: &[Value]) -> Option<String> {
+    let id = id_of(entries.last());
+    let (time, sequence) = id.split_once('-')?;
+    let id =
+        u128::from(time.parse::<u64>().ok()?) << 64 | u128::from(sequence.parse::<u64>().ok()?);
+    id.checked_add(1).map(|id| format!("{}-{}", id >> 64, id & u128::from(u64::MAX)))
+}

@@ -1,0 +1,296 @@
+//! Compares the data of a Redis with that of kvorum, in both directions and with bounded memory.
+//!
+//! The two sides cannot be read at the same instant, so a key that differs is compared again. While
+//! an import is following the source, each further attempt first waits until the import has
+//! committed the source's offset. A key that is being written all the time may differ in every
+//! attempt, but in another way, and is counted separately.
+
+mod key;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use kvorum_client::{CallOptions, Client, Value};
+use kvorum_protocol::command::TransactionBuilder;
+use kvorum_protocol::limits::DATABASES;
+
+use super::connection::{SCAN_COUNT, libraries, page};
+use super::follow::ledger::{self, Position};
+use super::topology::Nodes;
+use super::{Endpoint, Error, Stop, Words, quoted, words};
+use key::{Comparison, Dialect, Difference};
+
+/// The approximate size of the requests or replies of one round trip.
+const ROUND_BYTES: u64 = 512 << 10;
+
+/// Keys that differ are compared again in groups of this size.
+const SUSPECTS_MAX: usize = 4096;
+
+/// How often a key is compared again while an import is following the source.
+const ATTEMPTS_WHILE_FOLLOWING: usize = 5;
+
+/// An import that does not reach the source's offset within this time is not waited for again.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The errors with which a key that has changed since the previous step is reported.
+const CHANGE_ERRORS: [&str; 3] = ["WRONGTYPE", "NOGROUP", "ERR no such key"];
+
+/// The progress or the result of a comparison.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The source's keys that have been compared.
+    pub keys: u64,
+    /// The differences.
+    pub differences: u64,
+    /// The keys that changed too often to be compared.
+    pub unsettled: u64,
+    /// The source forbids reading its functions.
+    pub lacks_functions: bool,
+}
+
+/// Compares all keys and functions. Calls `report` with the progress, and with a line for each
+/// difference.
+///
+/// # Errors
+/// Either side failed, or refused a command.
+pub fn verify(
+    source: &Endpoint,
+    client: &Client,
+    report: &mut dyn FnMut(&Summary, Option<&str>),
+) -> Result<Summary, Error> {
+    let mut nodes = Nodes::connect(source)?;
+    let first = &mut nodes.connections[0];
+    let dialect = Dialect {
+        has_expiry_times: first.has_command("PEXPIRETIME")?,
+        has_field_ttls: first.has_command("HPEXPIRETIME")?,
+    };
+    let (summary, suspects) = (Summary::default(), BTreeMap::new());
+    let mut verifier =
+        Verifier { nodes, client, dialect, report, summary, suspects, may_be_following: true };
+    for database in 0..DATABASES {
+        verifier.compare_source_keys(database)?;
+        verifier.find_extra_keys(database)?;
+        verifier.recheck(database)?;
+    }
+    verifier.find_extra_databases()?;
+    verifier.compare_functions()?;
+    Ok(verifier.summary)
+}
+
+struct Verifier<'a> {
+    nodes: Nodes,
+    client: &'a Client,
+    dialect: Dialect,
+    report: &'a mut dyn FnMut(&Summary, Option<&str>),
+    summary: Summary,
+    /// The keys of the current database that have differed once.
+    suspects: BTreeMap<Vec<u8>, Difference>,
+    may_be_following: bool,
+}
+
+impl Verifier<'_> {
+    fn differs(&mut self, line: &str) {
+        self.summary.differences += 1;
+        (self.report)(&self.summary, Some(line));
+    }
+
+    fn compare_source_keys(&mut self, database: u8) -> Result<(), Error> {
+        for shard in 0..self.nodes.connections.len() {
+            let mut cursor =
+                self.nodes.connections[shard].select(database.into())?.then(|| "0".into());
+            while cursor.is_some() {
+                let keys = self.nodes.connections[shard].scan(&mut cursor)?;
+                self.summary.keys += keys.len() as u64;
+                self.check(database, keys)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the keys that only the target has.
+    fn find_extra_keys(&mut self, database: u8) -> Result<(), Error> {
+        let mut cursor = Some("0".to_owned());
+        while let Some(at) = cursor {
+            let scan = words(&[b"SCAN", at.as_bytes(), b"COUNT", SCAN_COUNT.as_bytes()]);
+            let reply = self.ask_target(database, [scan])?.pop();
+            let keys;
+            (cursor, keys) = reply.and_then(page).ok_or(Error::fatal("kvorum cannot scan"))?;
+            let types: Vec<_> = keys.iter().map(|key| (&**key, words(&[b"TYPE", key]))).collect();
+            let mut types = self.ask_source(database, &types)?.into_iter();
+            let mut is_absent =
+                || types.next().is_none_or(|it| it.as_bytes().is_none_or(|it| it == b"none"));
+            self.check(database, keys.into_iter().filter(|_| is_absent()).collect())?;
+        }
+        Ok(())
+    }
+
+    /// Reports the databases of the source that kvorum does not have.
+    fn find_extra_databases(&mut self) -> Result<(), Error> {
+        let mut extra = BTreeSet::new();
+        for connection in &mut self.nodes.connections {
+            extra.extend(connection.databases()?.into_iter().filter(|it| *it >= DATABASES.into()));
+        }
+        extra.iter().for_each(|number| self.differs(&format!("db{number}: missing in kvorum")));
+        Ok(())
+    }
+
+    fn compare_functions(&mut self) -> Result<(), Error> {
+        self.catch_up()?;
+        let Some(theirs) = self.nodes.connections[0].libraries()? else {
+            self.summary.lacks_functions = true;
+            return Ok(());
+        };
+        let list = self.ask_target(0, [words(&[b"FUNCTION", b"LIST", b"WITHCODE"])])?;
+        let ours = list.first().and_then(libraries).unwrap_or_default();
+        let [theirs, ours] = [theirs, ours].map(BTreeMap::from_iter);
+        for name in theirs.keys().chain(ours.keys()).collect::<BTreeSet<_>>() {
+            let text = match (theirs.get(name), ours.get(name)) {
+                (theirs, ours) if theirs == ours => continue,
+                (_, None) => "missing in kvorum",
+                (None, _) => "missing in Redis",
+                _ => "the code differs",
+            };
+            self.differs(&format!("library {}: {text}", quoted(name)));
+        }
+        Ok(())
+    }
+
+    /// Compares keys for the first time.
+    fn check(&mut self, database: u8, keys: Words) -> Result<(), Error> {
+        let found = self.compare(database, keys)?;
+        self.suspects.extend(found);
+        (self.report)(&self.summary, None);
+        if self.suspects.len() >= SUSPECTS_MAX { self.recheck(database) } else { Ok(()) }
+    }
+
+    /// Compares the suspects again, and reports those that still differ.
+    fn recheck(&mut self, database: u8) -> Result<(), Error> {
+        let (mut suspects, mut changing) = (std::mem::take(&mut self.suspects), BTreeSet::new());
+        for _ in 0..ATTEMPTS_WHILE_FOLLOWING {
+            if suspects.is_empty() {
+                break;
+            }
+            self.catch_up()?;
+            let found = self.compare(database, suspects.keys().cloned().collect())?;
+            let has_changed =
+                |key: &&Vec<u8>| suspects[*key].fingerprint != found[*key].fingerprint;
+            changing.extend(found.keys().filter(has_changed).cloned());
+            suspects = found;
+            if !self.may_be_following {
+                changing.clear();
+                break;
+            }
+        }
+        for (key, Difference { text, .. }) in suspects {
+            match changing.contains(&key) {
+                true => self.summary.unsettled += 1,
+                false => self.differs(&format!("db{database} {}: {text}", quoted(&key))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until a running import has committed everything that the source has now.
+    fn catch_up(&mut self) -> Result<(), Error> {
+        let start = Instant::now();
+        for (shard, node) in self.nodes.topology.shards.iter().zip(&mut self.nodes.connections) {
+            let offset = node.replication_offset()?.unwrap_or(u64::MAX);
+            while self.may_be_following {
+                // A user who may not read the positions can still compare.
+                let recorded = ledger::recorded(self.client).unwrap_or_default();
+                let position = recorded.get(&ledger::name_of(shard));
+                match position.and_then(|position| Position::parse(position)?.offset) {
+                    Some(committed) if committed.bytes >= offset => break,
+                    Some(_) if start.elapsed() < CATCH_UP_TIMEOUT => {
+                        Stop::default().wait(POLL_INTERVAL);
+                    }
+                    _ => self.may_be_following = false,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares keys, and returns those that differ.
+    fn compare(
+        &mut self,
+        database: u8,
+        keys: Words,
+    ) -> Result<BTreeMap<Vec<u8>, Difference>, Error> {
+        let mut open: VecDeque<_> =
+            keys.into_iter().map(|it| Comparison::new(it, self.dialect)).collect();
+        let mut differences = BTreeMap::new();
+        while !open.is_empty() {
+            let mut bytes = 0;
+            let fits = |it: &&Comparison| {
+                let has_capacity = bytes < ROUND_BYTES;
+                bytes += it.step_bytes();
+                has_capacity
+            };
+            let round: Vec<_> = open.drain(..open.iter().take_while(fits).count()).collect();
+            let commands: Vec<_> = round.iter().map(Comparison::source_commands).collect();
+            let counts: Vec<_> = commands.iter().map(Vec::len).collect();
+            let keyed = round.iter().zip(commands);
+            let keyed = keyed.flat_map(|(it, all)| all.into_iter().map(|words| (&*it.key, words)));
+            let source = regroup(self.ask_source(database, &keyed.collect::<Vec<_>>())?, &counts);
+
+            let commands =
+                round.iter().zip(&source).map(|(it, replies)| it.target_commands(replies));
+            let commands: Vec<_> = commands.collect();
+            let counts: Vec<_> = commands.iter().map(Vec::len).collect();
+            let target =
+                regroup(self.ask_target(database, commands.into_iter().flatten())?, &counts);
+
+            for (mut comparison, (source, target)) in
+                round.into_iter().zip(source.iter().zip(&target))
+            {
+                match comparison.advance(source, target) {
+                    Ok(true) => open.push_back(comparison),
+                    Ok(false) => {}
+                    Err(difference) => _ = differences.insert(comparison.key, difference),
+                }
+            }
+        }
+        Ok(differences)
+    }
+
+    /// Returns the source's replies. They are null for a database or a slot that it does not have.
+    fn ask_source(
+        &mut self,
+        database: u8,
+        commands: &[(&[u8], Words)],
+    ) -> Result<Vec<Value>, Error> {
+        let replies = self.nodes.call_each(database, commands)?;
+        let replies: Vec<_> = replies.into_iter().map(|it| it.unwrap_or(Value::Null)).collect();
+        check_replies("Redis", replies)
+    }
+
+    fn ask_target(
+        &self,
+        database: u8,
+        commands: impl IntoIterator<Item = Words>,
+    ) -> Result<Vec<Value>, Error> {
+        let mut reads = TransactionBuilder::default();
+        commands.into_iter().for_each(|it| reads.call(database, it.iter().map(Vec::as_slice)));
+        check_replies("kvorum", self.client.with(CallOptions::default()).read_each(&reads)?)
+    }
+}
+
+/// Fails on an error reply that a concurrent write does not explain.
+fn check_replies(side: &str, replies: Vec<Value>) -> Result<Vec<Value>, Error> {
+    for reply in &replies {
+        if let Value::Error(text) = reply
+            && !CHANGE_ERRORS.iter().any(|start| text.starts_with(start))
+        {
+            return Err(Error::fatal(format!("{side} refused a read: {text}")));
+        }
+    }
+    Ok(replies)
+}
+
+fn regroup(replies: Vec<Value>, counts: &[usize]) -> Vec<Vec<Value>> {
+    let mut replies = replies.into_iter();
+    counts.iter().map(|count| replies.by_ref().take(*count).collect()).collect()
+}
