@@ -1,6 +1,6 @@
 //! Estimates the memory that a key takes in kvorum, as `--memory-max` counts it.
 //!
-//! The figures follow the store's items and `Large::heap_bytes`. A test compares them with a server.
+//! The figures follow the store's items and `Large::heap_bytes`. A test checks them.
 
 use kvorum_collections::Kind;
 

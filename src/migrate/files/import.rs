@@ -1,8 +1,8 @@
 //! Imports the files of a Redis.
 //!
-//! A first pass reads everything and writes nothing, so a damaged file, an unsupported key or a lack
-//! of memory leaves the target as it was. The second pass stores the data. A pipe allows only that
-//! one, so its errors leave a part of the data stored, and the message says so.
+//! A first pass reads everything and writes nothing, so a damaged file, an unsupported key or a
+//! lack of memory leaves the target as it was. The second pass stores the data. A pipe allows only
+//! that one, so its errors leave a part of the data stored, and the message says so.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

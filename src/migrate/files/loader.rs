@@ -4,8 +4,8 @@
 //!
 //! - Its commands are only right for the data that precedes them, so the target must be empty.
 //! - Redis expires nothing while it loads one, because a later command may extend a TTL. Every
-//!   request therefore has `IMPORT ADVANCE` as its guard, which makes the cluster hold expired keys.
-//!   The guard also ends a request at its first failed command, and makes all later ones fail.
+//!   request therefore has `IMPORT ADVANCE` as its guard, so the cluster holds expired keys. The
+//!   guard also ends a request at its first failed command, and makes all later ones fail.
 
 use super::Record;
 use super::import::{Failure, Options};
@@ -120,7 +120,7 @@ impl<'t> Loader<'t> {
         Ok(self.target.flush()?)
     }
 
-    /// Ends the hold on expired keys. Fails if any request has failed, even one whose reply is lost.
+    /// Ends the hold on expired keys. Fails if any request has, even one whose reply is lost.
     pub(super) fn finish(&mut self) -> Result<(), TargetError> {
         let State::Aof(name) = &self.state else { return Ok(()) };
         let name = name.clone();

@@ -20,7 +20,7 @@ pub type Add<'a> = &'a mut dyn FnMut(&[&[u8]]);
 pub enum Staging {
     /// `KEY:kvorum-import-RANDOM`, so that concurrent imports of a key all succeed.
     Unique,
-    /// `KEY:kvorum-import-parts`, so that the next import replaces the parts of one that was killed.
+    /// `KEY:kvorum-import-parts`, so that the next import replaces the parts of a killed one.
     /// `KEY:kvorum-import-owner` names the latest import, and any earlier one fails.
     Reused,
     /// The key itself. Each request begins with these commands.
