@@ -1,0 +1,117 @@
+//! Servers, clients and requests for the tests of etcd's API.
+
+pub mod gateway;
+mod process;
+mod requests;
+
+use kvorum_etcd::messages::{RangeRequest, RangeResponse};
+use kvorum_migrate::etcd::{Client, Options};
+use tempfile::TempDir;
+
+pub use self::process::{Process, output};
+pub use self::requests::*;
+use crate::support::cluster::{Cluster, Place, free_address};
+use crate::support::{PATIENCE, until};
+
+/// Connects without TLS.
+pub fn connect(address: &str) -> Client {
+    Client::connect(address, &Options { timeout: PATIENCE, ..Options::default() }).unwrap()
+}
+
+/// Waits until a server executes linearizable reads.
+fn wait_until_serving(address: &str) {
+    until("the etcd port serves", || {
+        let client = Client::connect(address, &Options::default()).ok()?;
+        client.call::<_, RangeResponse>(RangeRequest::PATH, &get("health")).ok()
+    });
+}
+
+/// A cluster whose nodes have etcd ports.
+pub struct Kvorum {
+    pub cluster: Cluster,
+    /// The addresses of those ports, in the order of the node ids.
+    pub endpoints: Vec<String>,
+}
+
+impl Kvorum {
+    /// Starts the nodes, and waits until each of them serves.
+    pub fn start(voters: usize) -> Kvorum {
+        let mut kvorum = Kvorum::prepare(voters, &[]);
+        kvorum.start_all();
+        kvorum
+    }
+
+    /// Chooses the addresses, but starts no node.
+    pub fn prepare(voters: usize, arguments: &[&str]) -> Kvorum {
+        let endpoints: Vec<String> = (0..voters).map(|_| free_address()).collect();
+        let places = endpoints.iter().map(|endpoint| Place {
+            arguments: vec![format!("--etcd-listen={endpoint}")],
+            ..Place::free()
+        });
+        Kvorum { cluster: Cluster::prepare_at(places.collect(), voters, arguments), endpoints }
+    }
+
+    /// Starts all nodes, for the first time or again.
+    pub fn start_all(&mut self) {
+        (1..=self.endpoints.len()).for_each(|id| self.cluster.start_node(id));
+        self.endpoints.iter().for_each(|endpoint| wait_until_serving(endpoint));
+    }
+
+    /// Kills the leader, waits for its successor, and returns the id of the killed node.
+    pub fn kill_leader(&mut self) -> usize {
+        let leader = self.cluster.leader();
+        self.cluster.kill(leader);
+        self.cluster.leader();
+        leader
+    }
+
+    pub fn endpoint(&self, id: usize) -> &str {
+        &self.endpoints[id - 1]
+    }
+
+    pub fn client(&self, id: usize) -> Client {
+        connect(self.endpoint(id))
+    }
+
+    /// Returns the endpoints as a comma-separated list of URLs.
+    pub fn urls(&self) -> String {
+        let urls = self.endpoints.iter().map(|endpoint| format!("http://{endpoint}"));
+        urls.collect::<Vec<_>>().join(",")
+    }
+}
+
+/// A real etcd with one member.
+pub struct Etcd {
+    pub endpoint: String,
+    _process: Process,
+    _data: TempDir,
+}
+
+impl Etcd {
+    pub fn start() -> Etcd {
+        Etcd::start_with(|_| Vec::new())
+    }
+
+    /// Starts etcd with more flags, which may replace the defaults and depend on its endpoint.
+    /// The endpoint always serves plaintext.
+    pub fn start_with(flags: impl FnOnce(&str) -> Vec<String>) -> Etcd {
+        let (endpoint, peer, data) = (free_address(), free_address(), TempDir::new().unwrap());
+        let mut command = std::process::Command::new("etcd");
+        command.arg("--data-dir").arg(data.path().join("etcd")).args([
+            format!("--listen-client-urls=http://{endpoint}"),
+            format!("--advertise-client-urls=http://{endpoint}"),
+            format!("--listen-peer-urls=http://{peer}"),
+            format!("--initial-advertise-peer-urls=http://{peer}"),
+            format!("--initial-cluster=default=http://{peer}"),
+        ]);
+        command.args(["--unsafe-no-fsync", "--bcrypt-cost=4"]);
+        command.args(["--logger=zap", "--log-level=error"]);
+        let process = Process::start(command.args(flags(&endpoint)));
+        wait_until_serving(&endpoint);
+        Etcd { endpoint, _process: process, _data: data }
+    }
+
+    pub fn client(&self) -> Client {
+        connect(&self.endpoint)
+    }
+}

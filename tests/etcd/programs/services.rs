@@ -1,0 +1,90 @@
+//! Vault and Traefik.
+
+use std::fs;
+use std::process::Command;
+
+use kvorum_etcd::messages::Operation;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{curl, request};
+use crate::harness::{Kvorum, Process, Unary as _, put, txn};
+use crate::support::cluster::free_address;
+use crate::support::{program, until};
+
+/// Writes keys in one revision.
+fn store(kvorum: &Kvorum, pairs: &[(&str, &str)]) {
+    let write = txn(pairs.iter().map(|(key, value)| Operation::Put(put(key, value))));
+    until("the write succeeds", || write.try_send(&kvorum.client(kvorum.cluster.leader())).ok());
+}
+
+#[test]
+fn a_standby_vault_takes_over_with_the_stored_secrets() {
+    let Some(program) = program("vault", "vault") else { return };
+    let (mut kvorum, directory) = (Kvorum::start(3), TempDir::new().unwrap());
+    let start = |address: &str| {
+        let settings = json!({
+            "storage": { "etcd": { "address": kvorum.urls(), "ha_enabled": "true" } },
+            "listener": { "tcp": { "address": address, "tls_disable": true } },
+            "api_addr": format!("http://{address}"),
+            "disable_clustering": true,
+            "disable_mlock": true,
+        });
+        let file = directory.path().join(format!("{address}.json"));
+        fs::write(&file, settings.to_string()).unwrap();
+        let mut command = Command::new(&program);
+        command.env("CHECKPOINT_DISABLE", "1").env("HOME", directory.path());
+        Process::start(command.args(["server", "-config"]).arg(file))
+    };
+    // Retries until the server is active. A null body is a GET.
+    let call = |address: &str, token: &Value, path: &str, body: Value| {
+        until(path, || {
+            let mut command = curl();
+            command.arg(format!("http://{address}/v1/{path}"));
+            command.args(token.as_str().map(|token| format!("-HX-Vault-Token: {token}")));
+            command.args((!body.is_null()).then(|| format!("-d{body}")));
+            let (status, body) = request(&mut command);
+            (200..300).contains(&status).then_some(body)
+        })
+    };
+
+    let (first, second) = (free_address(), free_address());
+    let (active, _standby) = (start(&first), start(&second));
+    let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
+    let keys = call(&first, &Value::Null, "sys/init", shares);
+    let (token, unseal) = (&keys["root_token"], json!({ "key": keys["keys"][0] }));
+    call(&first, token, "sys/unseal", unseal.clone());
+    call(&first, token, "sys/mounts/kv", json!({ "type": "kv" }));
+    call(&second, token, "sys/unseal", unseal);
+
+    kvorum.kill_leader();
+    call(&first, token, "kv/database", json!({ "password": "secret" }));
+    active.interrupt();
+    assert_eq!(call(&second, token, "kv/database", Value::Null)["data"]["password"], "secret");
+}
+
+#[test]
+fn traefik_follows_its_routes() {
+    let Some(program) = program("traefik", "traefik") else { return };
+    let (mut kvorum, address) = (Kvorum::start(3), free_address());
+    let route = |kvorum: &Kvorum, path: &str| {
+        let rule = ("traefik/http/routers/test/rule", &*format!("Path(`{path}`)"));
+        store(kvorum, &[rule, ("traefik/http/routers/test/service", "ping@internal")]);
+    };
+    let wait_for = |path: &str| {
+        until(path, || (request(curl().arg(format!("{address}{path}"))).0 == 200).then_some(()));
+    };
+    route(&kvorum, "/before");
+    let _traefik = Process::start(Command::new(program).args([
+        "--global.checknewversion=false",
+        "--global.sendanonymoususage=false",
+        "--ping.entrypoint=web",
+        "--providers.providersthrottleduration=10ms",
+        &format!("--providers.etcd.endpoints={}", kvorum.endpoints.join(",")),
+        &format!("--entrypoints.web.address={address}"),
+    ]));
+    wait_for("/before");
+    kvorum.kill_leader();
+    route(&kvorum, "/after");
+    wait_for("/after");
+}
