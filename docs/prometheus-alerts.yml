@@ -167,6 +167,35 @@ groups:
           description: >-
             The node's log gives the cause, which is usually a full disk.
 
+      - alert: KvorumArchiveFails
+        expr: kvorum_archive_failing == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its archive"
+          description: >-
+            The node's log gives the cause. Check that the disk of --archive-dir is mounted and has free space. Until
+            then, new writes cannot be restored from this node's archive.
+
+      - alert: KvorumArchiveLags
+        expr: kvorum_archive_lag_seconds > 60 and kvorum_archive_failing == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}"
+          description: >-
+            The disk of --archive-dir hangs or is slower than the write load, or the node is still copying its first
+            snapshot. If the lag keeps growing, the archive will have a gap.
+
+      - alert: KvorumArchiveGap
+        expr: increase(kvorum_archive_gaps_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has a gap"
+          description: >-
+            The node compacted entries before it could archive them, or received a snapshot from the leader. Run kvorum
+            wal ranges on the archives of all members to see which points can be restored.
+
       - alert: KvorumCertificateEnds
         expr: kvorum_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

@@ -14,6 +14,7 @@ use crate::bench::BenchError;
 use crate::config::ConfigError;
 use crate::server::ServeError;
 use crate::snapshot::SnapshotError;
+use crate::storage::archive::ArchiveError;
 use crate::wal::WalError;
 
 /// The reason that a command failed.
@@ -25,6 +26,7 @@ pub(super) enum Error {
     Client(ClientError),
     Bench(BenchError),
     Wal(WalError),
+    Archive(ArchiveError),
     Snapshot(SnapshotError),
     Backup(backup::BackupError),
     Restore(restore::RestoreError),
@@ -89,6 +91,7 @@ impl Error {
             | Error::Client(_)
             | Error::Bench(_)
             | Error::Wal(_)
+            | Error::Archive(_)
             | Error::Snapshot(_)
             | Error::Backup(_)
             | Error::Restore(_)
@@ -123,6 +126,7 @@ impl fmt::Display for Error {
             Error::Client(error) => error.fmt(f),
             Error::Bench(error) => error.fmt(f),
             Error::Wal(error) => error.fmt(f),
+            Error::Archive(error) => error.fmt(f),
             Error::Snapshot(error) => error.fmt(f),
             Error::Backup(error) => error.fmt(f),
             Error::Restore(error) => error.fmt(f),
@@ -215,6 +219,12 @@ impl From<SnapshotError> for Error {
 impl From<backup::BackupError> for Error {
     fn from(error: backup::BackupError) -> Error {
         Error::Backup(error)
+    }
+}
+
+impl From<ArchiveError> for Error {
+    fn from(error: ArchiveError) -> Error {
+        Error::Archive(error)
     }
 }
 

@@ -174,9 +174,9 @@ enum Command {
     #[command(hide = true)]
     DemoNode(Box<demo::NodeFlags>),
     Bench(Box<BenchFlags>),
-    /// Dump or verify a write-ahead log
+    /// Search, dump or verify a write-ahead log or an archive
     ///
-    /// Does not modify the log. Works on the data directory of a running node, or on a copy.
+    /// Modifies nothing. Works on the directories of a running node, or on a copy.
     #[command(subcommand, arg_required_else_help = false)]
     Wal(WalCommand),
     /// Truncate a member's damaged log, to recover it from the cluster

@@ -31,13 +31,14 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 10] = [
+const SHOWN: [&str; 11] = [
     "id",
     "role",
     "term",
     "leader",
     "keys",
     "relaxed",
+    "archive",
     "applied",
     "memory_bytes",
     "commit",

@@ -1,16 +1,40 @@
-//! `kvorum wal`.
+//! `kvorum wal`: inspects write-ahead logs and archives.
+
+mod find;
 
 use std::io::{self, BufWriter, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
+use kvorum_protocol::LogTimeMs;
 use serde_json::{Value, json};
 
 use super::Error;
 use super::json::{JsonFlag, number_or_string};
-use crate::wal::{dump, outline, verify};
+use crate::storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
+use crate::wal::{Summary, WalError, dump, outline, verify};
+
+/// Describes the input of [`parse_time`].
+pub(super) const TIME_HELP: &str =
+    "RFC 3339, such as 2030-01-31T12:00:00Z or 2030-01-31T13:00:00+01:00, or Unix milliseconds";
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum WalCommand {
+    /// Find commands, and print the version and time to restore to
+    ///
+    /// Prints one line per command, oldest first, with its keys but without values. Pass to_version
+    /// or to_time to `kvorum restore` to get the state before the command. Commands in a
+    /// transaction are listed separately. A script is listed as its EVAL, EVALSHA or FCALL. If no
+    /// command matches, prints NOT_FOUND on standard error and exits with code 1.
+    Find(find::FindFlags),
+    /// List the ranges of versions and times that can be restored
+    Ranges {
+        #[command(flatten)]
+        json: JsonFlag,
+        /// An archive, a member's directory in an archive, or a data directory
+        #[arg(value_name = "DIR", required = true)]
+        sources: Vec<PathBuf>,
+    },
     /// Print every record, the entries of each batch, and a summary
     ///
     /// If the log is damaged, prints the records before the damage and exits with code 1.
@@ -26,30 +50,105 @@ pub(super) enum WalCommand {
     /// Verify the checksums and print a summary
     ///
     /// If the log is damaged, reports the file, offset and index, and exits with code 1. A torn
-    /// record at the end was never acknowledged, and does not count as damage.
+    /// record at the end was never acknowledged, and does not count as damage. For an archive,
+    /// checks every file and prints the ranges.
     Verify {
         #[command(flatten)]
         json: JsonFlag,
-        /// The data directory of a node
+        /// The data directory of a node, or an archive
         directory: PathBuf,
     },
 }
 
 pub(super) fn run(command: &WalCommand) -> Result<(), Error> {
-    let (WalCommand::Dump { json, .. } | WalCommand::Verify { json, .. }) = command;
+    match command {
+        WalCommand::Find(flags) => find::run(flags),
+        WalCommand::Ranges { json, sources } => print_ranges(&open_catalog(sources)?, json),
+        WalCommand::Dump { brief: false, json, directory } => print_log(dump, directory, json),
+        WalCommand::Dump { brief: true, json, directory } => print_log(outline, directory, json),
+        WalCommand::Verify { json, directory } if is_archive(directory) => {
+            verify_archive(directory, json)
+        }
+        WalCommand::Verify { json, directory } => print_log(verify, directory, json),
+    }
+}
+
+fn print_log(
+    print: fn(&Path, &mut dyn Write) -> Result<Summary, WalError>,
+    directory: &Path,
+    json: &JsonFlag,
+) -> Result<(), Error> {
     let mut out: Box<dyn Write> = Box::new(BufWriter::new(io::stdout().lock()));
     if json.is_set {
         out = Box::new(JsonLines { out, line: Vec::new() });
     }
-    let result = match command {
-        WalCommand::Dump { brief: false, directory, .. } => dump(directory, &mut out),
-        WalCommand::Dump { brief: true, directory, .. } => outline(directory, &mut out),
-        WalCommand::Verify { directory, .. } => verify(directory, &mut out),
-    };
+    let result = print(directory, &mut out);
     // Print the records before the damage ahead of the error.
     out.flush()?;
     result?;
     Ok(())
+}
+
+/// Reads the headers in archives and data directories, and warns about unreadable files.
+pub(super) fn open_catalog(sources: &[PathBuf]) -> Result<Catalog, Error> {
+    let catalog = Catalog::open(sources)?;
+    warn(&catalog.unreadable)?;
+    Ok(catalog)
+}
+
+/// Prints errors that do not end the command.
+pub(super) fn warn(errors: &[ArchiveError]) -> io::Result<()> {
+    errors.iter().try_for_each(|error| writeln!(io::stderr(), "kvorum: file ignored: {error}"))
+}
+
+fn print_ranges(catalog: &Catalog, json: &JsonFlag) -> Result<(), Error> {
+    for Coverage { cluster, first, last } in catalog.coverage() {
+        let fields = vec![
+            ("cluster", json!(format!("{:016x}", cluster.0))),
+            ("first_version", json!(first.0.0)),
+            ("last_version", json!(last.0.0)),
+            ("first_time", json!(Rfc3339(first.1).to_string())),
+            ("last_time", json!(Rfc3339(last.1).to_string())),
+        ];
+        print_fields(&mut io::stdout(), json, fields)?;
+    }
+    Ok(())
+}
+
+fn verify_archive(directory: &Path, json: &JsonFlag) -> Result<(), Error> {
+    let catalog = Catalog::open(&[directory.to_owned()])?;
+    print_ranges(&catalog, json)?;
+    let mut errors = catalog.verify();
+    let Some(last) = errors.pop() else { return Ok(()) };
+    errors.iter().try_for_each(|error| writeln!(io::stderr(), "kvorum: {error}"))?;
+    Err(last.into())
+}
+
+/// Prints one line: a JSON object, or `name=value` pairs.
+fn print_fields(
+    out: &mut dyn Write,
+    json: &JsonFlag,
+    fields: Vec<(&str, Value)>,
+) -> io::Result<()> {
+    fn word(value: &Value) -> String {
+        match value {
+            Value::Null => "none".to_owned(),
+            Value::String(text) => text.replace(' ', "\\x20").replace(',', "\\x2c"),
+            Value::Array(items) => items.iter().map(word).collect::<Vec<_>>().join(","),
+            other => other.to_string(),
+        }
+    }
+    if json.is_set {
+        return writeln!(out, "{}", fields.into_iter().collect::<Value>());
+    }
+    let pairs = fields.iter().map(|(name, value)| format!("{name}={}", word(value)));
+    writeln!(out, "{}", pairs.collect::<Vec<_>>().join(" "))
+}
+
+/// Parses a time as the subcommands of `kvorum wal` print it, or with any UTC offset.
+pub(super) fn parse_time(text: &str) -> Result<LogTimeMs, String> {
+    let date = || u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok();
+    text.parse().ok().or_else(date).map(LogTimeMs).ok_or_else(|| format!("expected {TIME_HELP}"))
 }
 
 /// Converts each line of a dump to JSON.

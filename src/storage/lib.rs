@@ -9,8 +9,10 @@
 //! - [`GroupCommit`]: group commit, with [`Backoff`] when waiting for writers does not pay.
 //! - [`Snapshots`]: schedules snapshots and log compaction.
 //! - [`SnapshotWork`]: the disk I/O for snapshots.
+//! - [`archive`]: copies snapshots and the log for point-in-time recovery, and restores from them.
 //! - [`hash_secret`]: persists the secret that determines the key order.
 
+pub mod archive;
 mod backoff;
 pub mod disk;
 mod fsync;

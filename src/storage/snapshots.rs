@@ -35,6 +35,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(20);
 /// Interval of the check whether members have caught up enough to compact the log.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The log is kept for the archive up to this multiple of its growth between snapshots. With the
+/// default settings and a small data set, that is about a fifth of the free disk space.
+const ARCHIVE_LOG_FACTOR: u64 = 3;
+
+/// The lower bound of that limit, for a node that takes snapshots very often.
+const ARCHIVE_LOG_BYTES_MIN: u64 = LOG_BYTES_BETWEEN_SNAPSHOTS_MIN;
+
 /// When to take a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Trigger {
@@ -174,6 +181,8 @@ pub struct Snapshots {
     compact_at: Instant,
     /// The log is released up to this index.
     released: LogIndex,
+    /// The archive still needs the entries after this index.
+    archived: Option<LogIndex>,
 }
 
 impl Snapshots {
@@ -204,6 +213,7 @@ impl Snapshots {
             retry_at: Instant::default(),
             compact_at: Instant::default(),
             released: LogIndex(0),
+            archived: None,
         }
     }
 
@@ -249,6 +259,11 @@ impl Snapshots {
     /// Records the bytes appended since startup, and the log's length.
     pub fn note_log(&mut self, appended_bytes: u64, log_bytes: u64) {
         (self.appended_bytes, self.log_bytes) = (appended_bytes, log_bytes);
+    }
+
+    /// Keeps the entries after `archived` for the archive, while the log is within its limit.
+    pub fn note_archived(&mut self, archived: Option<LogIndex>) {
+        self.archived = archived;
     }
 
     /// Requests a snapshot of at least the current state. `to` receives its index once it is
@@ -506,12 +521,20 @@ impl Snapshots {
         // Bound the log: a member with a full disk is reachable but makes no progress.
         let has_space =
             self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
-        let upto = node.compact(oldest, has_space);
+        let upto = node.compact(oldest.min(self.archive_limit(node)), has_space);
         if upto <= self.released {
             return None;
         }
         self.released = upto;
         Some(upto)
+    }
+
+    /// Returns the last entry that may be compacted as far as the archive is concerned. A failed
+    /// snapshot usually means that the disk is full, so the archive then loses its claim.
+    fn archive_limit(&self, node: &Node) -> LogIndex {
+        let bytes_max = self.log_bytes_max(node).saturating_mul(ARCHIVE_LOG_FACTOR);
+        let has_space = !self.has_failed && self.log_bytes <= bytes_max.max(ARCHIVE_LOG_BYTES_MIN);
+        self.archived.filter(|_| has_space).unwrap_or(LogIndex(u64::MAX))
     }
 }
 

@@ -125,3 +125,25 @@ tests:
         eval_time: 3m
         exp_samples:
           - { labels: '{alertname="KvorumCertificateEnds", severity="warning"}', value: 1 }
+
+  - name: one archive fails, one hangs and one has a gap
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_archive_failing{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_archive_lag_seconds{job="kvorum", instance="a"}', values: 0+15x80 }
+      - { series: 'kvorum_archive_failing{job="kvorum", instance="b"}', values: 0x80 }
+      - { series: 'kvorum_archive_lag_seconds{job="kvorum", instance="b"}', values: 0x39 0+15x40 }
+      - { series: 'kvorum_archive_gaps_total{job="kvorum", instance="c"}', values: 0x59 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="KvorumArchiveFails", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="KvorumArchiveFails", severity="warning"}', value: 1 }
+          - { labels: '{alertname="KvorumArchiveLags", severity="warning"}', value: 1 }
+          - { labels: '{alertname="KvorumArchiveGap", severity="warning"}', value: 1 }

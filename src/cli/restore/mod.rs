@@ -1,26 +1,32 @@
-//! `kvorum restore`: creates a data directory for a new cluster from a backup or from a stopped
-//! node's directory.
+//! `kvorum restore`: creates a data directory for a new cluster from a backup, from a stopped
+//! node's directory, or from a point in an archive.
 
+mod archived;
 mod stopped;
 mod target;
 
 use std::fmt;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 
 use kvorum_protocol::hash::mix;
-use kvorum_protocol::{ClusterId, LogIndex, Lsn, Member, MemberList, NodeId, Role};
+use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, Member, MemberList, NodeId, Role};
 
 use super::Error;
 use super::progress::Progress;
 use super::snapshot::FileOfDisk;
+use super::wal::{TIME_HELP, open_catalog, parse_time};
 use crate::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
 use crate::core::state::store::VERSION_END;
-use crate::core::{LogEnd, Record, SnapshotHead};
+use crate::core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use crate::disk::{Disk, DiskError, advice};
 use crate::snapshot::{self, Reader, SnapshotError, SnapshotInfo};
+use crate::storage::archive::{ArchiveError, Point, is_archive};
 use crate::wal::{self, Identity, WalConfig, WalError};
+use archived::Archived;
 use stopped::Stopped;
 use target::Target;
 
@@ -33,17 +39,28 @@ const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
 /// A margin may advance the counter up to here, which leaves half of all versions for writes.
 const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 
-/// Create a data directory for a new cluster from a backup
+/// Create a data directory for a new cluster from a backup or an archive
 ///
 /// Nodes of the old cluster cannot join the new one. Prints the command that starts the node.
 /// For several nodes, restore each from the same file, with its own --id and the same --member
-/// list.
+/// list. With --to-time or --to-version, restores the state at that point of an archive
+/// (`kvorum serve --archive-dir`). `kvorum wal find` prints the point before a command.
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
     /// A backup file, or a stopped node's data directory, which is not modified and is restored up
-    /// to the first damage
-    #[arg(value_name = "FILE|DIR")]
-    source: PathBuf,
+    /// to the first damage. With --to-time or --to-version: one or more archives or data
+    /// directories, whose nodes may be running
+    #[arg(value_name = "FILE|DIR", required = true)]
+    sources: Vec<PathBuf>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time, group = "point",
+        help = format!("Restore the state at this time: {TIME_HELP}"))]
+    to_time: Option<LogTimeMs>,
+    /// Restore the state after the write with this version; `kvorum wal find` prints it
+    #[arg(long, value_name = "N", group = "point")]
+    to_version: Option<u64>,
+    /// The cluster whose history to restore, if several in the archive contain the point
+    #[arg(long, value_name = "ID", value_parser = cluster_id, requires = "point")]
+    cluster: Option<ClusterId>,
     /// The node's TOML file, as for `kvorum serve`; provides data, id, member and learner
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -62,12 +79,22 @@ pub(super) struct RestoreFlags {
     learners: Vec<Member>,
     /// Treat the log entry at this index as a no-op, because applying it crashes the node; may be
     /// repeated. The node's last log line names the index. Needs a data directory as the source
-    #[arg(long = "skip-entry", value_name = "INDEX", value_delimiter = ',')]
+    #[arg(
+        long = "skip-entry",
+        value_name = "INDEX",
+        value_delimiter = ',',
+        conflicts_with = "point"
+    )]
     skipped: Vec<u64>,
     /// Advance the version counter by this much, so that new versions and fencing tokens are higher
     /// than those issued after the backup; use the same value for every node
     #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN_DEFAULT)]
     version_margin: u64,
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    let id = u64::from_str_radix(text, 16);
+    id.map(ClusterId).map_err(|_| "expected a cluster ID as `kvorum wal ranges` prints it")
 }
 
 fn voter(text: &str) -> Result<Member, String> {
@@ -116,6 +143,8 @@ pub(super) enum RestoreError {
     },
     /// Entries are to be skipped, but the source is a backup.
     NoLog(PathBuf),
+    /// Several sources are given without a point.
+    Sources,
     /// The margin would leave too few versions.
     Margin {
         /// The largest possible margin.
@@ -162,6 +191,9 @@ impl fmt::Display for RestoreError {
                  stopped node",
                 path.display()
             ),
+            RestoreError::Sources => {
+                f.write_str("several sources need --to-time or --to-version; or give only one")
+            }
             RestoreError::Margin { max } => write!(
                 f,
                 "--version-margin: the version counter would run out; give a margin of at most \
@@ -197,25 +229,51 @@ impl Origin {
 
 pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
     let node = NewNode::of(flags)?;
-    if flags.source.is_dir() {
-        let target = Target::lock(&node.data)?;
-        crate::crash::install(false);
-        let stopped = Stopped::read(&flags.source, &node.members, &flags.skipped)?;
-        let origin = stopped.origin(flags.version_margin)?;
-        stopped.print()?;
-        return restore(flags, &node, target, &origin, |disk, cluster| {
-            stopped.write(disk, cluster, origin.end)
-        });
+    let version = flags.to_version.map(|version| Point::Version(LogIndex(version)));
+    match (flags.to_time.map(Point::Time).or(version), &flags.sources[..]) {
+        (Some(point), _) => from_point(flags, &node, point),
+        (None, [source]) if is_archive(source) => {
+            let available = open_catalog(&flags.sources)?.coverage();
+            Err(ArchiveError::NotCovered { point: None, available }.into())
+        }
+        (None, [source]) if source.is_dir() => from_stopped(flags, &node, source),
+        (None, [source]) => from_backup(flags, &node, source),
+        (None, _) => Err(RestoreError::Sources.into()),
     }
-    let file = FileOfDisk::find(&flags.source)?;
+}
+
+fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), Error> {
+    let target = Target::lock(&node.data)?;
+    crate::crash::install(false);
+    let Archived { cluster, mut remains, highest } =
+        Archived::read(&flags.sources, point, flags.cluster, &node.members)?;
+    let distance = archived::distance(remains.head.end.index, highest, flags.version_margin);
+    // Any margin up to half of the remaining versions gives a distance that fits.
+    let max = RESTORED_INDEX_MAX.saturating_sub(highest.0) / 2;
+    let origin = Origin::new(cluster, &remains.head, distance);
+    let origin = origin.map_err(|_| RestoreError::Margin { max })?;
+    restore_state(flags, node, target, &origin, &mut remains)
+}
+
+fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
+    let target = Target::lock(&node.data)?;
+    crate::crash::install(false);
+    let mut stopped = Stopped::read(source, &node.members, &flags.skipped)?;
+    let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
+    stopped.print()?;
+    restore_state(flags, node, target, &origin, &mut stopped.remains)
+}
+
+fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
+    let file = FileOfDisk::find(source)?;
     let reader = Reader::open(&file.disk, &file.name, None)?;
     if !flags.skipped.is_empty() {
-        return Err(RestoreError::NoLog(flags.source.clone()).into());
+        return Err(RestoreError::NoLog(source.to_owned()).into());
     }
     let total_bytes = file.disk.path(&file.name).metadata()?.len();
     let target = Target::lock(&node.data)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
-    restore(flags, &node, target, &origin, |disk, cluster| {
+    restore(flags, node, target, &origin, |disk, cluster| {
         let change = |head: &mut SnapshotHead| {
             head.end = origin.end;
             head.members = node.members.clone();
@@ -227,6 +285,32 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
         progress.end();
         Ok(info)
     })
+}
+
+/// Restores a state that is in memory.
+fn restore_state(
+    flags: &RestoreFlags,
+    node: &NewNode,
+    target: Target,
+    origin: &Origin,
+    remains: &mut SalvagedState,
+) -> Result<(), Error> {
+    // An entry takes at most one revision, so the revision must advance as far as the index.
+    remains.advance_etcd_revision(origin.end.index.0 - origin.index.0);
+    let SalvagedState { head, state, .. } = remains;
+    head.end = origin.end;
+    restore(flags, node, target, origin, |disk, cluster| {
+        let mut progress = Progress::new("restore", "keys");
+        let report = |keys| progress.at(keys, Some(head.keys));
+        let info = snapshot::write(disk, cluster, head, state, report)?;
+        progress.end();
+        Ok(info)
+    })
+}
+
+/// Returns the number of threads that load a snapshot.
+fn load_threads() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 /// Writes the snapshot with `write`, then a log that continues after it.
@@ -253,8 +337,11 @@ fn restore(
     let (config, id) = (config.unwrap_or_default(), node.id);
     writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{listed}")?;
     if node.members.members().len() > 1 {
-        let source = if flags.source.is_dir() { "directory" } else { "file" };
+        let source = if flags.sources[0].is_dir() { "directory" } else { "file" };
         writeln!(out, "restore the other members from the same {source}, with the same flags")?;
+        if flags.to_time.is_some() || flags.to_version.is_some() {
+            writeln!(out, "restore all members before you start any of them")?;
+        }
     }
     Ok(())
 }

@@ -2,18 +2,15 @@
 //! is damaged. The directory is only read.
 
 use std::io::{self, Write as _};
-use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::thread;
 
 use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList};
 
-use super::{Origin, RestoreError};
+use super::{RestoreError, load_threads};
 use crate::cli::Error;
 use crate::cli::progress::Progress;
 use crate::core::state::store::HashSecret;
-use crate::core::{LogEnd, Recovery, ReplayError, SalvagedState, SessionBounds};
+use crate::core::{Recovery, ReplayError, SalvagedState, SessionBounds};
 use crate::disk::{Disk, DiskError, FileDisk};
 use crate::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
@@ -21,8 +18,8 @@ use crate::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 /// The state salvaged from a stopped node.
 pub(super) struct Stopped {
     directory: PathBuf,
-    cluster: ClusterId,
-    remains: SalvagedState,
+    pub cluster: ClusterId,
+    pub remains: SalvagedState,
     /// Warnings about damaged or uncertain data, one line each.
     notes: Vec<String>,
     /// Keeps the node from starting meanwhile.
@@ -103,26 +100,6 @@ impl Stopped {
         writeln!(out, "{path}: index={index} term={term} keys={keys}")?;
         self.notes.iter().try_for_each(|note| writeln!(out, "{path}: {note}"))
     }
-
-    pub(super) fn origin(&self, margin: u64) -> Result<Origin, RestoreError> {
-        Origin::new(self.cluster, &self.remains.head, margin)
-    }
-
-    /// Writes the state as a snapshot of the new cluster, whose log starts after `end`.
-    pub(super) fn write(
-        mut self,
-        disk: Arc<dyn Disk>,
-        cluster: ClusterId,
-        end: LogEnd,
-    ) -> Result<SnapshotInfo, SnapshotError> {
-        let SalvagedState { head, state, .. } = &mut self.remains;
-        head.end = end;
-        let mut progress = Progress::new("restore", "keys");
-        let report = |keys| progress.at(keys, Some(head.keys));
-        let info = snapshot::write(disk, cluster, head, state, report)?;
-        progress.end();
-        Ok(info)
-    }
 }
 
 /// Loads the newest valid snapshot.
@@ -131,7 +108,7 @@ fn load_newest(
     cluster: Option<ClusterId>,
     notes: &mut Vec<String>,
 ) -> Result<Option<(SnapshotInfo, Recovery)>, SnapshotError> {
-    let threads = thread::available_parallelism().map_or(1, NonZero::get);
+    let threads = load_threads();
     let secret = HashSecret(rand::random());
     for info in snapshot::list(disk)? {
         match snapshot::load(disk, &info, cluster, threads, secret, SessionBounds::default()) {

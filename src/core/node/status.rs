@@ -4,6 +4,7 @@ use kvorum_protocol::{LogIndex, NodeId, Term};
 
 use crate::node::{Node, NodeConfig};
 use crate::raft::RaftRole;
+use crate::raft::log::LogEnd;
 use crate::state::State;
 use crate::state::sessions::Sessions;
 use crate::state::store::Store;
@@ -142,6 +143,18 @@ impl Node {
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         self.log.applied()
+    }
+
+    /// Returns the end of the last committed batch.
+    #[must_use]
+    pub fn committed_end(&self) -> LogEnd {
+        *self.log.committed_end()
+    }
+
+    /// Returns the first index of each term among the committed entries that are not compacted.
+    #[must_use]
+    pub fn committed_terms(&self) -> Vec<(LogIndex, Term)> {
+        self.log.terms().between(self.log.floor(), self.log.committed().next())
     }
 
     /// Returns the counts of writes in flight.

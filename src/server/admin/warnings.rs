@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::pages::View;
 use crate::server::admin::query::ReactorStatus;
+use crate::server::workers::archive::ArchiveStatus;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
@@ -72,6 +73,7 @@ pub fn warnings(view: &View) -> Vec<Warning> {
     if let Some(status) = view.status() {
         warn_about_node(status, &mut warn);
         warn_about_members(status, &mut warn);
+        status.report.archive.iter().for_each(|archive| warn_about_archive(archive, &mut warn));
     }
     warnings
 }
@@ -124,6 +126,19 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
             "See this node's log output for the cause, which is usually a full disk.",
         );
     }
+}
+
+fn warn_about_archive(archive: &ArchiveStatus, warn: &mut impl FnMut(String, &str)) {
+    let problem = match (archive.progress.is_failing, archive.is_lagging()) {
+        (true, _) => "Archiving fails".to_owned(),
+        (false, true) => format!("The archive lags by {} s", archive.lag.as_secs()),
+        (false, false) => return,
+    };
+    warn(
+        format!("{problem}: writes after version {} cannot be restored from it", archive.index),
+        "See this node's log output for the cause, and check that the disk of --archive-dir is \
+         mounted, responds and has free space.",
+    );
 }
 
 fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {

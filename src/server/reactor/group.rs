@@ -1,12 +1,14 @@
 //! This node's member of a Raft group: the core, and the I/O that it needs for its log, peers and
 //! snapshots.
 
+mod archive;
 mod isolation;
 mod log_writer;
 mod removal;
 mod snapshots;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,9 +31,11 @@ use crate::server::pubsub::PubSub;
 use crate::server::request::{GroupContext, ServerContext, Turn, barrier_read};
 use crate::server::workers::wal::{Fetched, LogReader, LogThread};
 use crate::server::workers::watchdog::{Activity, Watchdog};
+use crate::storage::archive::ArchiveConfig;
 use crate::storage::{LogTail, SnapshotCounts, SnapshotsConfig};
 use crate::wal::Writer;
 
+use archive::ArchiveDriver;
 use isolation::Isolation;
 use log_writer::LogWriter;
 use removal::Removal;
@@ -54,6 +58,8 @@ pub struct GroupParts {
     pub snapshots: SnapshotsConfig,
     /// The disk that holds the snapshots.
     pub disk: Arc<dyn Disk>,
+    /// The archive's directory and settings; `None` without `--archive-dir`.
+    pub archive: Option<(PathBuf, ArchiveConfig)>,
 }
 
 /// The core of one Raft group, with its log, peers and snapshots.
@@ -72,6 +78,8 @@ pub struct RaftGroup {
     /// Reads the log and snapshots for lagging members; `None` without a peer port.
     reader: Option<LogReader>,
     snapshots: SnapshotDriver,
+    /// `None` without `--archive-dir`.
+    archive: Option<ArchiveDriver>,
     /// Tracks whether the cluster has removed this node.
     pub removal: Removal,
     /// Tracks how long this node has been without a leader.
@@ -89,10 +97,12 @@ impl RaftGroup {
         window_max: Duration,
         activity: Arc<Activity>,
     ) -> io::Result<RaftGroup> {
-        let GroupParts { node, writer, fsync, peers, snapshots, disk } = parts;
+        let GroupParts { node, writer, fsync, peers, snapshots, disk, archive } = parts;
         let waker = || Arc::clone(poller.waker());
         let context = GroupContext::new(writer.identity());
         let log = LogWriter::new(&node, LogThread::start(writer, fsync, window_max, waker())?);
+        let start_archive = |(path, config)| ArchiveDriver::start(path, config, Arc::clone(&disk));
+        let archive = archive.map(start_archive).transpose()?;
         let snapshots = SnapshotDriver::start(snapshots, context.cluster_id, disk, poller.waker())?;
         let start_reader = |peers: &PeersConfig| LogReader::start(Arc::clone(&peers.disk), waker());
         let reader = peers.as_ref().map(start_reader).transpose()?;
@@ -110,6 +120,7 @@ impl RaftGroup {
             peers,
             reader,
             snapshots,
+            archive,
             removal: Removal::default(),
             isolation: Isolation::default(),
             context,
@@ -143,6 +154,7 @@ impl RaftGroup {
             .deadline()
             .min(self.log.deadline(&self.node))
             .min(self.snapshots.deadline())
+            .min(self.archive.as_ref().map_or(Instant::NEVER, ArchiveDriver::deadline))
             .min(self.peers.as_ref().map_or(Instant::NEVER, Peers::deadline))
             .min(self.removal.deadline())
     }
@@ -251,12 +263,25 @@ impl RaftGroup {
         }
     }
 
-    /// Advances the current snapshot and the clients' snapshot requests, and compacts the log that
-    /// snapshots cover.
+    /// Advances the archive, the current snapshot and the clients' snapshot requests, and compacts
+    /// the log that snapshots cover.
     pub fn advance_snapshots(&mut self, now: &Now, is_idle: bool, clients: &mut Clients) {
         let RaftGroup { node, out, context, .. } = self;
+        if let Some(archive) = self.archive.as_mut().filter(|it| it.deadline() <= now.monotonic) {
+            let progress = context.archive.insert(archive.step(now, node)).progress;
+            // On a full data disk, new writes matter more than a gap in the archive.
+            let archived = Some(progress.copied).filter(|_| !self.log.is_disk_full());
+            self.snapshots.serve_archive(archived, progress.wants_snapshot_after);
+        }
         if let Some(upto) = self.snapshots.step(now, is_idle, node, out, context, clients) {
             self.log.compact(upto);
+        }
+    }
+
+    /// Archives the rest of the log, until `deadline` at the latest.
+    pub fn finish_archive(&self, deadline: Instant) {
+        if let Some(archive) = &self.archive {
+            archive.finish(&self.node, deadline);
         }
     }
 

@@ -4,6 +4,7 @@
 //! 2. Answer every request that has been read. Forwarded writes and held reads need the peers.
 //! 3. Disconnect from the peers, fail the requests that remain, and flush the log.
 //! 4. Let the clients read their last replies.
+//! 5. Archive the rest of the log.
 
 use std::time::Duration;
 
@@ -54,7 +55,9 @@ impl Reactor {
         self.turn_until(events, deadline, |reactor| !reactor.clients.has_pending_output())?;
         let deadline = deadline.min(clock::monotonic().after(LINGER_MAX));
         self.turn_until(events, deadline, |reactor| reactor.clients.is_empty())?;
-        self.group.log.stop().map_err(Fatal::Log)
+        self.group.log.stop().map_err(Fatal::Log)?;
+        self.group.finish_archive(start.after(FINISH_MAX));
+        Ok(())
     }
 
     /// Transfers leadership if possible, so that the cluster need not wait for an election timeout.

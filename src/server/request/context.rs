@@ -19,6 +19,7 @@ use crate::server::logging::AuditLog;
 use crate::server::stats::Counters;
 use crate::server::stats::latencies::Latencies;
 use crate::server::stats::observers::Observers;
+use crate::server::workers::archive::ArchiveStatus;
 use crate::server::workers::snapshots::SnapshotRequest;
 use crate::wal::Identity;
 
@@ -151,6 +152,8 @@ pub struct GroupContext {
     pub incarnations: BTreeMap<NodeId, u64>,
     /// The snapshot status.
     pub snapshots: SnapshotFacts,
+    /// The archive's status; `None` without `--archive-dir`.
+    pub archive: Option<ArchiveStatus>,
     /// Clients' snapshot requests since the last turn.
     snapshot_requests: Vec<SnapshotRequest>,
     has_logged_memory_limit: bool,
@@ -163,6 +166,7 @@ impl GroupContext {
             cluster_id: identity.cluster,
             incarnations: BTreeMap::from([(identity.node, identity.incarnation)]),
             snapshots: SnapshotFacts::default(),
+            archive: None,
             snapshot_requests: Vec::new(),
             has_logged_memory_limit: false,
         }

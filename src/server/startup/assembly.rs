@@ -26,6 +26,7 @@ use crate::server::request::ServerContext;
 use crate::server::service_manager::Reload;
 use crate::server::startup::signals::{ControlReceiver, ControlSender};
 use crate::snapshot::SnapshotInfo;
+use crate::storage::archive::{ArchiveConfig, ArchiveSizes};
 use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
 /// An open connection loses no messages, so resending can wait.
@@ -82,6 +83,9 @@ impl Prepared {
         node.set_notices(config.notices);
         node.time_writes(clock::monotonic);
         let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);
+        let (identity, retention) = (*data.writer.identity(), config.archive_retention);
+        let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
+        let archive = config.archive_dir.clone().map(|path| (path, archive));
         let fsync = config.fsync;
         let is_tls_required = config.client_tls == TlsMode::Required;
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));
@@ -106,7 +110,8 @@ impl Prepared {
         listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
         listeners.extend(ports.etcd.map(|listener| (Port::Etcd, listener)));
         listeners.extend(ports.local.into_iter().map(|listener| (Port::Local, listener)));
-        let group = GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk };
+        let group =
+            GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, archive };
         let responder = ports.http.map(|http| http.responder);
         Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })
             .map_err(ServeError::system("set up the event loop"))

@@ -12,6 +12,7 @@ use super::latencies::Latencies;
 use crate::server::frontends::etcd::EtcdReport;
 use crate::server::request::{Baseline, Turn};
 use crate::server::stats::process::ProcessUse;
+use crate::server::workers::archive::ArchiveStatus;
 
 /// A node's status at one moment. Contains no keys, values or client addresses.
 #[derive(Clone, Debug)]
@@ -56,6 +57,8 @@ pub struct Report {
     pub slowed_total: u64,
     /// The numbers of the etcd port, if the node has one.
     pub etcd: Option<EtcdReport>,
+    /// The archive's status; `None` without `--archive-dir`.
+    pub archive: Option<ArchiveStatus>,
 }
 
 /// This node's view of a member.
@@ -125,6 +128,7 @@ impl Report {
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
             etcd: server.etcd.as_ref().and_then(|etcd| etcd.report(node)),
+            archive: turn.group.archive,
         })
     }
 }

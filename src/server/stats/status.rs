@@ -116,6 +116,9 @@ fn line(turn: &Turn<'_>) -> String {
     })
     .expect("writing to a String cannot fail");
     line.extend(turn.server.discovery.own.etcd.iter().flat_map(|address| [" etcd=", address]));
+    if let Some(archive) = &turn.group.archive {
+        line += &format!(" archive={} archived={}", archive.word(), archive.index);
+    }
     line
 }
 

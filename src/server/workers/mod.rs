@@ -1,5 +1,6 @@
 //! Background threads. They perform I/O for the reactor and never touch the state machine.
 
+pub mod archive;
 pub mod snapshots;
 pub mod wal;
 pub mod watchdog;

@@ -152,3 +152,19 @@ fn the_old_state_goes_before_the_newest_snapshot_is_loaded_as_often_as_it_takes(
     stage.send(loaded(9));
     assert!(!stage.node.is_loading());
 }
+
+#[test]
+fn the_log_is_kept_for_the_archive_until_it_is_too_long_or_a_snapshot_fails() {
+    let mut stage = Stage::new();
+    let limit = |stage: &Stage| stage.snapshots.archive_limit(&stage.node).0;
+    assert_eq!(limit(&stage), u64::MAX, "without an archive");
+    stage.snapshots.note_archived(Some(LogIndex(4)));
+    stage.snapshots.note_log(0, 3 << 30);
+    assert_eq!(limit(&stage), 4);
+    stage.snapshots.note_log(0, (3 << 30) + 1);
+    assert_eq!(limit(&stage), u64::MAX);
+    stage.snapshots.note_log(0, 0);
+    stage.finishing(5);
+    stage.send(failed(5));
+    assert_eq!(limit(&stage), u64::MAX);
+}

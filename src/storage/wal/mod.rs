@@ -22,6 +22,7 @@
 //! - If the newest segment files are deleted, the log just ends earlier. Only the node's peers
 //!   detect this.
 
+mod committed;
 mod dump;
 mod error;
 mod fetch;
@@ -39,6 +40,7 @@ mod window;
 mod writer;
 mod zeros;
 
+pub use committed::{Remainder, read_committed};
 pub use dump::{Summary, Tail, dump, outline, verify};
 pub use error::{Fault, RecordDefect, WalError};
 pub use fetch::Fetcher;

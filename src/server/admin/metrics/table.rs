@@ -6,6 +6,7 @@ use crate::server::admin::query::ReactorStatus;
 use crate::server::frontends::etcd::EtcdReport;
 use crate::server::stats::latencies::{Group, reason};
 use crate::server::stats::report::Report;
+use crate::server::workers::archive::ArchiveStatus;
 
 const fn gauge(
     name: &'static str,
@@ -46,10 +47,16 @@ impl Source<'_> {
     fn etcd(&self) -> impl Iterator<Item = &EtcdReport> {
         self.report().flat_map(|report| &report.etcd)
     }
+
+    /// Yields the archive's status, on a node that has one.
+    fn archive(&self) -> impl Iterator<Item = ArchiveStatus> {
+        self.report().filter_map(|report| report.archive)
+    }
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 6] = [&CLUSTER, &REQUESTS, &ETCD, &MEMORY, &DISK, &PROCESS];
+pub const METRICS: [&[Metric]; 7] =
+    [&CLUSTER, &REQUESTS, &ETCD, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
 
 const ETCD: [Metric; 7] = [
     counter(
@@ -384,6 +391,38 @@ const DISK: [Metric; 14] = [
     counter("kvorum_snapshot_failures_total", "Snapshots that failed.", |source, out| {
         source.status().for_each(|status| out.one(status.snapshots.failed));
     }),
+];
+
+const ARCHIVE: [Metric; 6] = [
+    gauge(
+        "kvorum_archive_index",
+        "Index of the last entry that can be restored from the archive. Like all archive metrics, \
+         absent without --archive-dir.",
+        |source, out| source.archive().for_each(|archive| out.one(archive.index)),
+    ),
+    gauge(
+        "kvorum_archive_lag_seconds",
+        "Age of the oldest committed entry that cannot be restored from the archive yet.",
+        |source, out| source.archive().for_each(|archive| out.one(archive.lag.as_secs_f64())),
+    ),
+    gauge("kvorum_archive_bytes", "Size of this node's files in the archive.", |source, out| {
+        source.archive().for_each(|archive| out.one(archive.progress.bytes));
+    }),
+    gauge(
+        "kvorum_archive_failing",
+        "Whether the last attempt to archive the log or a snapshot failed.",
+        |source, out| {
+            source.archive().for_each(|archive| out.one(u8::from(archive.progress.is_failing)));
+        },
+    ),
+    counter("kvorum_archive_failures_total", "Attempts to archive that failed.", |source, out| {
+        source.archive().for_each(|archive| out.one(archive.progress.failures));
+    }),
+    counter(
+        "kvorum_archive_gaps_total",
+        "Times that the archive missed entries and resumed from a snapshot.",
+        |source, out| source.archive().for_each(|archive| out.one(archive.progress.gaps)),
+    ),
 ];
 
 const PROCESS: [Metric; 5] = [

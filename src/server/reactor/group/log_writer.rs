@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
-use crate::core::{Instant, Node, Now, Output, Record, Writers};
+use crate::core::{Instant, NextSegment, Node, Now, Output, Record, Writers};
 use crate::server::clock;
 use crate::server::workers::wal::{LogThread, SyncTimes};
 use crate::storage::{GROUP_BYTES_MAX, GroupCommit, LogQueue, LogTail};
@@ -22,6 +22,7 @@ pub struct LogWriter {
     thread: LogThread,
     /// The busy-polling window, derived from the last group.
     busy_poll_window: Duration,
+    is_disk_full: bool,
 }
 
 /// The log thread's progress since the last check.
@@ -42,12 +43,18 @@ impl LogWriter {
             group_commit: GroupCommit::default(),
             thread,
             busy_poll_window: Duration::ZERO,
+            is_disk_full: false,
         }
     }
 
     /// Whether records are queued or being written.
     pub fn is_busy(&self) -> bool {
         self.queue.is_busy()
+    }
+
+    /// Whether the log's next segment could not be created.
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.is_disk_full
     }
 
     /// Returns how long the reactor should busy-poll while writes are in flight.
@@ -126,6 +133,7 @@ impl LogWriter {
     /// Reports durable records to the core. Returns `None` if the log thread has made no progress.
     pub(super) fn take_progress(&mut self, node: &mut Node) -> Result<Option<Progress>, WalError> {
         let Some(status) = self.thread.status()? else { return Ok(None) };
+        self.is_disk_full = status.next_segment == NextSegment::Lacking;
         let durable = self.queue.on_status(&status, node);
         if durable.is_some() {
             let timing = self.thread.timing();

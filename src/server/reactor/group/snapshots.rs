@@ -61,6 +61,16 @@ impl SnapshotDriver {
         self.scheduler.note_log(appended_bytes, log_bytes);
     }
 
+    /// Keeps the log after `archived` for the archive, and takes a snapshot if the archive needs
+    /// one after `wanted_after` and none exists or is in progress.
+    pub fn serve_archive(&mut self, archived: Option<LogIndex>, wanted_after: Option<LogIndex>) {
+        self.scheduler.note_archived(archived);
+        let snapshots = self.scheduler.facts();
+        if wanted_after.is_some_and(|after| snapshots.index <= after) && !snapshots.in_progress {
+            self.scheduler.save();
+        }
+    }
+
     /// Queues the snapshot chunks that the leader has sent, to be written to disk.
     pub fn store_chunks(&mut self, out: &mut Output) {
         for (from, chunk) in out.snapshot_parts.drain(..) {

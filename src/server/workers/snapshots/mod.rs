@@ -5,6 +5,7 @@ mod reads;
 mod streams;
 mod thread;
 
+pub(super) use reads::lower_priority;
 pub use reads::{SnapshotReads, SnapshotRequest};
 pub use streams::{Format, Streams};
 pub use thread::SnapshotThread;

@@ -160,9 +160,9 @@ fn start(disk: Arc<dyn Disk>, waker: Arc<Waker>) -> io::Result<(Sender<Job>, Rec
 }
 
 /// Lowers the priority of the calling thread, if the system allows it.
-pub(super) fn lower_priority() {
+pub fn lower_priority() {
     if let Err(error) = rustix::process::nice(NICENESS) {
-        log::debug!("cannot lower the priority of the snapshot reader: {error}");
+        log::debug!("cannot lower the priority of a background thread: {error}");
     }
 }
 

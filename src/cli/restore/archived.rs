@@ -1,0 +1,72 @@
+//! Point-in-time recovery: restores from archives and data directories, which are only read.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use kvorum_protocol::{ClusterId, LogIndex, MemberList};
+
+use super::load_threads;
+use crate::cli::Error;
+use crate::cli::progress::Progress;
+use crate::cli::wal::{open_catalog, warn};
+use crate::core::SalvagedState;
+use crate::core::state::store::HashSecret;
+use crate::storage::archive::{Point, Rebuilt, Rfc3339};
+
+/// The state at a point in a cluster's history.
+pub(super) struct Archived {
+    pub cluster: ClusterId,
+    pub remains: SalvagedState,
+    /// The highest version in the sources.
+    pub highest: LogIndex,
+}
+
+impl Archived {
+    /// Rebuilds the state at `point` for a new cluster of `members`, and prints its position.
+    pub(super) fn read(
+        sources: &[PathBuf],
+        point: Point,
+        cluster: Option<ClusterId>,
+        members: &MemberList,
+    ) -> Result<Archived, Error> {
+        let catalog = open_catalog(sources)?;
+        let range = catalog.select(point, cluster)?;
+        let mut progress = Progress::new("replaying the log", "MiB");
+        let mut report = |bytes: u64| progress.at(bytes >> 20, None);
+        let secret = HashSecret(rand::random());
+        let Rebuilt { remains, avoided } =
+            range.rebuild(point, members.clone(), secret, load_threads(), &mut report)?;
+        progress.end();
+        warn(&avoided)?;
+        let (end, keys) = (remains.head.end, remains.state.store.keys());
+        let (version, time) = (end.index, Rfc3339(end.time));
+        writeln!(io::stdout(), "recovered: version={version} time={time} keys={keys}")?;
+        Ok(Archived { cluster: range.cluster, remains, highest: catalog.highest() })
+    }
+}
+
+/// Returns the distance from the restored version `index` to the start of the new log, which is
+/// above `highest` by at least half of `margin`.
+///
+/// The distance is a multiple of the margin, so that it is the same on all nodes even if the old
+/// cluster keeps writing, or if their archives end at different versions.
+pub(super) fn distance(index: LogIndex, highest: LogIndex, margin: u64) -> u64 {
+    let later = highest.0 - index.0;
+    match margin {
+        0 => later,
+        _ => later.saturating_add(margin / 2).div_ceil(margin).max(1).saturating_mul(margin),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_new_log_starts_above_the_archive_however_much_it_has_grown() {
+        let from_ten = |highest, margin| distance(LogIndex(10), LogIndex(highest), margin);
+        assert_eq!([10, 11, 510].map(|highest| from_ten(highest, 1000)), [1000; 3]);
+        assert_eq!([511, 1015, 1510].map(|highest| from_ten(highest, 1000)), [2000; 3]);
+        assert_eq!([0, 1, u64::MAX].map(|margin| from_ten(25, margin)), [15, 15, u64::MAX]);
+    }
+}

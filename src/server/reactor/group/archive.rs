@@ -1,0 +1,101 @@
+//! Sends the state of the log to the archive thread twice a second, and tracks the archive's lag.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::core::{Instant, Node, Now};
+use crate::disk::Disk;
+use crate::server::clock;
+use crate::server::workers::archive::{ArchiveStatus, ArchiveThread};
+use crate::storage::archive::{ArchiveConfig, Order, Progress};
+
+/// The time between orders. Each order with new entries costs two syncs of the archive disk.
+const ORDER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The longest that a shutdown waits for the archive.
+const FINISH_MAX: Duration = Duration::from_secs(1);
+
+/// The archive thread and its schedule.
+pub struct ArchiveDriver {
+    thread: ArchiveThread,
+    order_at: Instant,
+    /// Since when the archive has lacked committed entries.
+    behind_since: Option<Instant>,
+    was_lagging: bool,
+}
+
+impl ArchiveDriver {
+    /// Starts archiving the data directory `local` to `archive`.
+    pub fn start(
+        archive: PathBuf,
+        config: ArchiveConfig,
+        local: Arc<dyn Disk>,
+    ) -> io::Result<ArchiveDriver> {
+        Ok(ArchiveDriver {
+            thread: ArchiveThread::start(archive, config, local)?,
+            order_at: Instant::default(),
+            behind_since: None,
+            was_lagging: false,
+        })
+    }
+
+    /// Returns the time of the next order.
+    pub fn deadline(&self) -> Instant {
+        self.order_at
+    }
+
+    /// Sends an order, and returns the archive's status.
+    #[cold]
+    pub fn step(&mut self, now: &Now, node: &Node) -> ArchiveStatus {
+        self.order_at = now.monotonic.after(ORDER_INTERVAL);
+        let order = order(now, node);
+        let last = order.last();
+        let progress = self.thread.submit(order);
+        let restorable = progress.restorable;
+        let is_behind = restorable.index < last;
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now.monotonic));
+        // The first bound is tight after an idle period, and the second under constant load.
+        let behind_for = self.behind_since.map_or(Duration::ZERO, |at| now.monotonic.since(at));
+        let age = Duration::from_millis(now.wall_ms.saturating_sub(restorable.time.0));
+        let status = ArchiveStatus { index: restorable.index, lag: behind_for.min(age), progress };
+        match (self.was_lagging, status.is_lagging()) {
+            (false, true) => log::warn!(
+                "the archive lags by {} s and ends at version {}; check the disk of --archive-dir",
+                status.lag.as_secs(),
+                status.index
+            ),
+            (true, false) => log::info!("the archive has caught up"),
+            _ => {}
+        }
+        self.was_lagging = status.is_lagging();
+        status
+    }
+
+    /// Archives the rest of the log, unless that fails or takes until `deadline`.
+    pub fn finish(&self, node: &Node, deadline: Instant) {
+        let now = clock::now();
+        let order = order(&now, node);
+        let last = order.last();
+        self.thread.submit(order);
+        let is_done = |progress: &Progress| progress.restorable.index >= last;
+        let progress = self.thread.wait(deadline.since(now.monotonic).min(FINISH_MAX), is_done);
+        if !is_done(&progress) {
+            log::warn!(
+                "stopping: the archive lacks entries up to version {last}; the next start \
+                 archives them"
+            );
+        }
+    }
+}
+
+fn order(now: &Now, node: &Node) -> Order {
+    Order {
+        floor: node.log_floor(),
+        committed: node.committed_end(),
+        durable: node.status().durable,
+        terms: node.committed_terms(),
+        now_ms: now.wall_ms,
+    }
+}

@@ -1,0 +1,178 @@
+//! The thread that runs the [`Archiver`]. The reactor exchanges orders and progress with it through
+//! one mutex, which the thread never holds during I/O, so a hung disk blocks only this thread.
+
+use std::fs::DirBuilder;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use kvorum_protocol::LogIndex;
+
+use crate::disk::{Disk, FileDisk, sync_directory};
+use crate::storage::archive::{
+    ArchiveConfig, ArchiveError, Archiver, Feed, Opener, Order, Progress, directory_name,
+};
+
+/// The archive counts as lagging when a committed entry has waited this long.
+const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// The state of the archive, for monitoring.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ArchiveStatus {
+    /// The last entry that can be restored.
+    pub index: LogIndex,
+    /// The age of the oldest committed entry that cannot be restored yet.
+    pub lag: Duration,
+    /// The archiver's last report.
+    pub progress: Progress,
+}
+
+impl ArchiveStatus {
+    /// Whether the lag is far above normal.
+    #[must_use]
+    pub fn is_lagging(&self) -> bool {
+        self.lag >= LAG_MAX
+    }
+
+    /// Returns the value of the `archive` field of STATUS.
+    #[must_use]
+    pub fn word(&self) -> &'static str {
+        match (self.progress.is_failing, self.is_lagging()) {
+            (true, _) => "failing",
+            (false, true) => "lagging",
+            (false, false) => "ok",
+        }
+    }
+}
+
+/// The reactor's handle of the thread. Dropping it ends the thread without joining it, because the
+/// disk may be stuck.
+pub struct ArchiveThread(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    mailbox: Mutex<Mailbox>,
+    /// Signals each change of the mailbox.
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Mailbox {
+    /// The newest order, until the thread takes it.
+    order: Option<Order>,
+    progress: Progress,
+    /// Whether the thread has done all that it can for its last order.
+    is_idle: bool,
+    is_closed: bool,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Mailbox> {
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Mailbox)) {
+        change(&mut self.lock());
+        self.changed.notify_all();
+    }
+
+    /// Waits for an order. Returns `None` once the reactor has ended.
+    fn next_order(&self) -> Option<Order> {
+        self.update(|mailbox| mailbox.is_idle = mailbox.order.is_none());
+        let is_empty = |mailbox: &mut Mailbox| mailbox.order.is_none() && !mailbox.is_closed;
+        let waited = self.changed.wait_while(self.lock(), is_empty);
+        waited.unwrap_or_else(PoisonError::into_inner).order.take()
+    }
+}
+
+impl ArchiveThread {
+    /// Starts the thread that archives the data directory `local` to `archive`.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(
+        archive: PathBuf,
+        config: ArchiveConfig,
+        local: Arc<dyn Disk>,
+    ) -> io::Result<ArchiveThread> {
+        let open = opener(archive, directory_name(&config.identity));
+        let mut archiver = Archiver::new(config, local, open);
+        let shared = Arc::new(Shared::default());
+        let handle = ArchiveThread(Arc::clone(&shared));
+        let run = move || {
+            super::snapshots::lower_priority();
+            while let Some(order) = shared.next_order() {
+                let mut link = Link { shared: &shared, order };
+                while archiver.step(&mut link) {}
+            }
+        };
+        thread::Builder::new().name("kvorum-archive".into()).spawn(run)?;
+        Ok(handle)
+    }
+
+    /// Replaces the thread's order, and returns its progress.
+    pub fn submit(&self, order: Order) -> Progress {
+        self.0.update(|mailbox| (mailbox.order, mailbox.is_idle) = (Some(order), false));
+        self.0.lock().progress
+    }
+
+    /// Waits until the thread is idle or `is_done`, at most for `timeout`. Returns its progress.
+    pub fn wait(&self, timeout: Duration, is_done: impl Fn(&Progress) -> bool) -> Progress {
+        let is_busy = |mailbox: &mut Mailbox| !mailbox.is_idle && !is_done(&mailbox.progress);
+        let waited = self.0.changed.wait_timeout_while(self.0.lock(), timeout, is_busy);
+        waited.unwrap_or_else(PoisonError::into_inner).0.progress
+    }
+}
+
+impl Drop for ArchiveThread {
+    fn drop(&mut self) {
+        self.0.update(|mailbox| (mailbox.order, mailbox.is_closed) = (None, true));
+    }
+}
+
+/// The thread's side of the mailbox.
+struct Link<'a> {
+    shared: &'a Shared,
+    order: Order,
+}
+
+impl Feed for Link<'_> {
+    fn order(&mut self) -> Order {
+        if let Some(newer) = self.shared.lock().order.take() {
+            self.order = newer;
+        }
+        self.order.clone()
+    }
+
+    fn report(&mut self, progress: &Progress) {
+        self.shared.update(|mailbox| mailbox.progress = *progress);
+    }
+}
+
+/// Returns the function that opens the directory `name` in `archive`.
+///
+/// A missing `archive` may be on a volume that is not mounted, and creating it would fill another
+/// disk. So its parents are never created, and it is not created again once it has existed.
+fn opener(archive: PathBuf, name: String) -> Opener {
+    let mut has_existed = false;
+    Box::new(move || {
+        let (action, found) = match has_existed {
+            true => ("open", archive.metadata().map(drop)),
+            false => ("create", create_directory(&archive)),
+        };
+        found.map_err(|source| ArchiveError::Io { action, path: archive.clone(), source })?;
+        has_existed = true;
+        Ok(Arc::new(FileDisk::open(&archive.join(&name), false)?))
+    })
+}
+
+/// Durably creates a private directory, unless it exists.
+fn create_directory(path: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        result => result.and_then(|()| sync_directory(&path.join(".."))),
+    }
+}

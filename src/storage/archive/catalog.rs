@@ -1,0 +1,223 @@
+//! Finds the ranges of history in archives and data directories. Writes and locks nothing, so the
+//! nodes may be running.
+
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kvorum_core::LogEnd;
+use kvorum_protocol::{Batch, ClusterId, LogIndex, MemberList, Op};
+
+use super::error::ArchiveError;
+use super::inventory::{Base, Inventory, is_directory_name};
+use super::point::{Coverage, Point, Span};
+use super::range::{Part, Range};
+use super::segment::segment_sequence;
+use crate::disk::{Disk, FileDisk};
+use crate::snapshot::{self, Reader, snapshot_name};
+use crate::wal::{self, Identity};
+
+/// The contents of some archives and data directories.
+pub struct Catalog {
+    /// The ranges, oldest first.
+    pub ranges: Vec<Range>,
+    /// The batches at the ends of write-ahead logs that are not known to be committed. They are in
+    /// no range.
+    pub uncommitted: Vec<(ClusterId, Batch)>,
+    /// The errors of the files that are left out, because they cannot be read.
+    pub unreadable: Vec<ArchiveError>,
+}
+
+/// Whether `path` is an archive or one member's directory in an archive, and not a data directory.
+#[must_use]
+pub fn is_archive(path: &Path) -> bool {
+    let disk = FileDisk::open_read_only(path);
+    let is_archived = |name: &String| is_directory_name(name) || segment_sequence(name).is_some();
+    wal::owner(&disk).is_none() && disk.list().is_ok_and(|names| names.iter().any(is_archived))
+}
+
+impl Catalog {
+    /// Reads the headers in these directories. Each is an archive, a member's directory in an
+    /// archive, or a data directory.
+    ///
+    /// # Errors
+    /// A directory cannot be listed, or is none of these.
+    pub fn open(paths: &[PathBuf]) -> Result<Catalog, ArchiveError> {
+        let mut found = Found::default();
+        for path in paths {
+            let disk = FileDisk::open_read_only(path);
+            let names = disk.list().map_err(ArchiveError::io("list", &disk, ""))?;
+            let members = names.iter().filter(|name| is_directory_name(name));
+            let before = found.count();
+            for path in members.map(|name| path.join(name)).chain([path.clone()]) {
+                found.add(Arc::new(FileDisk::open_read_only(&path)));
+            }
+            if found.count() == before {
+                return Err(ArchiveError::Empty(path.clone()));
+            }
+        }
+        Ok(found.into_catalog())
+    }
+
+    /// Like [`open`](Catalog::open), for members' directories on any kind of disk.
+    #[must_use]
+    pub fn of_disks(disks: impl IntoIterator<Item = Arc<dyn Disk>>) -> Catalog {
+        let mut found = Found::default();
+        disks.into_iter().for_each(|disk| found.add(disk));
+        found.into_catalog()
+    }
+
+    /// Returns the points that can be restored, oldest first.
+    #[must_use]
+    pub fn coverage(&self) -> Vec<Coverage> {
+        self.ranges.iter().filter_map(Range::coverage).collect()
+    }
+
+    /// Returns the highest index in any file, of any cluster.
+    #[must_use]
+    pub fn highest(&self) -> LogIndex {
+        let uncommitted = self.uncommitted.iter().map(|(_, batch)| batch.header().last_index());
+        let ends = self.ranges.iter().map(|range| range.span.end.index);
+        ends.chain(uncommitted).max().unwrap_or_default()
+    }
+
+    /// Returns the range that contains `point`, among those of `cluster` if it is given.
+    ///
+    /// # Errors
+    /// No range contains the point, or several do.
+    pub fn select(&self, point: Point, cluster: Option<ClusterId>) -> Result<&Range, ArchiveError> {
+        let contains = |range: &&Range| {
+            cluster.is_none_or(|cluster| cluster == range.cluster)
+                && range.coverage().is_some_and(|coverage| coverage.contains(point))
+        };
+        let mut ranges: Vec<&Range> = self.ranges.iter().filter(contains).collect();
+        // The first base of a restored cluster has the time of the point that it was restored to,
+        // but the history until its first own entry is that of the old cluster.
+        let has_begun = |range: &&Range| match point {
+            Point::Time(time) => range.span.first_time <= time && !range.parts.is_empty(),
+            Point::Version(_) => true,
+        };
+        if ranges.iter().any(has_begun) {
+            ranges.retain(has_begun);
+        }
+        match ranges[..] {
+            [range] => Ok(range),
+            [] => Err(ArchiveError::NotCovered { point: Some(point), available: self.coverage() }),
+            _ => {
+                let candidates = ranges.iter().filter_map(|range| range.coverage()).collect();
+                Err(ArchiveError::Ambiguous { point, candidates })
+            }
+        }
+    }
+
+    /// Checks every byte of the bases and batches. Returns the errors of all damaged files.
+    #[must_use]
+    pub fn verify(self) -> Vec<ArchiveError> {
+        let mut errors = self.unreadable;
+        for range in &self.ranges {
+            for (disk, base) in &range.bases {
+                let verified = snapshot::verify(&**disk, &snapshot_name(base.info.index), None);
+                errors.extend(verified.err().map(ArchiveError::from));
+            }
+            for part in &range.parts {
+                errors.extend(part.read(&mut |_| ControlFlow::Continue(())).err());
+            }
+        }
+        errors
+    }
+}
+
+/// The contents of the directories read so far.
+#[derive(Default)]
+struct Found {
+    parts: Vec<Part>,
+    bases: Vec<(Arc<dyn Disk>, Base)>,
+    uncommitted: Vec<(ClusterId, Batch)>,
+    unreadable: Vec<ArchiveError>,
+}
+
+impl Found {
+    fn count(&self) -> usize {
+        self.parts.len() + self.bases.len() + self.uncommitted.len() + self.unreadable.len()
+    }
+
+    fn into_catalog(self) -> Catalog {
+        let Found { parts, bases, uncommitted, unreadable } = self;
+        Catalog { ranges: Range::join(parts, bases), uncommitted, unreadable }
+    }
+
+    fn add(&mut self, disk: Arc<dyn Disk>) {
+        let Inventory { bases, segments, mut unreadable, .. } = match Inventory::read(&*disk) {
+            Ok(inventory) => inventory,
+            Err(error) => return self.unreadable.push(error),
+        };
+        self.unreadable.append(&mut unreadable);
+        if let Some(owner) = wal::owner(&*disk) {
+            self.add_log(&disk, &owner, bases.last());
+        }
+        self.parts.extend(segments.into_iter().map(|segment| Part {
+            disk: Arc::clone(&disk),
+            cluster: segment.cluster,
+            span: segment.span,
+            segment: Some(segment),
+        }));
+        self.bases.extend(bases.into_iter().map(|base| (Arc::clone(&disk), base)));
+    }
+
+    /// Adds the write-ahead log of a data directory, whose newest snapshot is `newest`.
+    fn add_log(&mut self, disk: &Arc<dyn Disk>, owner: &Identity, newest: Option<&Base>) {
+        let mut spans: Vec<Span> = Vec::new();
+        let mut extend = |start: &LogEnd, batch: &Batch| match spans.last_mut() {
+            Some(last) if last.end == *start => last.extend(batch.header()),
+            _ => spans.push(Span::of(*start, batch.header())),
+        };
+        let mut voters = SoleVoter { owner, is_sole: None };
+        if let Some(newest) = newest {
+            let name = snapshot_name(newest.info.index);
+            let head = Reader::open(&**disk, &name, None);
+            voters.note(head.as_ref().ok().map(|reader| &reader.head().members));
+        }
+        let rest = wal::read_committed(&**disk, &mut |start, batch| {
+            voters.note_batch(batch);
+            extend(start, batch);
+            ControlFlow::Continue(())
+        });
+        let rest = rest.expect("the reading was not stopped");
+        rest.uncommitted.iter().for_each(|(_, batch)| voters.note_batch(batch));
+        for (start, batch) in rest.uncommitted {
+            match voters.is_sole {
+                Some(true) => extend(&start, &batch),
+                _ => self.uncommitted.push((owner.cluster, batch)),
+            }
+        }
+        self.unreadable.extend(rest.damage.map(ArchiveError::from));
+        let part =
+            |span| Part { disk: Arc::clone(disk), cluster: owner.cluster, span, segment: None };
+        self.parts.extend(spans.into_iter().map(part));
+    }
+}
+
+/// Tracks whether a log's owner has been the only voter throughout. Such a node is its own
+/// majority, so all entries in its log are committed.
+struct SoleVoter<'a> {
+    owner: &'a Identity,
+    /// `None` before the first member list.
+    is_sole: Option<bool>,
+}
+
+impl SoleVoter<'_> {
+    /// Records a member list; `None` if it cannot be read.
+    fn note(&mut self, members: Option<&MemberList>) {
+        let is_sole = |list: &MemberList| list.voters().all(|voter| voter.id == self.owner.node);
+        self.is_sole = Some(self.is_sole.unwrap_or(true) && members.is_some_and(is_sole));
+    }
+
+    /// Records the member list in a batch, which is always its only entry.
+    fn note_batch(&mut self, batch: &Batch) {
+        if let Some((_, command)) = batch.entries().next()
+            && let Op::Membership(bytes) = command.op
+        {
+            self.note(MemberList::decode(bytes).ok().as_ref());
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Archive errors. Each message is one line.
+
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+
+use kvorum_core::ReplayError;
+
+use super::point::{Coverage, Point};
+use crate::disk::{Disk, DiskError, advice};
+use crate::snapshot::SnapshotError;
+use crate::wal::WalError;
+
+/// The most ranges that a message lists.
+const RANGES_SHOWN_MAX: usize = 6;
+
+/// An error writing or reading an archive.
+#[derive(Debug)]
+pub enum ArchiveError {
+    /// An I/O operation failed.
+    Io {
+        /// The failed operation, such as `"write"`.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The OS error.
+        source: io::Error,
+    },
+    /// A log segment of the archive is invalid.
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The offset of the invalid header or batch.
+        offset: usize,
+        /// The fault.
+        fault: String,
+    },
+    /// A snapshot cannot be read or written.
+    Snapshot(SnapshotError),
+    /// A node's write-ahead log cannot be read.
+    Wal(Box<WalError>),
+    /// An intact batch cannot be replayed.
+    Replay(ReplayError),
+    /// The directory has no archived entries and no log.
+    Empty(PathBuf),
+    /// No range contains the point.
+    NotCovered {
+        /// The requested point; `None` if the user gave none.
+        point: Option<Point>,
+        /// The ranges that can be restored.
+        available: Vec<Coverage>,
+    },
+    /// Several histories contain the point.
+    Ambiguous {
+        /// The requested point.
+        point: Point,
+        /// The ranges that contain it.
+        candidates: Vec<Coverage>,
+    },
+    /// A file that the point needs is damaged.
+    Interrupted {
+        /// The requested point.
+        point: Point,
+        /// The fault.
+        cause: Box<ArchiveError>,
+        /// The part of the range before the damage, if any.
+        intact: Option<Coverage>,
+    },
+}
+
+impl ArchiveError {
+    /// Returns a function that wraps the error of an operation on the file `name`.
+    pub(super) fn io<'a>(
+        action: &'static str,
+        disk: &'a dyn Disk,
+        name: &'a str,
+    ) -> impl Fn(io::Error) -> ArchiveError + 'a {
+        move |source| ArchiveError::Io { action, path: disk.path(name), source }
+    }
+}
+
+impl fmt::Display for ArchiveError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ArchiveError::Io { action, path, source } => {
+                write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
+            }
+            ArchiveError::Damaged { path, offset, fault } => {
+                write!(f, "{} is damaged at offset {offset}: {fault}", path.display())
+            }
+            ArchiveError::Snapshot(error) => error.fmt(f),
+            ArchiveError::Wal(error) => f.write_str(&error.finding()),
+            ArchiveError::Replay(error) => write!(f, "a batch is invalid: {error}"),
+            ArchiveError::Empty(path) => write!(
+                f,
+                "{} has no archive and no log; give a node's --archive-dir or its data directory",
+                path.display()
+            ),
+            ArchiveError::NotCovered { point, available } => {
+                match point {
+                    Some(point) => write!(f, "cannot restore to {point}: no range contains it")?,
+                    None => f.write_str("restoring an archive needs --to-time or --to-version")?,
+                }
+                write!(f, "; available: {}", Ranges(available))
+            }
+            ArchiveError::Ambiguous { point, candidates } => write!(
+                f,
+                "cannot restore to {point}: several histories contain it: {}; choose one with \
+                 --cluster, or give only the directories of its members",
+                Ranges(candidates)
+            ),
+            ArchiveError::Interrupted { point, cause, intact } => write!(
+                f,
+                "cannot restore to {point}: {cause}; add another member's archive, or choose \
+                 another point; available before the damage: {}",
+                Ranges(intact.as_slice())
+            ),
+        }
+    }
+}
+
+/// Displays the newest ranges of a list.
+struct Ranges<'a>(&'a [Coverage]);
+
+impl fmt::Display for Ranges<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (older, shown) = self.0.split_at(self.0.len().saturating_sub(RANGES_SHOWN_MAX));
+        let shown: Vec<String> = shown.iter().map(Coverage::to_string).collect();
+        f.write_str(&shown.join(", "))?;
+        match older.len() {
+            0 if shown.is_empty() => f.write_str("nothing"),
+            0 => Ok(()),
+            count => write!(f, ", and {count} older ranges that `kvorum wal ranges` lists"),
+        }
+    }
+}
+
+impl std::error::Error for ArchiveError {}
+
+impl From<SnapshotError> for ArchiveError {
+    fn from(error: SnapshotError) -> ArchiveError {
+        ArchiveError::Snapshot(error)
+    }
+}
+
+impl From<WalError> for ArchiveError {
+    fn from(error: WalError) -> ArchiveError {
+        ArchiveError::Wal(Box::new(error))
+    }
+}
+
+impl From<DiskError> for ArchiveError {
+    fn from(error: DiskError) -> ArchiveError {
+        match error {
+            DiskError::Io { action, path, source } => ArchiveError::Io { action, path, source },
+            DiskError::Locked { directory } => ArchiveError::Io {
+                action: "lock",
+                path: directory,
+                source: io::Error::new(io::ErrorKind::AlreadyExists, "another node archives there"),
+            },
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The archive for point-in-time recovery: copies of snapshots (*bases*) and of the committed log.
+//! `FORMAT.md` in this directory specifies the files and their write order.
+//!
+//! # Usage
+//! A node runs an [`Archiver`] on its own thread, which copies from the node's data directory to
+//! the node's directory in the archive. A [`Catalog`] lists the [`Range`]s of history in archives
+//! and data directories, reads their entries, and rebuilds the state at a [`Point`].
+//!
+//! # Guarantees
+//! - The archive holds only committed entries.
+//! - After any crash, the archive holds every entry that [`Progress`] has reported, unless the
+//!   retention period has passed.
+//! - A rebuilt state results from one base and an unbroken checksum chain of batches. A gap or a
+//!   damaged file in between is an error, unless another member has a copy.
+
+mod archiver;
+mod catalog;
+mod directory;
+mod error;
+mod inventory;
+mod point;
+mod range;
+mod rebuild;
+mod segment;
+
+pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver, Feed, Opener, Order, Progress};
+pub use catalog::{Catalog, is_archive};
+pub use error::ArchiveError;
+pub use inventory::directory_name;
+pub use point::{Coverage, Point, Rfc3339};
+pub use range::Range;
+pub use rebuild::Rebuilt;
