@@ -26,7 +26,7 @@ use super::{Endpoints, Error};
 /// A batch is sent before it exceeds this size. A larger key has a batch of its own.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// An upper bound for the encoded size of a grant or an expiry, and for the framing of a key in its batch.
+/// An upper bound for the encoded size of a grant or an expiry, and for the framing of a key.
 const OVERHEAD_BYTES: usize = 40;
 
 /// The TTL of every lease while the keys are copied: a year.

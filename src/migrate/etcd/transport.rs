@@ -1,7 +1,7 @@
 //! An HTTP/2 connection that makes progress only while a caller waits on it.
 //!
 //! `h2` is written against asynchronous I/O traits, but needs no runtime: [`Transport::wait`] polls
-//! the connection and the caller's future in turn, and blocks in `poll(2)` when neither can advance.
+//! the connection and the caller's future in turn, and blocks in `poll(2)` when both are idle.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
