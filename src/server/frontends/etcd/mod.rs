@@ -94,6 +94,7 @@ impl EtcdFrontend {
         // While the core has no capacity for a call, the connection takes no further requests.
         let mut takes_input = !session.resume();
         loop {
+            takes_input &= !session.has_unstarted(turn.node);
             let offered = if takes_input && !is_over { &input[consumed..] } else { &[] };
             let polled = self.wire.poll(offered, shared.is_draining, &mut requests, out);
             consumed += polled.consumed;

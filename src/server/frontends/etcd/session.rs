@@ -56,6 +56,8 @@ pub struct Session {
     /// The calls by their numbers, which never repeat.
     calls: HashMap<u64, Box<Call>>,
     last_number: u64,
+    /// The newest call, until it has advanced for the first time.
+    unstarted: Option<u64>,
     /// The calls that can advance.
     ready: VecDeque<u64>,
     /// The calls whose writes wait for capacity in the core.
@@ -76,6 +78,7 @@ impl Session {
             connection: client.id,
             calls: HashMap::default(),
             last_number: 0,
+            unstarted: None,
             ready: VecDeque::new(),
             backlog: Vec::new(),
             logins: VecDeque::new(),
@@ -125,6 +128,7 @@ impl Session {
         };
         self.calls.insert(self.last_number, Box::new(call));
         self.ready.push_back(self.last_number);
+        self.unstarted = Some(self.last_number);
     }
 
     /// Makes a call advance when the connection is next served.
@@ -182,6 +186,11 @@ impl Session {
         !self.ready.is_empty() && !self.is_full() && node.etcd().is_some()
     }
 
+    /// Whether the calls that have arrived must start before further input is taken.
+    pub fn has_unstarted(&mut self, node: &Node) -> bool {
+        self.unstarted.is_some() && self.has_work(node)
+    }
+
     fn is_full(&self) -> bool {
         self.buffers.output.get() > CONNECTION_OUTPUT_BYTES_SOFT
     }
@@ -201,6 +210,7 @@ impl Session {
             let Some(number) = self.ready.pop_front() else { break };
             let Some(mut call) = self.calls.remove(&number) else { continue };
             call.is_ready = false;
+            self.unstarted.take_if(|newest| *newest == number);
             match self.advance_call(number, &mut call, client, turn, shared) {
                 Ok(Step::Done) => self.finish(number, call, &Ok(()), turn, shared),
                 Ok(Step::Responded) => {}
