@@ -209,7 +209,7 @@ impl Advance {
     }
 }
 
-/// Encodes the entry that removes the record if it has expired, into `scratch`, which must be empty.
+/// Encodes the entry that removes the record if it has expired into `scratch`, which must be empty.
 /// It changes no position, so it is harmless if an import has started in the meantime.
 pub fn remove_expired_import(scratch: &mut Vec<u8>) -> Call<'_> {
     let words = ["IMPORT", "ADVANCE", "expiry", "", "", "1"];

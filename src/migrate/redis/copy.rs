@@ -75,8 +75,8 @@ pub fn copy(
     Ok(keys)
 }
 
-/// Returns the shards of the source. Checks that it is not the target, and warns if its data may not
-/// fit there.
+/// Returns the shards of the source. Checks that it is not the target, and warns if its data may
+/// not fit there.
 pub(super) fn survey(
     source: &Endpoint,
     client: &Client,
