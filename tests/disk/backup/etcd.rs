@@ -80,7 +80,10 @@ fn each_restore_advances_the_revision_and_compacts_the_history() {
     let exported = works(&["export", "--servers", server.address(), "-"]);
     assert_eq!(exported.lines().count(), 1, "{exported}");
     let Reply::Error { code, message } = old_backup(&server) else { panic!("no refusal") };
-    assert!(code == ErrorCode::BadRequest && message.contains("etcd"), "{message}");
+    assert!(
+        code == ErrorCode::BadRequest && message.contains("upgrade the command line"),
+        "{message}"
+    );
     server.terminate();
 
     let of_backup = restore(&path("backup"), &path("second"));
