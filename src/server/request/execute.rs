@@ -26,8 +26,8 @@ use crate::server::stats::status;
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
 
-const BACKUP_NEEDS_ETCD: &str = "a backup contains the etcd keyspace, which this user may not read; \
-    give the user the rule etcd%R~*";
+const BACKUP_NEEDS_ETCD: &str =
+    "this user may not read the etcd keyspace, which a backup contains; add the rule etcd%R~*";
 
 /// The immediate outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
