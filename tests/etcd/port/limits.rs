@@ -1,0 +1,164 @@
+//! Long responses, and clients that exceed a limit or do not read.
+
+use kvorum_etcd::messages::*;
+
+use super::frames::*;
+use super::{Node, code, watch};
+use crate::harness::{Kvorum, Unary as _, bytes, delete, get, get_from, put, txn, watch_from};
+use crate::support::cluster::free_address;
+use crate::support::http::metric;
+use crate::support::until;
+
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
+
+/// Writes `count` keys of 1 MB.
+fn fill(node: &Node, count: usize) {
+    let (client, value) = (node.client(), "v".repeat(1_000_000));
+    (0..count).for_each(|number| _ = put(&format!("k{number:02}"), &value).send(&client));
+}
+
+#[test]
+fn a_request_over_a_limit_fails_alone() {
+    let node = Node::start(&[]);
+    let mut client = node.client();
+    assert_eq!(code(put("k", &"v".repeat(1600 << 10)).try_send(&client)), 3);
+    assert_eq!(code(put("k", &"v".repeat(3 << 20)).try_send(&client)), 8);
+    let flood = TxnRequest { success: vec![RequestOp::default(); 100_000], ..Default::default() };
+    let error = txn([Operation::Txn(flood)]).try_send(&client).unwrap_err();
+    assert_eq!(error.status(), Some((3, "etcdserver: too many operations in txn request")));
+    let error = client.call::<_, RangeResponse>("/etcdserverpb.Maintenance/Snapshot", &());
+    assert!(error.unwrap_err().to_string().ends_with("`kvorum backup`"));
+    assert_eq!(put("k", "v").send(&client).header.unwrap().revision, 2);
+    client.set_metadata("padding", &"p".repeat(17 << 10)).unwrap();
+    assert!(get("k").try_send(&client).is_err());
+}
+
+#[test]
+fn floods_of_frames_are_refused() {
+    let node = Node::start(&[]);
+    let mut frames = Frames::connect(&node.endpoint);
+    (0..=4096).for_each(|number| frames.open(2 * number + 1, WATCH));
+    assert_eq!(frames.next(RST_STREAM), (8193, REFUSED_STREAM.into()));
+
+    // Each reset ends its call and its watch.
+    let mut frames = Frames::connect(&node.endpoint);
+    let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 0))) };
+    for stream in (1..20_000).step_by(2) {
+        frames.open(stream, WATCH);
+        frames.send_message(stream, &create);
+        frames.send(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
+    }
+    frames.open(20_001, RangeRequest::PATH);
+    frames.send_message(20_001, &get("k"));
+    while frames.next(DATA).0 != 20_001 {}
+
+    let mut frames = Frames::connect(&node.endpoint);
+    frames.send(HEADERS, 0, 1, &header(":method", "POST"));
+    let block = header("name", &"v".repeat(100)).repeat(50);
+    (0..40).for_each(|_| frames.send(CONTINUATION, 0, 1, &block));
+    frames.next(GOAWAY);
+    assert_eq!(node.redis("PING"), "+PONG");
+}
+
+#[test]
+fn a_watcher_that_never_reads_costs_no_memory_and_loses_nothing() {
+    let http = free_address();
+    let node = Node::start(&["--http-listen", &http]);
+    let mut frames = Frames::connect(&node.endpoint);
+    frames.open(1, WATCH);
+    let create = WatchRequest { request: Some(WatchAction::Create(watch_from("k", 1))) };
+    frames.send_message(1, &create);
+    frames.ping();
+    let slow = node.client();
+    let (mut stream, _) = watch(&slow, watch_from("k", 0));
+    fill(&node, 40);
+    until("the metrics count the calls", || {
+        (metric(&http, "kvorum_etcd_requests_total{method=\"Put\",code=\"0\"}")? == 40.0)
+            .then_some(())
+    });
+    assert_eq!(metric(&http, "kvorum_etcd_watches"), Some(2.0));
+    assert!(metric(&http, "kvorum_memory_bytes{kind=\"buffers\"}").unwrap() < 10e6);
+    frames.ping();
+    let mut next = 2;
+    while next < 42 {
+        for event in stream.receive().unwrap().unwrap().events {
+            assert_eq!(event.kv.unwrap().mod_revision, next);
+            next += 1;
+        }
+    }
+    drop((frames, stream, slow));
+    until("the watches end", || (metric(&http, "kvorum_etcd_watches")? == 0.0).then_some(()));
+
+    // Too long to be kept, so it is read twice.
+    let all = get_from("k").send(&node.client());
+    assert_eq!((all.count, all.kvs.len(), &all.kvs[39].key[..]), (40, 40, &b"k39"[..]));
+}
+
+#[test]
+fn a_long_revision_arrives_in_one_response_or_in_fragments() {
+    let node = Node::start(&[]);
+    fill(&node, 3);
+    let client = node.client();
+    assert_eq!(get_from("k").send(&client).kvs.len(), 3);
+    DeleteRangeRequest { range_end: bytes("l"), ..delete("k") }.send(&client);
+    let whole = WatchCreateRequest { prev_kv: true, ..watch_from("k", 5) };
+    for (request, expected) in [
+        (whole.clone(), &[(3, false, 5)][..]),
+        (
+            WatchCreateRequest { fragment: true, ..whole },
+            &[(1, true, 4), (1, true, 4), (1, false, 5)],
+        ),
+    ] {
+        let (mut stream, created) = watch(&client, request);
+        assert_eq!(created.header.unwrap().revision, 4);
+        for expected in expected {
+            let response = stream.receive().unwrap().unwrap();
+            let revision = response.header.unwrap().revision;
+            assert_eq!((response.events.len(), response.fragment, revision), *expected);
+        }
+    }
+}
+
+#[test]
+fn a_lock_that_times_out_leaves_no_key() {
+    let node = Node::start(&[]);
+    let (holder, mut waiter) = (node.client(), node.client());
+    let lock = LockRequest { name: bytes("lock"), lease: 0 };
+    let held = lock.send(&holder);
+    let (mut stream, _) = watch(&holder, watch_from("lock", 0));
+    waiter.set_metadata("grpc-timeout", "2S").unwrap();
+    assert_eq!(code(lock.try_send(&waiter)), 4);
+    let mut events = std::iter::repeat_with(|| stream.receive().unwrap().unwrap().events).flatten();
+    assert!(events.any(|event| event.kind() == EventType::Delete));
+    assert_eq!(get_from("lock").send(&holder).kvs.pop().unwrap().key, held.key);
+}
+
+#[test]
+fn connections_are_listed_limited_and_drained() {
+    let mut node = Node::start(&["--connections-max=2"]);
+    let mut frames = Frames::connect(&node.endpoint);
+    frames.open(1, WATCH);
+    frames.ping();
+    until("the list has the connection", || {
+        node.redis("CLIENT LIST").contains(&format!("laddr={}", node.endpoint)).then_some(())
+    });
+    let _second = std::net::TcpStream::connect(&node.endpoint).unwrap();
+    let (_, rejection) = Frames::connect(&node.endpoint).next(GOAWAY);
+    assert!(String::from_utf8_lossy(&rejection).contains("--connections-max"));
+    node.server.terminate();
+    assert_eq!(frames.next(GOAWAY).1[4..], [0; 4]);
+    assert_eq!(frames.next(HEADERS).0, 1);
+}
+
+#[test]
+fn calls_with_hasleader_leave_a_member_without_a_leader() {
+    let mut kvorum = Kvorum::start(2);
+    let (mut client, plain) = (kvorum.client(1), kvorum.client(1));
+    client.set_metadata("hasleader", "true").unwrap();
+    let (mut stream, _) = watch(&client, watch_from("k", 0));
+    kvorum.cluster.kill(2);
+    assert_eq!(stream.receive().unwrap_err().status(), Some((14, "etcdserver: no leader")));
+    let stale = RangeRequest { serializable: true, ..get("k") };
+    assert_eq!((code(stale.try_send(&client)), code(stale.try_send(&plain))), (14, 0));
+}

@@ -1,0 +1,119 @@
+//! Permissions, tokens and certificates.
+
+use std::fs;
+
+use kvorum_etcd::messages::*;
+use kvorum_migrate::etcd::{Client, Options};
+use kvorum_tls::{ClientFiles, Identity};
+
+use super::{Node, code, redis, watch};
+use crate::harness::{Kvorum, Unary as _, bytes, get, get_from, put, txn};
+use crate::support::certificates::Certificates;
+use crate::support::resp::Resp;
+use crate::support::server::kvorum;
+use crate::support::{PATIENCE, until};
+
+/// The rule for the password `secret`, as a hash that is quick to check.
+const SECRET: &str = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+
+fn log_in(node: &Node, name: &str, rules: &str) -> Client {
+    assert_eq!(node.redis(&format!("ACL SETUSER {name} on {SECRET} {rules}")), "+OK");
+    let mut client = node.client();
+    client.authenticate(name, "secret").unwrap();
+    client
+}
+
+#[test]
+fn only_etcd_rules_grant_the_keyspace() {
+    let directory = tempfile::tempdir().unwrap();
+    let audit = directory.path().join("audit");
+    let node = Node::start(&["--audit-log-file", audit.to_str().unwrap()]);
+    let error = node.client().authenticate("app", "secret").unwrap_err();
+    assert_eq!(error.status(), Some((9, "etcdserver: authentication is not enabled")));
+    let (admin, app) = (log_in(&node, "admin", "~* &* +@all"), log_in(&node, "app", "etcd~a/*"));
+    assert_eq!(code(node.client().authenticate("app", "wrong")), 3);
+    let mut monitor = Resp::connect(node.server.address());
+    monitor.send(&["MONITOR"]);
+    monitor.next();
+
+    put("a/1", "v").send(&app);
+    assert_eq!(code(get("a/1").try_send(&admin)), 7);
+    assert_eq!(code(RangeRequest { range_end: bytes("a0"), ..get("a/") }.try_send(&app)), 0);
+    assert_eq!(code(get_from("a/").try_send(&app)), 7);
+    assert_eq!(code(txn([Operation::Txn(txn([Operation::Put(put("b", ""))]))]).try_send(&app)), 7);
+    assert_eq!(code(CompactionRequest { revision: 2, physical: false }.try_send(&app)), 7);
+    let lease = LeaseGrantRequest { ttl: 600, id: 0 }.send(&app).id;
+    PutRequest { lease, ..put("b", "") }.send(&node.client());
+    assert_eq!(code(LeaseRevokeRequest { id: lease }.try_send(&app)), 7);
+    assert_eq!(code(LeaseTimeToLiveRequest { id: lease, keys: true }.try_send(&app)), 7);
+    node.redis("GET marker");
+    assert!(monitor.next().contains("marker"));
+    let denied = r#""protocol":"etcd","command":"Txn","keys":["b"],"outcome":"DENIED""#;
+    until("the denial is audited", || {
+        fs::read_to_string(&audit).ok().filter(|it| it.contains(denied))
+    });
+
+    let (mut stream, _) =
+        watch(&app, WatchCreateRequest { key: bytes("a/1"), ..Default::default() });
+    node.redis("ACL SETUSER app resetetcd");
+    let response = stream.receive().unwrap().unwrap();
+    assert!(response.canceled && response.cancel_reason.ends_with("permission denied"));
+}
+
+#[test]
+fn a_backup_needs_the_keyspace_once_that_is_used() {
+    let (node, directory) = (Node::start(&[]), tempfile::tempdir().unwrap());
+    let backup = |name: &str| {
+        let mut command = kvorum();
+        command.arg("backup").arg(directory.path().join(name));
+        command.args(["--servers", node.server.address()]).output().unwrap()
+    };
+    let writer = log_in(&node, "app", "etcd~*");
+    node.redis("ACL SETUSER default on");
+    assert!(backup("unused").status.success());
+    put("k", "v").send(&writer);
+    assert!(String::from_utf8_lossy(&backup("denied").stderr).contains("etcd%R~*"));
+    node.redis("ACL SETUSER default etcd%R~*");
+    assert!(backup("granted").status.success());
+}
+
+#[test]
+fn a_token_is_valid_everywhere_until_the_password_changes() {
+    let mut kvorum = Kvorum::start(3);
+    let address = kvorum.cluster.address(1).to_owned();
+    assert_eq!(redis(&address, &format!("ACL SETUSER app on {SECRET} etcd~*")), "+OK");
+    let token = kvorum.client(2).authenticate("app", "secret").unwrap();
+    let try_token = |kvorum: &Kvorum, token: &str| {
+        let mut client = kvorum.client(3);
+        client.set_metadata("token", token).unwrap();
+        code(get("k").try_send(&client))
+    };
+    assert_eq!((try_token(&kvorum, &token), try_token(&kvorum, &format!("{token}A"))), (0, 16));
+    (1..=3).for_each(|id| kvorum.cluster.kill(id));
+    kvorum.start_all();
+    assert_eq!(try_token(&kvorum, &token), 0);
+    let change = format!("ACL SETUSER app resetpass #{}", "0".repeat(64));
+    assert_eq!(redis(kvorum.cluster.address(3), &change), "+OK");
+    assert_eq!(try_token(&kvorum, &token), 16);
+}
+
+#[test]
+fn a_certificate_selects_the_user() {
+    let certificates = Certificates::new();
+    let mut flags = certificates.flags("node");
+    flags.push("--tls=optional".into());
+    let node = Node::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    node.redis(&format!("ACL SETUSER ada on {SECRET} +@all etcd~ada*"));
+    assert_eq!(node.redis("ACL SETUSER default resetpass"), "+OK");
+    let [certificate, key, ca] = ["ada.crt", "ada.key", "ca.crt"].map(|it| certificates.path(it));
+    let tls =
+        Some(ClientFiles { authority: Some(ca), identity: Some(Identity { certificate, key }) });
+    let options = Options { tls, timeout: PATIENCE, ..Options::default() };
+    let ada = Client::connect(&node.endpoint, &options).unwrap();
+    assert_eq!((code(put("ada", "").try_send(&ada)), code(put("b", "").try_send(&ada))), (0, 7));
+    let path = "/etcdserverpb.Cluster/MemberList";
+    let list: MemberListResponse = ada.call(path, &MemberListRequest::default()).unwrap();
+    assert_eq!(list.members[0].client_urls, [format!("https://{}", node.endpoint)]);
+    let error = get("ada").try_send(&node.client()).unwrap_err();
+    assert_eq!(error.status(), Some((3, "etcdserver: user name is empty")));
+}
