@@ -134,6 +134,7 @@ struct Candidate {
     state: State,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a candidate is in a box already")]
 enum State {
     Entering(Submission),
     /// It looks for the key before its own.

@@ -308,7 +308,10 @@ impl WatchStream {
             Err(error) if long.is_measured => {
                 return Err(Status::fixed(Code::Unavailable, error.message()));
             }
-            Err(error) => return Ok(self.cancel(context, long.id, Some(&error.into()))),
+            Err(error) => {
+                self.cancel(context, long.id, Some(&error.into()));
+                return Ok(());
+            }
         };
         long.next = end;
         if long.is_measured {
@@ -329,7 +332,8 @@ impl WatchStream {
                 let message =
                     "kvorum: the events of one revision exceed 2 GiB; watch with fragment";
                 let status = Status::fixed(Code::ResourceExhausted, message);
-                return Ok(self.cancel(context, long.id, Some(&status)));
+                self.cancel(context, long.id, Some(&status));
+                return Ok(());
             }
             if !watch.fragment && long.bytes > 0 {
                 begin_events(context, long.id, revision, long.bytes, false);

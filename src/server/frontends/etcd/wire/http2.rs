@@ -87,7 +87,6 @@ impl AsyncWrite for Pipe {
     }
 }
 
-#[expect(clippy::large_enum_variant, reason = "a connection is open for most of its life")]
 enum State {
     Handshake(Handshake<Pipe, Chunk>),
     Open(Connection<Pipe, Chunk>),
