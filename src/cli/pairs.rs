@@ -14,13 +14,14 @@ pub(super) mod values;
 
 pub(super) use export::{ExportFlags, export};
 pub(super) use import::{ImportFlags, import};
+pub(super) use import_redis::counted;
 pub(super) use json::ImportError;
 
 /// Stands for standard input or output.
 const STANDARD: &str = "-";
 
 /// Prints a warning, unless standard error is closed.
-fn warn(warning: impl std::fmt::Display) {
+pub(super) fn warn(warning: impl std::fmt::Display) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stderr(), "kvorum: {warning}");
 }

@@ -3,4 +3,17 @@
 pub(super) mod config;
 pub(super) mod etcd;
 pub(super) mod redis;
+pub(super) mod remote;
 pub(super) mod verify;
+
+use super::Error;
+use super::pairs::ImportFlags;
+
+/// Runs `kvorum import --from URL`.
+pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+    redis::import(flags, url)
+}
+
+fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Migration(Box::new(error))
+}

@@ -1,1 +1,199 @@
 //! `kvorum import --from redis://` and `kvorum export --to redis://`.
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kvorum_migrate::files::Bytes;
+use kvorum_migrate::redis::{
+    self, Destination, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop,
+};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
+
+use super::failed;
+use super::remote::{Remote, RemoteFlags};
+use crate::cli::Error;
+use crate::cli::pairs::values::{Exported, each_value};
+use crate::cli::pairs::{ExportFlags, ImportFlags, counted, warn};
+use crate::cli::progress::Progress;
+use crate::cli::servers::invalid;
+
+/// The interval of status lines while their numbers change.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The flags of `kvorum import` for a running Redis.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Importing from a running Redis")]
+pub(in crate::cli) struct RedisFlags {
+    /// After the copy, apply the source's writes until SIGINT or SIGTERM
+    ///
+    /// Needs an empty target or --replace. The same command resumes an interrupted import.
+    #[arg(long, requires = "from", conflicts_with = "file")]
+    pub(super) follow: bool,
+    /// Copy with SCAN and DUMP instead of PSYNC; the copy is not a point-in-time snapshot
+    #[arg(long, requires = "from", conflicts_with_all = ["file", "follow"])]
+    pub(super) scan: bool,
+    /// With --follow, the size limit of each shard's temporary file for writes that are not applied
+    /// yet
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size)]
+    #[arg(requires = "follow")]
+    spool_max: u64,
+    /// End all followed imports for good, so that none can be resumed, and free the expired keys
+    #[arg(long, conflicts_with_all = ["file", "from", "dry_run", "replace"])]
+    finish: bool,
+}
+
+fn size(word: &str) -> Result<u64, &'static str> {
+    kvorum_protocol::size::parse(word).ok_or("expected a size, such as 512MiB")
+}
+
+pub(super) fn endpoint(flags: &RemoteFlags, flag: &str, url: &str) -> Result<Endpoint, Error> {
+    let Remote { addresses, login, tls, tls_server_name } =
+        flags.resolve(flag, url, ("redis", 6379))?;
+    let [address] = addresses.try_into().map_err(|_| {
+        Error::Usage(invalid(flag, "name one server; the others of a cluster are discovered"))
+    })?;
+    Ok(Endpoint { address, login, tls, tls_server_name })
+}
+
+pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+    let source = endpoint(&flags.remote, "--from", url)?;
+    if flags.dry_run {
+        return Err(Error::Usage(invalid("--dry-run", "it needs a file; see redis-cli --rdb")));
+    }
+    let client = flags.client.client()?;
+    let options = Options {
+        replaces: flags.replace,
+        scans: flags.redis.scan,
+        skips_unsupported: flags.skip_unsupported,
+        spool_bytes_max: flags.redis.spool_max,
+    };
+    let notify = |line: &str| warn(line);
+    let copy = |options| {
+        let mut progress = Progress::new("import", "keys");
+        let keys = redis::copy(&source, &client, options, &notify, &mut |it| progress.at(it, None));
+        let keys = keys.map_err(failed)?;
+        progress.end();
+        Ok(writeln!(io::stdout(), "imported {}", counted(keys, "key", "keys"))?)
+    };
+    if !flags.redis.follow {
+        return copy(options);
+    }
+    let (stop, mut printer) =
+        (stop_on_signal()?, Printer { last: None, printed_at: Instant::now() });
+    let outcome =
+        redis::follow(&source, &client, options, &stop, &notify, &mut |it| printer.print(it));
+    match outcome.map_err(failed)? {
+        Outcome::Stopped(status) => stopped(&status),
+        Outcome::Forbidden(error) => {
+            // From here on, a signal ends the process, as in any other copy.
+            stop.set();
+            warn(error);
+            copy(Options { scans: true, ..options })?;
+            let reason = "the keys were copied once, but the source cannot be followed without \
+                          PSYNC; grant +psync +replconf, or stop its writers and import again \
+                          with --replace";
+            Err(Error::Migration(reason.into()))
+        }
+    }
+}
+
+/// Runs `kvorum import --finish`.
+pub(in crate::cli) fn finish(flags: &ImportFlags) -> Result<(), Error> {
+    let positions = redis::finish(&flags.client.client()?).map_err(failed)?;
+    let line = if positions > 0 { "finished the import" } else { "there is no import to finish" };
+    Ok(writeln!(io::stdout(), "{line}")?)
+}
+
+/// Returns a flag that SIGINT and SIGTERM set. Once it is set, they end the process.
+fn stop_on_signal() -> Result<Arc<Stop>, Error> {
+    let (stop, mut signals) =
+        (Arc::<Stop>::default(), Signals::new([SIGINT, SIGTERM]).map_err(failed)?);
+    let shared = Arc::clone(&stop);
+    thread::spawn(move || {
+        for signal in signals.forever() {
+            if shared.is_set() {
+                let _ = emulate_default_handler(signal);
+            }
+            shared.set();
+        }
+    });
+    Ok(stop)
+}
+
+/// Prints a line for each new phase, and once a second while the numbers change.
+struct Printer {
+    last: Option<Status>,
+    printed_at: Instant,
+}
+
+impl Printer {
+    fn print(&mut self, status: &Status) {
+        let is_due = self.printed_at.elapsed() >= STATUS_INTERVAL;
+        if self.last.is_some_and(|last| last == *status || last.phase == status.phase && !is_due) {
+            return;
+        }
+        (self.last, self.printed_at) = (Some(*status), Instant::now());
+        let (numbers, keys) = (numbers(status), status.keys);
+        let line = match status.phase {
+            Phase::Connecting => "connecting to the source; do not switch".to_owned(),
+            Phase::Resharding => "waiting for the end of a resharding; do not switch".to_owned(),
+            Phase::Copying => format!("copying: {}", counted(keys, "key", "keys")),
+            Phase::CatchingUp => format!("catching up: {numbers}"),
+            Phase::InSync => format!("in sync: {numbers}; stop the source's writers to switch"),
+            Phase::SafeToSwitch => format!("safe to switch: {numbers}; the source takes no writes"),
+        };
+        // The import continues if standard error is closed.
+        let _ = writeln!(io::stderr(), "import: {line}");
+    }
+}
+
+fn numbers(&Status { keys, commands, lag_bytes, .. }: &Status) -> String {
+    let (keys, commands) = (counted(keys, "key", "keys"), counted(commands, "command", "commands"));
+    format!("lag {}, {keys} copied, {commands} applied", Bytes(lag_bytes))
+}
+
+fn stopped(status: &Status) -> Result<(), Error> {
+    let minutes = HOLD.as_secs() / 60;
+    let state = match status.phase {
+        _ if !status.is_copied => Err("before the copy was complete"),
+        Phase::InSync | Phase::SafeToSwitch => Ok(()),
+        Phase::Connecting => Err("while the source was not connected"),
+        _ => Err("before kvorum had all writes of the source"),
+    };
+    if let Err(when) = state {
+        let reason =
+            format!("stopped {when}; run the same command within {minutes} minutes to resume");
+        return Err(Error::Migration(reason.into()));
+    }
+    writeln!(io::stdout(), "stopped in sync: {}", numbers(status))?;
+    warn(format_args!(
+        "after the switch, run kvorum import --finish; to resume instead, run the same command \
+         within {minutes} minutes"
+    ));
+    Ok(())
+}
+
+/// Runs `kvorum export --to URL`.
+pub(in crate::cli) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
+    let endpoint = endpoint(&flags.remote, "--to", url)?;
+    let mut destination = Destination::connect(&endpoint, flags.overwrite).map_err(failed)?;
+    let (mut progress, mut keys) = (Progress::new("export", "keys"), 0);
+    each_value(flags, &mut |exported| {
+        match exported {
+            Exported::Function(code) => destination.function(code),
+            Exported::Key { database, name, expires_at, value } => {
+                keys += 1;
+                progress.at(keys, None);
+                destination.key(database, name, expires_at, value)
+            }
+        }
+        .map_err(failed)
+    })?;
+    destination.finish().map_err(failed)?.iter().for_each(warn);
+    progress.end();
+    Ok(writeln!(io::stdout(), "exported {}", counted(keys, "key", "keys"))?)
+}

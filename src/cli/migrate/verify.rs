@@ -1,10 +1,56 @@
 //! `kvorum verify`: compares the data with that of a Redis.
 
+use std::io::{self, Write as _};
+
+use kvorum_migrate::redis::{self, Summary};
+
+use super::failed;
+use super::redis::endpoint;
+use super::remote::RemoteFlags;
 use crate::cli::Error;
+use crate::cli::pairs::{counted, warn};
+use crate::cli::progress::Progress;
+use crate::cli::servers::ClientFlags;
 
+/// Compare all keys with those of a running Redis
+///
+/// Compares the keys of all databases in both directions: types, values, the TTLs of keys and hash
+/// fields (within one second), consumer groups, and functions. Prints one line for each difference,
+/// and exits with code 1 if there is one. It writes to neither side, and can run while `kvorum
+/// import --follow` does.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct VerifyFlags {}
+pub(in crate::cli) struct VerifyFlags {
+    /// The Redis, or any node of a Redis Cluster: redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    #[arg(long, value_name = "URL")]
+    against: String,
+    #[command(flatten)]
+    client: ClientFlags,
+    #[command(flatten)]
+    remote: RemoteFlags,
+}
 
-pub(in crate::cli) fn run(_flags: &VerifyFlags) -> Result<(), Error> {
-    Err(Error::Migration("this command is not available yet".into()))
+pub(in crate::cli) fn run(flags: &VerifyFlags) -> Result<(), Error> {
+    let source = endpoint(&flags.remote, "--against", &flags.against)?;
+    let mut progress = Progress::new("verify", "keys");
+    let summary = redis::verify(&source, &flags.client.client()?, &mut |summary, difference| {
+        progress.at(summary.keys, None);
+        // The exit code reports the result even if the reader has closed the pipe.
+        let _ = difference.map(|line| writeln!(io::stdout(), "{line}"));
+    });
+    let Summary { keys, differences, unsettled, lacks_functions } = summary.map_err(failed)?;
+    progress.end();
+    if lacks_functions {
+        warn("Redis refused FUNCTION LIST, so the functions were not compared");
+    }
+    let found = match differences {
+        0 => "no differences".to_owned(),
+        _ => counted(differences, "difference", "differences"),
+    };
+    let mut line = format!("compared {}: {found}", counted(keys, "key", "keys"));
+    if unsettled > 0 {
+        let keys = counted(unsettled, "key", "keys");
+        line += &format!("; {keys} changed too often to be compared");
+    }
+    let written = writeln!(io::stdout(), "{line}");
+    if differences > 0 { Err(Error::Exited(1)) } else { Ok(written?) }
 }

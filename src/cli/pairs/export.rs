@@ -12,6 +12,7 @@ use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, warn};
 use crate::cli::Error;
 use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, refusal};
+use crate::cli::migrate::{self, remote::RemoteFlags};
 use crate::cli::partial::{PartialFile, refuse_existing};
 use crate::cli::progress::Progress;
 use crate::cli::servers::ClientFlags;
@@ -19,7 +20,7 @@ use crate::cli::snapshot::FileOfDisk;
 use crate::client::{Connection, Reply, RequestId, Value};
 use crate::snapshot::{Export, verify};
 
-/// Export all keys and values as JSON lines, or as an RDB file for Redis
+/// Export all keys and values as JSON lines, as an RDB file, or to a running Redis
 ///
 /// Writes a point-in-time copy, one object per line: {"key":"k","value":"v"}. Bytes that are
 /// not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is in
@@ -48,8 +49,16 @@ pub(in crate::cli) struct ExportFlags {
     #[arg(long)]
     pub(super) no_expiry: bool,
     /// The file to write, which must not exist; - for standard output
-    #[arg(required = true)]
+    #[arg(required_unless_present = "to", conflicts_with_all = ["overwrite", "RemoteFlags"])]
     file: Option<PathBuf>,
+    /// Copy to a running Redis 7.0 or later: redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "redis_version"])]
+    to: Option<String>,
+    /// With --to, allow a Redis that has data, and replace the keys with the same names
+    #[arg(long)]
+    pub(in crate::cli) overwrite: bool,
+    #[command(flatten)]
+    pub(in crate::cli) remote: RemoteFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,6 +68,9 @@ enum Format {
 }
 
 pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
+    if let Some(url) = &flags.to {
+        return migrate::redis::export(flags, url);
+    }
     let path = flags.file.as_deref().expect("the argument is required");
     if flags.format == Format::Json && flags.redis_version.is_some() {
         let kind = clap::error::ErrorKind::ArgumentConflict;

@@ -8,13 +8,19 @@ use kvorum_migrate::files::Opened;
 use super::import_redis::{self, Meter};
 use super::json;
 use crate::cli::Error;
+use crate::cli::migrate;
+use crate::cli::migrate::redis::RedisFlags;
+use crate::cli::migrate::remote::RemoteFlags;
 use crate::cli::servers::ClientFlags;
 
-/// Import keys from JSON, or from Redis's RDB and AOF files
+/// Import keys from JSON, from Redis's RDB and AOF files, or from a running server
 ///
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
 /// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
 /// the same names. An AOF needs an empty target. A failure stops the import with exit code 1.
+///
+/// With --from, it copies a running Redis or Redis Cluster as a replica does, and with --follow it
+/// then applies each write and reports when it is safe to switch. It never writes to the source.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
     #[command(flatten)]
@@ -22,7 +28,7 @@ pub(in crate::cli) struct ImportFlags {
     /// Check the input and report what would be imported, without writing
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,
-    /// Delete all keys of the target before importing an AOF
+    /// Delete all keys of the target before importing an AOF or a running Redis
     #[arg(long)]
     pub(in crate::cli) replace: bool,
     /// List and skip what kvorum cannot store, such as module types and databases above 15
@@ -35,18 +41,29 @@ pub(in crate::cli) struct ImportFlags {
     #[arg(long)]
     pub(in crate::cli) ignore_memory_max: bool,
     /// An RDB file, an AOF, an appendonlydir or a JSON file; - for standard input
-    #[arg(required = true)]
+    #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
+    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "allow_truncated"])]
+    from: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) redis: RedisFlags,
+    #[command(flatten)]
+    pub(in crate::cli) remote: RemoteFlags,
 }
 
 pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
-    let path = flags.file.as_deref().expect("the argument is required");
+    let path = match (&flags.file, &flags.from) {
+        (Some(path), _) => path,
+        (None, Some(url)) => return migrate::import_from(flags, url),
+        (None, None) => return migrate::redis::finish(flags),
+    };
     let meter = Meter::default();
     match Opened::open(path, meter.counter()).map_err(|error| Error::Migration(error.into()))? {
         Opened::Redis(files) => import_redis::import(flags, path, files, &meter),
         Opened::Other(_) if flags.replace => Err(Error::Usage(clap::Error::raw(
             ErrorKind::ArgumentConflict,
-            "--replace applies only to an AOF",
+            "--replace applies only to an AOF and to --from",
         ))),
         Opened::Other(input) => json::import(flags, path, input),
     }

@@ -114,6 +114,6 @@ fn describe(summary: Summary, is_dry_run: bool) -> String {
     line
 }
 
-pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
+pub(in crate::cli) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }

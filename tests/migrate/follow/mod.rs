@@ -1,1 +1,169 @@
-//! A running Redis as the source or the destination.
+//! Importing from, following, verifying against and exporting to a running Redis.
+
+mod access;
+mod cluster;
+mod export;
+mod following;
+mod transactions;
+mod verify;
+mod workload;
+
+use std::io::{BufRead as _, BufReader, Lines};
+use std::process::{Child, ChildStderr, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::child::{Ends as _, Watchdog, end_of};
+use crate::support::redis::Redis;
+use crate::support::resp::Resp;
+use crate::support::server::kvorum;
+
+/// Sends a command whose words are separated by spaces, and returns its reply in one line.
+fn call(connection: &mut Resp, command: &str) -> String {
+    connection.send(&command.split(' ').collect::<Vec<_>>());
+    connection.next().trim_end().to_owned()
+}
+
+/// Sends commands that are separated by `; `, none of which may fail. Returns the last reply.
+#[track_caller]
+fn run(address: &str, commands: &str) -> String {
+    let (mut connection, mut reply) = (Resp::connect(address), String::new());
+    for command in commands.split("; ") {
+        reply = call(&mut connection, command);
+        assert!(!reply.starts_with('-'), "{command:.80}: {reply}");
+    }
+    reply
+}
+
+/// Loads a library with one function.
+fn load_library(address: &str, name: &str) {
+    let code = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+    let mut connection = Resp::connect(address);
+    connection.send(&["FUNCTION", "LOAD", &code]);
+    assert!(connection.next().starts_with('$'));
+}
+
+/// A Redis with its own directory.
+struct Source {
+    address: String,
+    url: String,
+    _server: Redis,
+    _directory: tempfile::TempDir,
+}
+
+impl Source {
+    fn start(options: &str) -> Source {
+        Source::start_program("redis-server", options)
+    }
+
+    fn start_program(program: &str, options: &str) -> Source {
+        let directory = tempfile::tempdir().unwrap();
+        let mut all = vec!["--dir", directory.path().to_str().unwrap()];
+        all.extend(["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"]);
+        all.extend(options.split_whitespace());
+        let server = Redis::start_program(program, &all);
+        let address = server.address().to_string();
+        Source {
+            url: format!("redis://{address}"),
+            address,
+            _server: server,
+            _directory: directory,
+        }
+    }
+
+    #[track_caller]
+    fn run(&self, commands: &str) -> String {
+        run(&self.address, commands)
+    }
+
+    /// Waits until a replica has acknowledged all writes. `WAIT` covers those before the last write
+    /// of its connection.
+    #[track_caller]
+    fn wait_for_replica(&self) {
+        assert_ne!(self.run("PUBLISH mark now; WAIT 1 30000"), ":0");
+    }
+}
+
+/// The exit code and the output of a command.
+#[derive(Debug)]
+struct Ran {
+    code: i32,
+    stdout: String,
+    stderr: String,
+}
+
+impl Ran {
+    /// Asserts the exit code, and that one of the outputs contains `text`.
+    #[track_caller]
+    fn expect(&self, code: i32, text: &str) -> &Ran {
+        let has_text = self.stdout.contains(text) || self.stderr.contains(text);
+        assert!(self.code == code && has_text, "expected {code} and {text:?}: {self:?}");
+        self
+    }
+}
+
+/// Runs `kvorum` with arguments that are separated by spaces.
+fn cli(servers: &str, arguments: &str) -> Ran {
+    let mut command = kvorum();
+    let output = command.args(arguments.split(' ')).args(["--servers", servers]).output_in_time();
+    let output = output.unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+    Ran { code: output.status.code().unwrap(), stdout, stderr }
+}
+
+#[track_caller]
+fn assert_equal(servers: &str, source: &Source) {
+    let verified = cli(servers, &format!("verify --against {}", source.url));
+    verified.expect(0, "no differences\n");
+}
+
+/// A running `kvorum import --follow`, which is killed when it is dropped.
+struct Importer {
+    process: Child,
+    lines: Lines<BufReader<ChildStderr>>,
+    log: String,
+    _watchdog: Watchdog,
+}
+
+impl Importer {
+    /// `arguments` starts with the URL.
+    fn start(servers: &str, arguments: &str) -> Importer {
+        let mut command = kvorum();
+        command.args(["import", "--servers", servers, "--follow", "--from"]);
+        command.args(arguments.split(' ')).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+        let lines = BufReader::new(process.stderr.take().unwrap()).lines();
+        Importer { _watchdog: Watchdog::over(&process), process, lines, log: String::new() }
+    }
+
+    /// Reads its log up to the next line that contains `text`.
+    #[track_caller]
+    fn wait_for(&mut self, text: &str) {
+        for line in self.lines.by_ref().map_while(Result::ok) {
+            self.log += &format!("{line}\n");
+            if line.contains(text) {
+                return;
+            }
+        }
+        panic!("the import ended without {text:?}:\n{}", self.log);
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
+    }
+
+    /// Waits for its end, and returns its whole log.
+    fn end(&mut self) -> Ran {
+        self.log.extend(self.lines.by_ref().map_while(Result::ok).map(|line| line + "\n"));
+        let code = end_of(&mut self.process).code().unwrap_or(-1);
+        Ran { code, stdout: String::new(), stderr: self.log.clone() }
+    }
+}
+
+impl Drop for Importer {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        // The test harness shows this if the test fails.
+        eprintln!("the import's log:\n{}", self.end().stderr);
+    }
+}
