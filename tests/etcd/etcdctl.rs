@@ -19,7 +19,7 @@ pub fn etcdctl(endpoints: &str, words: &str) -> Command {
 #[test]
 fn keys_leases_and_the_cluster() {
     let kvorum = Kvorum::start(3);
-    let run = |words: &str| output(&mut etcdctl(&kvorum.endpoints.join(","), words));
+    let run = |words: &str| output(&mut etcdctl(&kvorum.urls(), words));
 
     assert_eq!(run("put app/a 1"), "OK\n");
     assert_eq!(run("put app/a 2 --prev-kv"), "OK\napp/a\n1\n");
